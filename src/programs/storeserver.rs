@@ -160,7 +160,7 @@ fn run(
     cli::end_while_starting();
     let mut bind = options.node.bind_options(PORTS)?;
     refuse_to_convert_original(options)?;
-    let redis = options.redis.bind(&mut bind)?;
+    let redis = options.redis.bind(&mut bind, &options.node.limits)?;
     let sync = match options.sync.as_str() {
         "interval" => SyncMode::Interval,
         _ => SyncMode::Always,

@@ -57,6 +57,10 @@ impl Database {
         )
     }
 
+    pub fn prefix(self) -> KeyBytes {
+        self.stored(b"").unwrap_or_default()
+    }
+
     /// Returns the name of a stored key of this database.
     pub fn name(self, stored: &[u8]) -> &[u8] {
         match self.number() {

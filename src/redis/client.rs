@@ -2,15 +2,14 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
 
-use super::password::Password;
+use super::hub::{Subscriber, Waker};
 use super::reply::{OK, Outcome, Reply, Resp, SYNTAX_ERROR, quoted};
+use super::service::Service;
 use super::syntax::{integer, is};
+use crate::protocol::databases::Database;
 use crate::protocol::updates::parse_number;
-use crate::rpc::server::ServerHandle;
-use crate::store::thrift_port::StoreHandler;
-use crate::sys::Instant;
 
 /// The version of Redis that clients are told. Some refuse to work with a version before 7.
 pub(super) const REDIS_VERSION: &str = "7.2.4";
@@ -20,21 +19,16 @@ pub(super) const SERVER_NAME: &str = env!("CARGO_PKG_NAME");
 /// The longest name of a client or of its library, in bytes.
 const MAX_NAME: usize = 1024;
 
-/// What all connections of the port share.
-pub(super) struct Service {
-    pub store: StoreHandler,
-    pub password: Option<Password>,
-    pub port: u16,
-    pub server: ServerHandle,
-    pub started: Instant,
-    pub last_client_id: AtomicI64,
-}
-
 /// The settings of one connection.
 pub(super) struct Client {
     pub service: Arc<Service>,
     pub resp: Resp,
     pub is_authenticated: bool,
+    pub database: Database,
+    /// None while the connection has no subscriptions.
+    pub subscriber: Option<Box<Subscriber>>,
+    /// The event loop sets this.
+    pub waker: Option<Waker>,
     id: i64,
     peer: SocketAddr,
     name: String,
@@ -47,8 +41,11 @@ impl Client {
         Client {
             service: service.clone(),
             resp: Resp::Two,
-            is_authenticated: service.password.is_none(),
+            is_authenticated: service.settings.password.is_none(),
             id: service.last_client_id.fetch_add(1, Relaxed) + 1,
+            database: Database::default(),
+            subscriber: None,
+            waker: None,
             peer,
             name: String::new(),
             library: String::new(),
@@ -58,12 +55,32 @@ impl Client {
 
     pub fn reset(&mut self) {
         self.resp = Resp::Two;
-        self.is_authenticated = self.service.password.is_none();
+        self.is_authenticated = self.service.settings.password.is_none();
         self.name.clear();
+        self.database = Database::default();
+        self.subscriber = None;
+    }
+
+    /// Returns true if the client could not tell the replies to ordinary commands from its messages.
+    pub fn only_listens(&self) -> bool {
+        self.subscriber.is_some() && self.resp == Resp::Two
+    }
+
+    pub fn with_subscriber<T>(&mut self, change: impl FnOnce(&mut Subscriber) -> T) -> T {
+        let waker = self
+            .waker
+            .clone()
+            .expect("the connection belongs to an event loop");
+        let new = || Box::new(Subscriber::new(&self.service.hub, self.id, waker));
+        let result = change(self.subscriber.get_or_insert_with(new));
+        // A subscriber that has lost messages stays, so that its connection is closed.
+        self.subscriber
+            .take_if(|subscriber| subscriber.is_empty() && subscriber.waiting_bytes().is_some());
+        result
     }
 
     fn log_in(&mut self, user: &[u8], given: &[u8]) -> Outcome {
-        let password = self.service.password.as_ref();
+        let password = self.service.settings.password.as_ref();
         if password.is_some_and(|password| !password.matches(given)) || user != b"default" {
             return Err(Reply::error(
                 "WRONGPASS invalid username-password pair or user is disabled.",
@@ -75,8 +92,14 @@ impl Client {
 
     fn describe(&self) -> String {
         format!(
-            "id={} addr={} name={} db=0 user=default resp={} lib-name={} lib-ver={}\n",
-            self.id, self.peer, self.name, self.resp as u8, self.library, self.library_version
+            "id={} addr={} name={} db={} user=default resp={} lib-name={} lib-ver={}\n",
+            self.id,
+            self.peer,
+            self.name,
+            self.database.number(),
+            self.resp as u8,
+            self.library,
+            self.library_version
         )
     }
 }
@@ -136,7 +159,7 @@ pub(super) fn hello(client: &mut Client, arguments: &[&[u8]]) -> Outcome {
 pub(super) fn auth(client: &mut Client, arguments: &[&[u8]]) -> Outcome {
     match arguments {
         // Clients recognize this error by its text.
-        [_] if client.service.password.is_none() => Err(Reply::error(
+        [_] if client.service.settings.password.is_none() => Err(Reply::error(
             "ERR AUTH <password> called without any password configured for the default user.",
         )),
         [password] => client.log_in(b"default", password),
@@ -145,7 +168,7 @@ pub(super) fn auth(client: &mut Client, arguments: &[&[u8]]) -> Outcome {
     }
 }
 
-pub(super) fn ping(_: &mut Client, arguments: &[&[u8]]) -> Outcome {
+pub(super) fn ping(_: &Service, arguments: &[&[u8]]) -> Outcome {
     match arguments {
         [] => Ok(Reply::status("PONG")),
         [message] => Ok(Reply::Bytes(message.to_vec())),
@@ -153,13 +176,19 @@ pub(super) fn ping(_: &mut Client, arguments: &[&[u8]]) -> Outcome {
     }
 }
 
-pub(super) fn select(_: &mut Client, arguments: &[&[u8]]) -> Outcome {
-    match integer(arguments[0])? {
-        0 => Ok(OK),
-        _ => Err(Reply::error(
-            "ERR DB index is out of range: there is only database 0; use a prefix for the keys instead",
-        )),
+pub(super) fn select(client: &mut Client, arguments: &[&[u8]]) -> Outcome {
+    client.database = database_of(&client.service, arguments[0])?;
+    Ok(OK)
+}
+
+/// Returns the database that the argument of `SELECT` names.
+pub(super) fn database_of(service: &Service, argument: &[u8]) -> Result<Database, Reply> {
+    let database =
+        Database::new(integer(argument)?).ok_or(Reply::error("ERR DB index is out of range"))?;
+    if database != Database::default() {
+        service.store.require_databases()?;
     }
+    Ok(database)
 }
 
 pub(super) fn client(client: &mut Client, arguments: &[&[u8]]) -> Outcome {
@@ -176,26 +205,14 @@ pub(super) fn client(client: &mut Client, arguments: &[&[u8]]) -> Outcome {
         ("setinfo", [field, version]) if is(field, "lib-ver") => {
             client.library_version = checked_name(version, "lib-ver")?;
         }
-        ("setinfo", [field, _]) => {
-            let field = quoted(field);
-            return Err(Reply::failure(format!("Unrecognized option '{field}'")));
-        }
-        ("id" | "info" | "getname" | "setname" | "setinfo", _) => {
-            return Err(Reply::wrong_arity(&format!("client|{subcommand}")));
-        }
         _ => {
-            let supported = "CLIENT ID, INFO, GETNAME, SETNAME and SETINFO";
-            return Err(unknown_subcommand(arguments[0], supported));
+            return Err(Reply::failure(format!(
+                "Unrecognized option '{}'",
+                quoted(arguments[1])
+            )));
         }
     }
     Ok(OK)
-}
-
-pub(super) fn unknown_subcommand(given: &[u8], supported: &str) -> Reply {
-    let given = quoted(given);
-    Reply::failure(format!(
-        "unknown subcommand '{given}'. This server supports only {supported}."
-    ))
 }
 
 fn checked_name(name: &[u8], what: &str) -> Result<String, Reply> {

@@ -1,15 +1,20 @@
 //! The table of commands, the errors for the commands that are not in it, and `COMMAND`, which describes it.
 
 use self::Access::{Read, Write};
-use self::Handler::{AllKeys, Control, Key, Keys, Server};
-use super::client::{self, Client, unknown_subcommand};
+use self::Handler::{
+    AllKeys, Connection, Control, Key, Keys, Publish, Script, Server, Subscribe, Unsubscribe,
+};
+use super::client::{self, Client};
+use super::hub::Kind;
 use super::operation::TimeForm::{Millis, Seconds, UnixMillis, UnixSeconds};
 use super::operation::{Operation, SetIf, SetReply};
-use super::reply::{Outcome, Reply, quoted};
-use super::syntax::{Call, EachKey, KeyOperation, Parsed, integer, is};
-use super::{info, keyspace};
+use super::reply::{OK, Outcome, Reply, quoted};
+use super::scripting::{self, Eval};
+use super::service::Service;
+use super::syntax::{Call, EachKey, Parsed, integer, is, stored_key};
+use super::{info, keyspace, pubsub};
+use crate::protocol::databases::Database;
 use crate::protocol::placement::KeyBytes;
-use crate::store::store::Store;
 
 /// One command.
 pub(super) struct Command {
@@ -26,12 +31,17 @@ pub(super) struct Command {
 pub(super) enum Handler {
     Key(Access, fn(&Call<'_>) -> Parsed),
     Keys(EachKey),
-    AllKeys(Access, fn(&Store, &[&[u8]]) -> Outcome),
-    Server(fn(&mut Client, &[&[u8]]) -> Outcome),
+    Script(Eval),
+    AllKeys(Access, fn(&Client, &[&[u8]]) -> Outcome),
+    Publish(Kind),
+    Subscribe(Kind),
+    Unsubscribe(Kind),
+    Server(fn(&Service, &[&[u8]]) -> Outcome),
+    Connection(fn(&mut Client, &[&[u8]]) -> Outcome),
     Control(Verb),
 }
 
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Access {
     Read,
     Write,
@@ -61,6 +71,8 @@ const fn command(name: &'static str, arity: i8, syntax: &'static str, handler: H
 const SET: &str =
     "key,value,[NX|XX|IFEQ value|IFNE value],[GET],[EX s|PX ms|EXAT s|PXAT ms|KEEPTTL]";
 const GETEX: &str = "key,[EX s|PX ms|EXAT s|PXAT ms|PERSIST]";
+const EVAL: &str = "script,numkeys,[key],[argument ...]";
+const EVALSHA: &str = "sha1,numkeys,[key],[argument ...]";
 const EXPIRE: &str = "key,time,[NX|XX|GT|LT]";
 
 /// All commands. They are searched in order, so the most frequent ones come first.
@@ -102,20 +114,40 @@ static COMMANDS: &[Command] = &[
     command("del", -2, "key,[key ...]", Keys(EachKey::Delete)),
     command("unlink", -2, "key,[key ...]", Keys(EachKey::Delete)),
     command("exists", -2, "key,[key ...]", Keys(EachKey::Exists)),
+    command("touch", -2, "key,[key ...]", Keys(EachKey::Exists)),
+    command("evalsha", -3, EVALSHA, Script(Eval { by_sha: true, is_read_only: false })),
+    command("eval", -3, EVAL, Script(Eval { by_sha: false, is_read_only: false })),
+    command("evalsha_ro", -3, EVALSHA, Script(Eval { by_sha: true, is_read_only: true })),
+    command("eval_ro", -3, EVAL, Script(Eval { by_sha: false, is_read_only: true })),
+    command("script", -2, "LOAD|EXISTS|SHOW|FLUSH|KILL,[argument ...]", Server(scripting::script)),
+    command("publish", 3, "channel,message", Publish(Kind::Channel)),
+    command("spublish", 3, "channel,message", Publish(Kind::Shard)),
+    command("subscribe", -2, "channel,[channel ...]", Subscribe(Kind::Channel)),
+    command("psubscribe", -2, "pattern,[pattern ...]", Subscribe(Kind::Pattern)),
+    command("ssubscribe", -2, "channel,[channel ...]", Subscribe(Kind::Shard)),
+    command("unsubscribe", -1, "[channel ...]", Unsubscribe(Kind::Channel)),
+    command("punsubscribe", -1, "[pattern ...]", Unsubscribe(Kind::Pattern)),
+    command("sunsubscribe", -1, "[channel ...]", Unsubscribe(Kind::Shard)),
+    command("pubsub", -2, "CHANNELS|NUMSUB|NUMPAT|SHARDCHANNELS|SHARDNUMSUB,[argument ...]", Server(pubsub::inspect)),
+    command("randomkey", 1, "", AllKeys(Read, keyspace::random_key)),
     command("scan", -2, "cursor,[MATCH pattern],[COUNT count],[TYPE type]", AllKeys(Read, keyspace::scan)),
     command("keys", 2, "pattern", AllKeys(Read, keyspace::keys)),
     command("dbsize", 1, "", AllKeys(Read, keyspace::size)),
-    command("flushdb", -1, "[ASYNC|SYNC]", AllKeys(Write, keyspace::flush)),
-    command("flushall", -1, "[ASYNC|SYNC]", AllKeys(Write, keyspace::flush)),
+    command("flushdb", -1, "[ASYNC|SYNC]", AllKeys(Write, keyspace::flush_database)),
+    command("flushall", -1, "[ASYNC|SYNC]", AllKeys(Write, keyspace::flush_all)),
     command("ping", -1, "[message]", Server(client::ping)),
     command("echo", 2, "message", Server(|_, arguments| Ok(Reply::Bytes(arguments[0].to_vec())))),
-    command("hello", -1, "[version],[AUTH user password],[SETNAME name]", Server(client::hello)),
-    command("auth", -2, "[user],password", Server(client::auth)),
-    command("select", 2, "0", Server(client::select)),
-    command("client", -2, "ID|INFO|GETNAME|SETNAME|SETINFO,[argument ...]", Server(client::client)),
+    command("hello", -1, "[version],[AUTH user password],[SETNAME name]", Connection(client::hello)),
+    command("auth", -2, "[user],password", Connection(client::auth)),
+    command("select", 2, "database", Connection(client::select)),
+    command("client", -2, "ID|INFO|GETNAME|SETNAME|SETINFO,[argument ...]", Connection(client::client)),
     command("info", -1, "[section ...]", Server(info::info)),
     command("config", -2, "GET,pattern,[pattern ...]", Server(info::config)),
     command("function", -2, "FLUSH", Server(info::function)),
+    command("slowlog", -2, "GET|LEN,[count]", Server(info::empty_log)),
+    command("latency", -2, "LATEST", Server(info::empty_log)),
+    command("readonly", 1, "", Server(|_, _| Ok(OK))),
+    command("readwrite", 1, "", Server(|_, _| Ok(OK))),
     command("time", 1, "", Server(info::time)),
     command("wait", 3, "replicas,timeout", Server(info::wait)),
     command("command", -1, "[COUNT|LIST|INFO|DOCS],[name ...]", Server(describe)),
@@ -128,8 +160,27 @@ static COMMANDS: &[Command] = &[
     command("quit", -1, "", Control(Verb::Quit)),
 ];
 
+const ANY: usize = usize::MAX;
+
+/// A subcommand, with the least and the most arguments after it.
+type Subcommand = (&'static str, usize, usize);
+
+#[rustfmt::skip]
+const SUBCOMMANDS: [(&str, &[Subcommand]); 8] = [
+    ("client", &[("id", 0, 0), ("info", 0, 0), ("getname", 0, 0), ("setname", 1, 1), ("setinfo", 2, 2)]),
+    ("command", &[("count", 0, ANY), ("list", 0, ANY), ("info", 0, ANY), ("docs", 0, ANY)]),
+    ("config", &[("get", 1, ANY)]),
+    ("function", &[("flush", 0, ANY)]),
+    ("latency", &[("latest", 0, 0)]),
+    ("pubsub", &[
+        ("channels", 0, 1), ("numsub", 0, ANY), ("numpat", 0, 0), ("shardchannels", 0, 1), ("shardnumsub", 0, ANY),
+    ]),
+    ("script", &[("load", 1, 1), ("exists", 1, ANY), ("show", 1, 1), ("flush", 0, ANY), ("kill", 0, 0)]),
+    ("slowlog", &[("get", 0, 1), ("len", 0, 0)]),
+];
+
 /// The commands of Redis that this server lacks, each group with the reason.
-const UNSUPPORTED: [(&str, &str); 10] = [
+const UNSUPPORTED: [(&str, &str); 9] = [
     (
         "hashes are not supported",
         "hdel hexists hexpire hget hgetall hgetdel hgetex hincrby hincrbyfloat hkeys hlen hmget hmset hpersist \
@@ -156,28 +207,21 @@ const UNSUPPORTED: [(&str, &str); 10] = [
         "streams are not supported",
         "xack xadd xautoclaim xclaim xdel xgroup xinfo xlen xpending xrange xread xreadgroup xrevrange xtrim",
     ),
-    (
-        "pub/sub is not supported",
-        "psubscribe publish pubsub punsubscribe spublish ssubscribe subscribe sunsubscribe unsubscribe",
-    ),
-    (
-        "Lua scripts are not supported; use SET with NX or IFEQ, DELIFEQ, or a transaction on one key",
-        "eval eval_ro evalsha evalsha_ro fcall fcall_ro script",
-    ),
+    ("functions are not supported; use EVAL", "fcall fcall_ro"),
     (
         "commands that need several keys at one instant are not supported",
-        "bitop copy lcs msetex msetnx rename renamenx",
+        "bitop copy lcs move msetex msetnx rename renamenx swapdb",
     ),
     (
         "cluster support disabled: cluster mode is not supported or needed, because every node answers for \
          every key",
-        "asking cluster readonly readwrite",
+        "asking cluster",
     ),
     (
         "this command is not supported",
         "acl bgrewriteaof bgsave bitcount bitfield bitpos debug dump failover geoadd geodist geohash geopos \
-         geosearch lastsave latency memory migrate module monitor move object pfadd pfcount pfmerge psync \
-         randomkey replicaof restore role save shutdown slaveof slowlog swapdb sync touch waitaof",
+         geosearch lastsave memory migrate module monitor object pfadd pfcount pfmerge psync \
+         replicaof restore role save shutdown slaveof sync waitaof",
     ),
 ];
 
@@ -186,18 +230,29 @@ pub(super) fn find(name: &[u8]) -> Option<&'static Command> {
     COMMANDS.iter().find(|command| is(name, command.name))
 }
 
+/// Returns the error for a command of Redis that this server lacks, if `name` is one.
+pub(super) fn unsupported(name: &[u8]) -> Option<Reply> {
+    let (reason, _) = UNSUPPORTED
+        .iter()
+        .find(|(_, names)| names.split(' ').any(|other| is(name, other)))?;
+    // Clients that try a command and fall back to another look for the first words.
+    Some(Reply::failure(format!(
+        "unknown command '{}': {reason}",
+        quoted(name)
+    )))
+}
+
 /// Returns the error for a command that is not in the table.
 pub(super) fn unknown(name: &[u8], arguments: &[&[u8]]) -> Reply {
-    // Clients that try a command and fall back to another look for these words.
-    let start = format!("unknown command '{}'", quoted(name));
-    for (reason, names) in UNSUPPORTED {
-        if names.split(' ').any(|unsupported| is(name, unsupported)) {
-            return Reply::failure(format!("{start}: {reason}"));
-        }
+    if let Some(error) = unsupported(name) {
+        return error;
     }
     let shown = arguments.iter().take(4);
     let shown: String = shown.map(|word| format!("'{}' ", quoted(word))).collect();
-    Reply::failure(format!("{start}, with args beginning with: {shown}"))
+    Reply::failure(format!(
+        "unknown command '{}', with args beginning with: {shown}",
+        quoted(name)
+    ))
 }
 
 impl Command {
@@ -207,55 +262,106 @@ impl Command {
         words == arity || (self.arity < 0 && words > arity)
     }
 
+    /// Checks the number of arguments, and the subcommand if the command has any. The handlers rely on this.
+    pub fn check(&self, arguments: &[&[u8]]) -> Result<(), Reply> {
+        if !self.accepts(arguments.len()) {
+            return Err(Reply::wrong_arity(self.name));
+        }
+        let (Server(_) | Connection(_), [given, rest @ ..]) = (self.handler, arguments) else {
+            return Ok(());
+        };
+        let Some((_, subcommands)) = SUBCOMMANDS.iter().find(|(name, _)| *name == self.name) else {
+            return Ok(());
+        };
+        match subcommands.iter().find(|(name, ..)| is(given, name)) {
+            Some((_, least, most)) if (*least..=*most).contains(&rest.len()) => Ok(()),
+            Some((name, ..)) => Err(Reply::wrong_arity(&format!("{}|{name}", self.name))),
+            None => {
+                let names = Vec::from_iter(subcommands.iter().map(|(name, ..)| *name)).join(", ");
+                let (given, supported) = (
+                    quoted(given),
+                    format!("{} {names}", self.name).to_uppercase(),
+                );
+                Err(Reply::failure(format!(
+                    "unknown subcommand '{given}'. This server supports only {supported}."
+                )))
+            }
+        }
+    }
+
     /// Returns true if the handler may block or compute for long, even for a short request.
     pub fn is_slow(&self) -> bool {
         match self.handler {
             AllKeys(..) => true,
-            Server(_) => ["info", "config", "command"].contains(&self.name),
-            Key(..) | Keys(_) | Control(_) => false,
+            Server(_) => ["info", "config", "command", "script", "pubsub"].contains(&self.name),
+            _ => false,
         }
     }
 
-    /// Returns the keys among the arguments.
+    /// Returns what the command does with keys, if its name tells.
+    pub fn access(&self) -> Option<Access> {
+        match self.handler {
+            Key(access, _) | AllKeys(access, _) => Some(access),
+            Keys(EachKey::Get | EachKey::Exists) => Some(Read),
+            Keys(_) => Some(Write),
+            _ => None,
+        }
+    }
+
+    /// Returns the keys among the arguments. For a script, that is its first declared key.
     pub fn keys<'a>(&self, arguments: &[&'a [u8]]) -> Vec<&'a [u8]> {
         match self.handler {
             Key(..) => vec![arguments[0]],
             Keys(each) => arguments.iter().copied().step_by(each.step()).collect(),
-            AllKeys(..) | Server(_) | Control(_) => Vec::new(),
+            Script(_) => Vec::from_iter(
+                scripting::declared_keys(arguments)
+                    .unwrap_or_default()
+                    .first()
+                    .copied(),
+            ),
+            _ => Vec::new(),
         }
     }
 
-    /// Appends the operations of a command on keys to `operations`, and returns their number. `now` is the
-    /// present date.
+    /// Passes the operations of a command on keys to `add` with their stored keys, and returns their number. Passes
+    /// none if it fails. `now` is the present date.
     pub fn plan(
         &self,
         arguments: &[&[u8]],
+        database: Database,
         now: i64,
-        operations: &mut Vec<KeyOperation>,
+        mut add: impl FnMut(KeyBytes, Operation),
     ) -> Result<usize, Reply> {
-        let (name, before) = (self.name, operations.len());
+        let name = self.name;
         match self.handler {
             Key(_, parse) => {
-                let (key, rest) = (arguments[0], &arguments[1..]);
+                let (key, rest) = (stored_key(database, arguments[0])?, &arguments[1..]);
                 let operation = parse(&Call {
                     name,
-                    key,
+                    key: &key,
                     rest,
                     now,
                 })?;
-                operations.push((KeyBytes::from_slice(key), operation));
+                add(key, operation);
+                Ok(1)
             }
             Keys(each) if !arguments.len().is_multiple_of(each.step()) => {
-                return Err(Reply::wrong_arity(name));
+                Err(Reply::wrong_arity(name))
             }
             Keys(each) => {
-                for of_key in arguments.chunks(each.step()) {
-                    operations.push(each.operation(of_key));
+                let keys = arguments
+                    .iter()
+                    .step_by(each.step())
+                    .map(|key| stored_key(database, key));
+                let keys: Vec<KeyBytes> = keys.collect::<Result<_, _>>()?;
+                for (key, of_key) in keys.into_iter().zip(arguments.chunks(each.step())) {
+                    let operation = each.operation(&key, &of_key[1..]);
+                    add(key, operation);
                 }
+                Ok(arguments.len() / each.step())
             }
-            AllKeys(..) | Server(_) | Control(_) => (),
+            _ => Ok(0),
         }
-        Ok(operations.len() - before)
     }
 
     /// Takes the replies to the command's `count` operations, and returns the command's reply.
@@ -268,14 +374,12 @@ impl Command {
 
     /// Returns the command's entry in the reply to `COMMAND`.
     fn summary(&self) -> Reply {
-        let (access, first, last, step) = match self.handler {
-            Key(access, _) => (Some(access), 1, 1, 1),
-            Keys(EachKey::Get | EachKey::Exists) => (Some(Read), 1, -1, 1),
-            Keys(each) => (Some(Write), 1, -1, each.step() as i64),
-            AllKeys(access, _) => (Some(access), 0, 0, 0),
-            Server(_) | Control(_) => (None, 0, 0, 0),
+        let (first, last, step) = match self.handler {
+            Key(..) => (1, 1, 1),
+            Keys(each) => (1, -1, each.step() as i64),
+            _ => (0, 0, 0),
         };
-        let flag = access.map(|access| match access {
+        let flag = self.access().map(|access| match access {
             Read => Reply::status("readonly"),
             Write => Reply::status("write"),
         });
@@ -309,7 +413,7 @@ impl Command {
 }
 
 /// Runs `COMMAND`.
-fn describe(_: &mut Client, arguments: &[&[u8]]) -> Outcome {
+fn describe(_: &Service, arguments: &[&[u8]]) -> Outcome {
     let subcommand = arguments.first().copied().unwrap_or(b"info");
     let names = arguments.get(1..).unwrap_or_default();
     let all = COMMANDS.iter();
@@ -321,15 +425,11 @@ fn describe(_: &mut Client, arguments: &[&[u8]]) -> Outcome {
             let summary = |name: &&[u8]| find(name).map_or(Reply::Nil, Command::summary);
             Reply::Array(names.iter().map(summary).collect())
         }
-        b"docs" => {
+        _ => {
             let is_wanted = |command: &&Command| {
                 names.is_empty() || names.iter().any(|name| is(name, command.name))
             };
             Reply::fields(all.filter(is_wanted).map(Command::documentation).collect())
-        }
-        _ => {
-            let supported = "COMMAND COUNT, LIST, INFO and DOCS";
-            return Err(unknown_subcommand(subcommand, supported));
         }
     })
 }

@@ -1,14 +1,17 @@
 //! `Connection`: moves bytes between a socket and its session, and enforces the limits on size and time.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use super::batch::{Effort, Need, TURN_BYTES};
-use super::client::{Client, Service};
+use super::client::Client;
+use super::hub::MAX_WAITING;
 use super::input::Input;
+use super::need::{Effort, Need, TURN_BYTES};
 use super::output::BUFFER;
 use super::session::Session;
-use crate::rpc::limits::ServerLimits;
+use super::transaction::Transaction;
+use super::updater::Updater;
 use crate::rpc::polled::PolledStream;
 use crate::rpc::server::LINGER;
 use crate::rpc::server_state::{Closing, Connection as Accepted};
@@ -17,7 +20,13 @@ use crate::sys::Instant;
 
 /// The most bytes of requests that are received ahead while a client does not read its replies. Many clients send a
 /// whole pipeline before they read. If the server stopped reading at once, each side would wait for the other.
-const MAX_BACKLOG: usize = 64 * 1024 * 1024;
+const MAX_BACKLOG: usize = 256 * 1024 * 1024;
+
+/// A client gets more time for a request, or for reading its replies, whenever it has moved this many bytes.
+const PROGRESS: usize = 8 * 1024;
+
+/// Stands for a timeout that never ends.
+pub(super) const NO_TIMEOUT: Duration = Duration::from_secs(100 * 365 * 86_400);
 
 /// Further requests are expected for this long after bytes have arrived.
 const EXPECTED_WITHIN: Duration = Duration::from_secs(5);
@@ -41,8 +50,7 @@ enum Awaited {
     Handshake,
     Request,
     RestOfRequest,
-    /// The client must read this many more bytes to get a new deadline.
-    Reading(usize),
+    Reading,
     /// The connection has failed. Closing it while bytes arrive would cause a reset, and the client would lose the
     /// reply that explains the failure.
     End,
@@ -59,29 +67,32 @@ pub(super) struct Connection {
     received: Instant,
     /// What the server is waiting for, and until when. None if the client has just delivered it.
     awaited: Option<(Awaited, Instant)>,
+    /// The bytes that have been received and sent since that wait began.
+    moved: usize,
 }
 
 impl Connection {
     /// Prepares a connection that has just been accepted. Returns None if that fails. May read the TLS files.
-    pub fn open(accepted: Accepted, service: &Arc<Service>) -> Option<Connection> {
+    pub fn open(accepted: Accepted, updater: &Arc<Updater>) -> Option<Connection> {
         let (server, peer, now) = (&accepted.server, accepted.peer, Instant::now());
         let stream = PolledStream::new(&accepted, READ_TIMEOUT);
         let stream = stream
             .map_err(|e| server.report_closing(peer, &e.into()))
             .ok()?;
-        let awaited = if stream.is_handshaking() {
-            (Awaited::Handshake, now + server.limits.handshake_timeout)
-        } else {
-            first_request(&server.limits)
-        };
+        let handshake = (Awaited::Handshake, now + server.limits.handshake_timeout);
         Some(Connection {
-            session: Session::new(Client::new(service, peer), server.limits.max_message),
+            session: Session::new(
+                Client::new(&updater.service, peer),
+                updater.clone(),
+                server.limits.max_message,
+            ),
+            awaited: stream.is_handshaking().then_some(handshake),
             accepted,
             stream,
             input: Input::default(),
             has_all_input: false,
             received: now,
-            awaited: Some(awaited),
+            moved: 0,
         })
     }
 
@@ -131,6 +142,7 @@ impl Connection {
         !matches!(self.awaited, Some((Awaited::Handshake | Awaited::End, _)))
             && self.stream.is_writable()
             && self.session.client.is_authenticated
+            && self.session.client.subscriber.is_none()
             && self.received.elapsed() < EXPECTED_WITHIN
     }
 
@@ -158,13 +170,14 @@ impl Connection {
             .server
             .report_closing(self.accepted.peer, closing);
         self.stream.end();
+        self.session.client.subscriber = None;
         self.awaited = Some((Awaited::End, Instant::now() + LINGER));
     }
 
     fn shake_hands(&mut self) -> Result<Option<Need>, Closing> {
         self.stream.flush()?;
         if !self.stream.is_handshaking() {
-            self.awaited = Some(first_request(&self.accepted.server.limits));
+            self.awaited = None;
             return Ok(None);
         }
         self.wait_for(Awaited::Handshake)?;
@@ -177,15 +190,18 @@ impl Connection {
     }
 
     fn handle_requests(&mut self, scratch: &mut [u8]) -> Result<Option<Need>, Closing> {
-        if !self.session.is_busy() && self.wants_input() {
+        if self.wants_input() {
             self.receive(scratch)?;
         }
         Ok(self.session.advance(&mut self.input, Effort::Brief))
     }
 
     fn send_replies(&mut self) -> Result<Next, Closing> {
+        if self.session.transaction.is_only_failed_watch() && !self.session.is_busy() {
+            self.forget_failed_watch()?;
+        }
         // The replies to requests that have arrived together are sent together.
-        if !self.can_handle_request() {
+        if !self.can_handle_request() || self.session.output.is_full() {
             self.send()?;
         }
         let can_send = self.stream.is_writable() && !self.session.output.is_empty();
@@ -193,7 +209,7 @@ impl Connection {
             return Ok(Next::Turn);
         }
         let event = if !self.stream.is_writable() {
-            self.wait_for(Awaited::Reading(BUFFER))?
+            self.wait_for(Awaited::Reading)?
         } else if self.has_all_input || self.session.end.is_some() {
             self.session.end.replace(Ok(())).transpose()?;
             return Ok(Next::Close);
@@ -208,8 +224,22 @@ impl Connection {
         Ok(event)
     }
 
+    /// Lets the next transaction run although a `WATCH` has failed, unless the client has sent more before it could
+    /// know. Otherwise it gets the error first, and a pool may then give the connection to somebody else.
+    fn forget_failed_watch(&mut self) -> Result<(), Closing> {
+        if self.input.len() == 0 {
+            self.stream.look_again();
+            self.receive(&mut [0; 1024])?;
+        }
+        if self.input.len() == 0 {
+            self.session.transaction = Transaction::default();
+        }
+        Ok(())
+    }
+
     fn can_handle_request(&self) -> bool {
-        !self.input.is_exhausted() && !self.session.output.is_full() && self.session.end.is_none()
+        let has_request = self.session.is_busy() || !self.input.is_exhausted();
+        has_request && self.session.has_room(&self.input) && self.session.end.is_none()
     }
 
     fn wants_input(&self) -> bool {
@@ -219,7 +249,10 @@ impl Connection {
         if !self.stream.is_writable() {
             return self.session.client.is_authenticated && self.input.len() < MAX_BACKLOG;
         }
-        self.input.is_exhausted() && self.session.output.is_empty()
+        // The output of a subscriber may never be empty.
+        let is_answered =
+            self.session.output.is_empty() || self.session.client.subscriber.is_some();
+        self.input.is_exhausted() && is_answered && !self.session.is_busy()
     }
 
     fn receive(&mut self, scratch: &mut [u8]) -> Result<(), Closing> {
@@ -229,19 +262,46 @@ impl Connection {
             self.has_all_input = count == 0;
             self.input.append(&scratch[..count]);
             self.received = Instant::now();
-            // Even an empty line, which has no reply, shows that the client is not idle.
-            if self.session.client.is_authenticated {
-                self.awaited
-                    .take_if(|(awaited, _)| *awaited == Awaited::Request);
-            }
+            self.session
+                .client
+                .service
+                .statistics
+                .bytes_received
+                .fetch_add(count as u64, Relaxed);
+            self.on_progress(count);
         }
         Ok(())
     }
 
     fn send(&mut self) -> Result<(), Closing> {
-        let (output, mut sent) = (&mut self.session.output, 0);
+        let Session { output, client, .. } = &mut self.session;
         output.record(&self.accepted.server.methods, self.received.elapsed());
-        while !output.is_empty() && sent < TURN_BYTES {
+        let too_slow = || {
+            Closing::new(
+                CloseReason::TooLarge,
+                format!(
+                    "it is a subscriber that has fallen behind by more than {MAX_WAITING} bytes"
+                ),
+            )
+        };
+        let waiting = client
+            .subscriber
+            .as_ref()
+            .map_or(Some(0), |subscriber| subscriber.waiting_bytes());
+        // A subscriber gets all that is waiting, or many publishers would outrun it with one turn each.
+        let (limit, mut sent) = (TURN_BYTES + waiting.ok_or_else(too_slow)?, 0);
+        loop {
+            if let Some(subscriber) = &client.subscriber
+                && output.is_empty()
+            {
+                subscriber
+                    .take(BUFFER)
+                    .iter()
+                    .for_each(|message| output.push(message, client.resp));
+            }
+            if output.is_empty() || sent >= limit {
+                break;
+            }
             let bytes = output.next_bytes();
             let Some(count) = self.stream.write(&bytes[..bytes.len().min(TURN_BYTES)])? else {
                 break;
@@ -250,27 +310,43 @@ impl Connection {
             sent += count;
         }
         self.stream.flush()?;
-        if sent > 0 && self.session.client.is_authenticated {
+        client
+            .service
+            .statistics
+            .bytes_sent
+            .fetch_add(sent as u64, Relaxed);
+        if sent > 0 && client.is_authenticated {
             self.accepted.record_use();
-            match &mut self.awaited {
-                Some((Awaited::Reading(left), _)) if sent < *left => *left -= sent,
-                awaited => *awaited = None,
-            }
+            self.awaited
+                .take_if(|(awaited, _)| *awaited != Awaited::Reading);
+            self.on_progress(sent);
         }
         Ok(())
+    }
+
+    fn on_progress(&mut self, bytes: usize) {
+        self.moved += bytes;
+        // Even an empty line, which has no reply, shows that the client is not idle.
+        let is_idle = matches!(self.awaited, Some((Awaited::Request, _)));
+        if self.session.client.is_authenticated && (is_idle || self.moved >= PROGRESS) {
+            (self.awaited, self.moved) = (None, 0);
+        }
     }
 
     /// Begins or continues to wait for the client. Fails if its time is up.
     fn wait_for(&mut self, mut awaited: Awaited) -> Result<Next, Closing> {
         let (limits, now) = (&self.accepted.server.limits, Instant::now());
+        let client = &self.session.client;
         let mut deadline = match awaited {
-            Awaited::Request => now + limits.idle_timeout,
+            // A subscriber may have nothing to say, and what waits for it has a limit of its own.
+            Awaited::Request | Awaited::Reading if client.subscriber.is_some() => now + NO_TIMEOUT,
+            Awaited::Request if client.is_authenticated => now + limits.idle_timeout,
+            Awaited::Request => now + limits.idle_timeout.min(limits.first_call_timeout),
             _ => now + limits.message_timeout,
         };
         if let Some((before, until)) = self.awaited {
-            let is_same = std::mem::discriminant(&before) == std::mem::discriminant(&awaited);
             // A client without the password gains no time by sending commands.
-            if is_same || (until < deadline && !self.session.client.is_authenticated) {
+            if before == awaited || (until < deadline && !client.is_authenticated) {
                 (awaited, deadline) = (before, until);
             }
         }
@@ -282,7 +358,7 @@ impl Connection {
         Err(match awaited {
             Awaited::Handshake => too_slow("the TLS handshake timed out"),
             Awaited::RestOfRequest => too_slow("a Redis request took too long to arrive"),
-            Awaited::Reading(_) => too_slow(&format!(
+            Awaited::Reading => too_slow(&format!(
                 "it did not read its replies within {:?}",
                 limits.message_timeout
             )),
@@ -292,9 +368,4 @@ impl Connection {
             ),
         })
     }
-}
-
-fn first_request(limits: &ServerLimits) -> (Awaited, Instant) {
-    let timeout = limits.first_call_timeout.min(limits.idle_timeout);
-    (Awaited::Request, Instant::now() + timeout)
 }

@@ -19,10 +19,10 @@ use std::{io, mem};
 
 use log::debug;
 
-use super::batch::{Answer, Need, TURN_BYTES};
-use super::client::Service;
 use super::connection::{Connection, Next};
 use super::mailbox::Mailbox;
+use super::need::{Answer, Need, TURN_BYTES};
+use super::updater::Updater;
 use super::workers::Workers;
 use crate::rpc::server_state::Closing;
 use crate::rpc::stats::CloseReason;
@@ -59,6 +59,8 @@ pub(super) enum Message {
     Worked(Served),
     /// A lent connection comes back.
     Returned(Served),
+    /// A message is waiting for the subscriber with this token.
+    Wake(usize),
     Stop,
 }
 
@@ -77,7 +79,7 @@ enum Slot {
 }
 
 struct EventLoop {
-    service: Arc<Service>,
+    updater: Arc<Updater>,
     mailbox: Arc<Mailbox<Message>>,
     workers: Arc<Workers<Job>>,
     slots: Vec<Slot>,
@@ -93,14 +95,15 @@ struct EventLoop {
 }
 
 /// Starts an event loop, which runs until it gets [`Message::Stop`].
-pub(super) fn start(service: &Arc<Service>) -> io::Result<Arc<Mailbox<Message>>> {
+pub(super) fn start(updater: &Arc<Updater>) -> io::Result<Arc<Mailbox<Message>>> {
     let (mailbox, is_crowded) = (Arc::new(Mailbox::new()?), Arc::new(AtomicBool::new(false)));
     let home = mailbox.clone();
     let event_loop = EventLoop {
-        service: service.clone(),
+        updater: updater.clone(),
         mailbox: mailbox.clone(),
         is_crowded: is_crowded.clone(),
-        workers: Workers::new(move |job: Job| home.post(job.run(&is_crowded))),
+        // Each connection has one job at most, so the limit on connections also limits the workers.
+        workers: Workers::new(usize::MAX, move |job: Job| home.post(job.run(&is_crowded))),
         slots: Vec::new(),
         free_tokens: Vec::new(),
         ready: Vec::new(),
@@ -182,12 +185,13 @@ impl EventLoop {
     }
 
     fn start_calls(&mut self, needs: Vec<(Served, Need)>) {
-        let service = self.service.clone();
+        let service = self.updater.service.clone();
         let writes = |(_, need): &(Served, Need)| match need {
             Need::Write(writes) => writes.len(),
             _ => 0,
         };
         let mut calls = Calls::new(&service.store, needs.iter().map(writes).sum());
+        let (mut updating, mut jobs) = (Vec::new(), Vec::new());
         for (served, need) in needs {
             let mailbox = self.mailbox.clone();
             match need {
@@ -202,12 +206,25 @@ impl EventLoop {
                         mailbox.post(Message::Answered(served, Answer::Written(results)));
                     });
                 }
-                Need::Write(_) | Need::Pause(_) | Need::Worker => {
-                    self.hand_to_worker(Job::Meet(served, need))
+                Need::Update(of_connection) => {
+                    updating.push((served, mailbox));
+                    jobs.push(of_connection);
                 }
+                Need::Publish(messages) => service.store.bus.send(messages).then(move |answers| {
+                    mailbox.post(Message::Answered(served, Answer::Published(answers)));
+                }),
+                Need::Write(_) | Need::Worker => self.hand_to_worker(Job::Meet(served, need)),
             }
         }
         calls.start();
+        if !jobs.is_empty() {
+            for ((served, mailbox), progress) in updating.into_iter().zip(self.updater.submit(jobs))
+            {
+                progress.then(move |progress| {
+                    mailbox.post(Message::Answered(served, Answer::Updated(progress)))
+                });
+            }
+        }
     }
 
     fn end_turn(&mut self, mut served: Served) {
@@ -287,11 +304,14 @@ impl EventLoop {
 
     fn on_message(&mut self, message: Message) {
         match message {
-            Message::Accepted(connection) => {
+            Message::Accepted(mut connection) => {
                 let token = self.free_tokens.pop().unwrap_or(self.slots.len());
                 if token == self.slots.len() {
                     self.slots.push(Slot::Free);
                 }
+                let mailbox = self.mailbox.clone();
+                connection.session.client.waker =
+                    Some(Arc::new(move || mailbox.post(Message::Wake(token))));
                 self.register(Served {
                     connection,
                     token,
@@ -311,6 +331,7 @@ impl EventLoop {
                 (served.turns, served.counted_until) = (BUSY_TURNS, self.next_sweep);
                 self.register(served);
             }
+            Message::Wake(token) => self.wake(token),
             Message::Stop => self.is_stopped = true,
         }
     }
@@ -343,11 +364,15 @@ impl EventLoop {
         self.busy = self.lent;
         for token in 0..self.slots.len() {
             if matches!(self.slots[token], Slot::Waiting(_, deadline) if now >= deadline) {
-                self.on_event(Event {
-                    token,
-                    has_ended: false,
-                });
+                self.wake(token);
             }
         }
+    }
+
+    fn wake(&mut self, token: usize) {
+        self.on_event(Event {
+            token,
+            has_ended: false,
+        });
     }
 }

@@ -1,7 +1,18 @@
-//! Matches keys against the patterns of `KEYS` and `SCAN`: `*`, `?`, `[a-c]`, `[^a]` and `\` for an escape.
+//! Matches keys and channels against patterns: `*`, `?`, `[a-c]`, `[^a]` and `\` for an escape.
+
+use super::reply::Reply;
 
 /// The longest pattern, in bytes. Matching takes at most this many steps for each byte of a key.
-pub(super) const MAX_PATTERN: usize = 4096;
+const MAX_PATTERN: usize = 4096;
+
+pub(super) fn checked(pattern: &[u8]) -> Result<&[u8], Reply> {
+    if pattern.len() > MAX_PATTERN {
+        return Err(Reply::failure(format!(
+            "a pattern may have at most {MAX_PATTERN} bytes"
+        )));
+    }
+    Ok(pattern)
+}
 
 /// Returns true if the pattern matches all of `text`.
 pub(super) fn matches(mut pattern: &[u8], mut text: &[u8]) -> bool {

@@ -1,90 +1,216 @@
 //! The commands about the server.
 
+use std::fmt::Display;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
-use super::client::{Client, REDIS_VERSION, SERVER_NAME, Service, unknown_subcommand};
+use super::client::{REDIS_VERSION, SERVER_NAME};
+use super::hub::Kind;
 use super::reply::{OK, Outcome, Reply};
-use super::syntax::{integer, is};
+use super::service::Service;
+use super::syntax::{integer, is, is_flush_mode};
 use super::{glob, keyspace};
+use crate::protocol::databases::DATABASES;
 use crate::protocol::updates::parse_number;
+use crate::rpc::method_times::Times;
+use crate::store::access::Count;
+use crate::sys::Instant;
 
-pub(super) fn info(client: &mut Client, arguments: &[&[u8]]) -> Outcome {
+/// Plain `INFO` asks the members again for this long. Some clients send it whenever they connect, so it must not wait
+/// for a rebalance.
+const COUNT_TIMEOUT: Duration = Duration::from_millis(50);
+
+/// Returns the lines of a section of `INFO`.
+type Section = fn(&Service) -> String;
+
+const SECTIONS: [(&str, Section); 8] = [
+    ("Server", server),
+    ("Clients", clients),
+    ("Memory", memory),
+    ("Persistence", |_| lines(&[("loading", &0)])),
+    ("Stats", stats),
+    ("Replication", |_| lines(&[("role", &"master")])),
+    ("Commandstats", command_stats),
+    ("Cluster", |_| lines(&[("cluster_enabled", &0)])),
+];
+
+pub(super) fn info(service: &Service, arguments: &[&[u8]]) -> Outcome {
     let is_named = |name: &str| arguments.iter().any(|argument| is(argument, name));
-    let wants_all =
-        arguments.is_empty() || ["default", "all", "everything"].into_iter().any(is_named);
+    let is_default = arguments.is_empty() || is_named("default");
+    let is_wanted = |name: &str| {
+        [name, "all", "everything"].into_iter().any(is_named)
+            || (is_default && name != "Commandstats")
+    };
     let mut texts = Vec::new();
-    for (name, lines) in sections(&client.service) {
-        if wants_all || is_named(name) {
-            texts.push(format!("# {name}\n{lines}\n"));
+    for (name, section) in SECTIONS {
+        if is_wanted(name) {
+            texts.push(format!("# {name}\r\n{}", section(service)));
         }
     }
-    // Counting takes a scan of the whole cluster, and some clients send a plain `INFO` whenever they connect.
     if is_named("keyspace") {
-        texts.push(match keyspace::count(&client.service.store)? {
-            (0, _) => "# Keyspace\n".into(),
-            (keys, expiring) => format!("# Keyspace\ndb0:keys={keys},expires={expiring}\n"),
-        });
+        texts.push(describe_keys(service, keyspace::count(&service.store)?));
+    } else if is_wanted("keyspace") {
+        texts.extend(recent_counts(service).map(|counts| describe_keys(service, counts)));
     }
-    Ok(Reply::text(texts.join("\n").replace('\n', "\r\n")))
+    Ok(Reply::text(texts.join("\r\n")))
 }
 
-/// Returns the name and the lines of each section of `INFO` that this node can fill by itself.
-fn sections(service: &Service) -> [(&'static str, String); 7] {
-    let (version, port) = (env!("CARGO_PKG_VERSION"), service.port);
-    let (process, uptime) = (std::process::id(), service.started.elapsed().as_secs());
-    let (memory, max_memory) = service.store.memory();
-    let max_memory = max_memory.unwrap_or(0);
-    let stats = service.server.stats();
-    let (open, opened) = (stats.open.unwrap_or(0), stats.opened.unwrap_or(0));
-    let methods = service.server.methods();
-    let counts = methods.values().flat_map(|times| &times.buckets);
-    let commands: u64 = counts.map(|count| count.load(Relaxed)).sum();
-    [
-        (
-            "Server",
-            format!(
-                "redis_version:{REDIS_VERSION}\nserver_name:{SERVER_NAME}\nthrifty_version:{version}\n\
-                 redis_mode:standalone\nprocess_id:{process}\ntcp_port:{port}\nuptime_in_seconds:{uptime}"
-            ),
-        ),
-        (
-            "Clients",
-            format!("connected_clients:{open}\nblocked_clients:0"),
-        ),
-        (
-            "Memory",
-            format!("used_memory:{memory}\nmaxmemory:{max_memory}\nmaxmemory_policy:noeviction"),
-        ),
-        ("Persistence", "loading:0".into()),
-        (
-            "Stats",
-            format!("total_connections_received:{opened}\ntotal_commands_processed:{commands}"),
-        ),
-        ("Replication", "role:master".into()),
-        ("Cluster", "cluster_enabled:0".into()),
-    ]
+fn lines(fields: &[(&str, &dyn Display)]) -> String {
+    fields
+        .iter()
+        .map(|(name, value)| format!("{name}:{value}\r\n"))
+        .collect()
 }
 
-pub(super) fn config(client: &mut Client, arguments: &[&[u8]]) -> Outcome {
-    if !is(arguments[0], "get") {
-        return Err(unknown_subcommand(arguments[0], "CONFIG GET"));
+fn server(service: &Service) -> String {
+    lines(&[
+        ("redis_version", &REDIS_VERSION),
+        ("server_name", &SERVER_NAME),
+        ("thrifty_version", &env!("CARGO_PKG_VERSION")),
+        ("redis_mode", &"standalone"),
+        ("process_id", &std::process::id()),
+        ("tcp_port", &service.port),
+        ("uptime_in_seconds", &service.started.elapsed().as_secs()),
+    ])
+}
+
+fn clients(service: &Service) -> String {
+    lines(&[
+        (
+            "connected_clients",
+            &service.server.stats().open.unwrap_or(0),
+        ),
+        ("maxclients", &service.server.limits().max_connections),
+        ("blocked_clients", &0),
+    ])
+}
+
+fn memory(service: &Service) -> String {
+    let (used, limit) = service.store.memory();
+    lines(&[
+        ("used_memory", &used),
+        ("number_of_cached_scripts", &service.scripts.len()),
+        ("maxmemory", &limit.unwrap_or(0)),
+        ("maxmemory_policy", &"noeviction"),
+    ])
+}
+
+fn stats(service: &Service) -> String {
+    let (statistics, methods) = (&service.statistics, service.server.methods());
+    let subscribed = |kind: Kind| service.hub.list(&kind.name(b"*"), 0).0;
+    lines(&[
+        (
+            "total_connections_received",
+            &service.server.stats().opened.unwrap_or(0),
+        ),
+        (
+            "total_commands_processed",
+            &methods.values().map(|times| calls(times)).sum::<u64>(),
+        ),
+        (
+            "total_error_replies",
+            &methods
+                .values()
+                .map(|times| times.failed.load(Relaxed))
+                .sum::<u64>(),
+        ),
+        (
+            "total_net_input_bytes",
+            &statistics.bytes_received.load(Relaxed),
+        ),
+        (
+            "total_net_output_bytes",
+            &statistics.bytes_sent.load(Relaxed),
+        ),
+        ("expired_keys", &service.store.expired_values()),
+        ("evicted_keys", &0),
+        ("keyspace_hits", &statistics.hits.load(Relaxed)),
+        ("keyspace_misses", &statistics.misses.load(Relaxed)),
+        ("pubsub_channels", &subscribed(Kind::Channel)),
+        ("pubsub_patterns", &subscribed(Kind::Pattern)),
+        ("pubsubshard_channels", &subscribed(Kind::Shard)),
+    ])
+}
+
+fn command_stats(service: &Service) -> String {
+    let mut text = String::new();
+    for (name, times) in service.server.methods() {
+        let (calls, micros, failed) = (
+            calls(&times),
+            times.nanos.load(Relaxed) / 1000,
+            times.failed.load(Relaxed),
+        );
+        let average = micros as f64 / calls.max(1) as f64;
+        // Tools read these fields by their positions. The port counts a rejected command as a failed one.
+        text += &format!("cmdstat_{name}:calls={calls},usec={micros},usec_per_call={average:.2},");
+        text += &format!("rejected_calls=0,failed_calls={failed}\r\n");
     }
-    if arguments.len() == 1 {
-        return Err(Reply::wrong_arity("config|get"));
+    text
+}
+
+fn calls(times: &Times) -> u64 {
+    times.buckets.iter().map(|count| count.load(Relaxed)).sum()
+}
+
+/// Counts the keys if the members can do so at once, and otherwise returns the last counts.
+fn recent_counts(service: &Service) -> Option<[Count; DATABASES]> {
+    service.store.require_databases().ok()?;
+    let counts = service
+        .store
+        .count_keys(Instant::now() + COUNT_TIMEOUT)
+        .ok();
+    let mut last = service.statistics.keys.lock();
+    *last = counts.or(*last);
+    *last
+}
+
+fn describe_keys(service: &Service, counts: [Count; DATABASES]) -> String {
+    let mut text = String::from("# Keyspace\r\n");
+    for (number, count) in counts
+        .iter()
+        .enumerate()
+        .filter(|(_, count)| count.keys > 0)
+    {
+        let ttl = count
+            .average_expiry()
+            .map_or(0, |date| (date - service.store.date()).max(0));
+        text += &format!(
+            "db{number}:keys={},expires={},avg_ttl={ttl}\r\n",
+            count.keys, count.expiring
+        );
     }
-    let store = &client.service.store;
+    text
+}
+
+/// Runs `SLOWLOG` or `LATENCY` as Redis does while they are turned off, which `CONFIG GET` also reports.
+pub(super) fn empty_log(_: &Service, arguments: &[&[u8]]) -> Outcome {
+    if is(arguments[0], "len") {
+        return Ok(Reply::Integer(0));
+    }
+    Ok(Reply::Array(Vec::new()))
+}
+
+/// Runs `CONFIG GET`.
+pub(super) fn config(service: &Service, arguments: &[&[u8]]) -> Outcome {
+    let store = &service.store;
     let settings = [
         ("appendonly", "no".into()),
-        ("databases", "1".into()),
+        ("databases", DATABASES.to_string()),
+        ("latency-monitor-threshold", "0".into()),
+        (
+            "maxclients",
+            service.server.limits().max_connections.to_string(),
+        ),
         ("maxmemory", store.memory().1.unwrap_or(0).to_string()),
         ("maxmemory-policy", "noeviction".into()),
-        ("port", client.service.port.to_string()),
+        ("port", service.port.to_string()),
         ("proto-max-bulk-len", store.max_value().to_string()),
         ("save", String::new()),
+        ("slowlog-log-slower-than", "-1".into()),
     ];
     let mut patterns = Vec::new();
     for pattern in &arguments[1..] {
-        patterns.push(keyspace::checked(pattern)?.to_ascii_lowercase());
+        patterns.push(glob::checked(pattern)?.to_ascii_lowercase());
     }
     let mut found = Vec::new();
     for (name, value) in settings {
@@ -99,11 +225,8 @@ pub(super) fn config(client: &mut Client, arguments: &[&[u8]]) -> Outcome {
 }
 
 /// Runs `FUNCTION FLUSH`, with which test suites begin. There are never any functions to flush.
-pub(super) fn function(_: &mut Client, arguments: &[&[u8]]) -> Outcome {
-    if !is(arguments[0], "flush") {
-        return Err(unknown_subcommand(arguments[0], "FUNCTION FLUSH"));
-    }
-    if !keyspace::is_flush_mode(&arguments[1..]) {
+pub(super) fn function(_: &Service, arguments: &[&[u8]]) -> Outcome {
+    if !is_flush_mode(&arguments[1..]) {
         let text = "ERR FUNCTION FLUSH only supports SYNC|ASYNC option";
         return Err(Reply::error(text));
     }
@@ -111,15 +234,15 @@ pub(super) fn function(_: &mut Client, arguments: &[&[u8]]) -> Outcome {
 }
 
 /// Runs `TIME`, which reads the clock by which values expire.
-pub(super) fn time(client: &mut Client, _: &[&[u8]]) -> Outcome {
-    let millis = client.service.store.date();
+pub(super) fn time(service: &Service, _: &[&[u8]]) -> Outcome {
+    let millis = service.store.date();
     let parts = [millis / 1000, millis % 1000 * 1000];
     let parts = parts.map(|part| Reply::string(&part.to_string()));
     Ok(Reply::Array(parts.into()))
 }
 
 /// Runs `WAIT`. There is nothing to wait for, because every live replica has every acknowledged write.
-pub(super) fn wait(client: &mut Client, arguments: &[&[u8]]) -> Outcome {
+pub(super) fn wait(service: &Service, arguments: &[&[u8]]) -> Outcome {
     integer(arguments[0])?;
     match parse_number(arguments[1]) {
         None => Err(Reply::error(
@@ -127,7 +250,7 @@ pub(super) fn wait(client: &mut Client, arguments: &[&[u8]]) -> Outcome {
         )),
         Some(..0) => Err(Reply::error("ERR timeout is negative")),
         Some(_) => {
-            let besides_primary = client.service.store.live_replicas().saturating_sub(1);
+            let besides_primary = service.store.live_replicas().saturating_sub(1);
             Ok(Reply::Integer(besides_primary as i64))
         }
     }

@@ -1,31 +1,40 @@
 //! The commands about all keys of the cluster. None of them is a snapshot: a key that is written or deleted
 //! meanwhile may or may not be included.
 
-use super::glob;
+use super::client::Client;
 use super::reply::{MAX_WORKING_BYTES, OK, Outcome, Reply, SYNTAX_ERROR, TOO_MUCH_DATA, quoted};
-use super::syntax::{integer, is};
-use crate::diststore::ListedKey;
+use super::service::Service;
+use super::syntax::{integer, is, is_flush_mode};
+use super::{cursors, glob};
+use crate::diststore::{BusTopic, ListedKey};
+use crate::protocol::databases::{DATABASES, Database};
+use crate::protocol::placement::Key;
 use crate::protocol::request::{Terms, WriteId};
-use crate::store::access::ClientWrite;
+use crate::protocol::stripes::stripe_at;
+use crate::store::access::{ClientWrite, Count, OPERATION_TIMEOUT};
 use crate::store::store::Store;
+use crate::sys::{Instant, random_bits};
+
+/// The number of keys in a page of `SCAN` without `COUNT`. Each page takes a call to every member.
+const DEFAULT_COUNT: usize = 100;
 
 /// The types of Redis that no key here has.
 const OTHER_TYPES: [&str; 5] = ["list", "set", "zset", "hash", "stream"];
 
 /// The number of keys in a page of a listing by prefix. A larger page would wait for other listings.
-const SORTED_PAGE: i32 = 1_000;
+const SORTED_PAGE: usize = 1_000;
 
-/// Runs `SCAN`. The cursor is a position on the ring, so it needs no state and is valid at every node.
-pub(super) fn scan(store: &Store, arguments: &[&[u8]]) -> Outcome {
+pub(super) fn scan(client: &Client, arguments: &[&[u8]]) -> Outcome {
     let cursor = str::from_utf8(arguments[0]).ok();
-    let cursor: Option<usize> = cursor.and_then(|cursor| cursor.parse().ok());
+    let cursor: Option<u64> = cursor.and_then(|cursor| cursor.parse().ok());
     let cursor = cursor.ok_or(Reply::error("ERR invalid cursor"))?;
-    let (mut pattern, mut wants_strings): (&[u8], _) = (b"*", true);
+    let (mut pattern, mut count, mut wants_strings): (&[u8], _, _) = (b"*", None, true);
     for option in arguments[1..].chunks(2) {
         match *option {
-            [name, given] if is(name, "match") => pattern = checked(given)?,
-            // The count is only a hint, and the members choose the size of a page.
-            [name, count] if is(name, "count") && integer(count)? > 0 => (),
+            [name, given] if is(name, "match") => pattern = glob::checked(given)?,
+            [name, given] if is(name, "count") && integer(given)? > 0 => {
+                count = usize::try_from(integer(given)?).ok()
+            }
             [name, kind] if is(name, "type") => {
                 wants_strings = is(kind, "string");
                 if !wants_strings && !OTHER_TYPES.iter().any(|other| is(kind, other)) {
@@ -36,66 +45,148 @@ pub(super) fn scan(store: &Store, arguments: &[&[u8]]) -> Outcome {
             _ => return Err(SYNTAX_ERROR),
         }
     }
-    let (mut keys, mut next) = (Vec::new(), None);
-    if wants_strings {
-        (keys, next) = scan_part(store, glob::prefix(pattern), cursor)?;
+    let (mut keys, mut next) = (Vec::new(), 0);
+    if wants_strings && let Some(prefix) = client.database.stored(glob::prefix(pattern)) {
+        (keys, next) = scan_page(&client.service, &prefix, cursor, count)?;
     }
-    keys.retain(|listed| glob::matches(pattern, &listed.key));
-    let keys = keys.into_iter().map(|listed| Reply::Bytes(listed.key));
-    let next = Reply::string(&next.unwrap_or(0).to_string());
-    Ok(Reply::Array(vec![next, Reply::Array(keys.collect())]))
+    let names = keys
+        .iter()
+        .filter_map(|key| matching_name(client.database, pattern, key));
+    Ok(Reply::Array(vec![
+        Reply::string(&next.to_string()),
+        Reply::Array(names.collect()),
+    ]))
 }
 
-/// Returns the keys with a prefix at the position `cursor` of a `SCAN`, and the next position.
-fn scan_part(
-    store: &Store,
+/// Returns the stored keys with a prefix at the position `cursor` of a `SCAN`, and the next cursor.
+fn scan_page(
+    service: &Service,
     prefix: &[u8],
-    cursor: usize,
-) -> Result<(Vec<ListedKey>, Option<usize>), Reply> {
+    cursor: u64,
+    count: Option<usize>,
+) -> Result<(Vec<Vec<u8>>, u64), Reply> {
+    let store = &service.store;
+    let keys_of = |listed: Vec<ListedKey>| listed.into_iter().map(|listed| listed.key).collect();
     // A walk around the ring visits all keys. If few keys have the prefix, one sorted page replaces the walk.
     if cursor == 0 && store.has_index_for(prefix) {
-        let page = store.list_sorted(prefix, b"", SORTED_PAGE)?;
+        let page = store.list_sorted(
+            prefix,
+            b"",
+            count.unwrap_or(SORTED_PAGE).min(SORTED_PAGE) as i32,
+        )?;
         if page.cursor.is_none() {
-            return Ok((page.keys, None));
+            return Ok((keys_of(page.keys), 0));
         }
     }
-    Ok(store.list_part(prefix, cursor)?)
+    let Some(point) = cursors::point_of(cursor) else {
+        return Ok((Vec::new(), 0));
+    };
+    // An older member lists only whole stripes, and would not understand any other cursor.
+    if store.require_databases().is_err() {
+        let (keys, next) = store.list_part(prefix, stripe_at(point))?;
+        return Ok((keys_of(keys), next.unwrap_or(0) as u64));
+    }
+    let mut key = service.cursors.key_of(cursor);
+    if key.is_none() && cursors::stands_for_key(cursor) {
+        key = service.find(BusTopic::FIND_CURSOR, &cursor.to_be_bytes());
+    }
+    // If no member remembers the key, the scan goes back, and so repeats keys instead of missing some.
+    let first = key.as_deref().map_or(Key { point, bytes: b"" }, Key::new);
+    let page = store.list_from(first, prefix, count.unwrap_or(DEFAULT_COUNT))?;
+    let passed = page
+        .keys
+        .last()
+        .map_or(first.point, |last| Key::new(last).point);
+    let next = page
+        .next_key
+        .map_or(0, |next| service.cursors.before(Key::new(&next), passed));
+    Ok((page.keys, next))
 }
 
-pub(super) fn keys(store: &Store, arguments: &[&[u8]]) -> Outcome {
-    let (pattern, mut keys, mut bytes) = (checked(arguments[0])?, Vec::new(), 0);
-    walk(store, glob::prefix(pattern), &mut |part| {
-        for listed in part {
-            if glob::matches(pattern, &listed.key) {
-                bytes += listed.key.len() + size_of::<Reply>();
-                keys.push(Reply::Bytes(listed.key));
-            }
+/// Returns the name of a stored key, if the key is in the database and its name matches the pattern.
+fn matching_name(database: Database, pattern: &[u8], key: &[u8]) -> Option<Reply> {
+    if Database::of(key) != Some(database) || !glob::matches(pattern, database.name(key)) {
+        return None;
+    }
+    Some(Reply::Bytes(database.name(key).into()))
+}
+
+pub(super) fn keys(client: &Client, arguments: &[&[u8]]) -> Outcome {
+    let (pattern, mut names, mut bytes) = (glob::checked(arguments[0])?, Vec::new(), 0);
+    let Some(prefix) = client.database.stored(glob::prefix(pattern)) else {
+        return Ok(Reply::Array(names));
+    };
+    walk(&client.service.store, &prefix, &mut |part| {
+        for name in part
+            .iter()
+            .filter_map(|listed| matching_name(client.database, pattern, &listed.key))
+        {
+            bytes += name.stored_bytes() + size_of::<Reply>();
+            names.push(name);
         }
         if bytes > MAX_WORKING_BYTES {
             return Err(TOO_MUCH_DATA);
         }
         Ok(())
     })?;
-    Ok(Reply::Array(keys))
+    Ok(Reply::Array(names))
 }
 
-pub(super) fn size(store: &Store, _: &[&[u8]]) -> Outcome {
-    Ok(Reply::Integer(count(store)?.0 as i64))
+/// Runs `RANDOMKEY`, which picks among the keys that follow a random point.
+pub(super) fn random_key(client: &Client, _: &[&[u8]]) -> Outcome {
+    let (prefix, random) = (client.database.prefix(), random_bits());
+    for mut cursor in [cursors::at(random as u32), 0] {
+        loop {
+            let keys;
+            (keys, cursor) = scan_page(&client.service, &prefix, cursor, None)?;
+            let mut names: Vec<Reply> = keys
+                .iter()
+                .filter_map(|key| matching_name(client.database, b"*", key))
+                .collect();
+            if !names.is_empty() {
+                return Ok(names.swap_remove((random >> 32) as usize % names.len()));
+            }
+            if cursor == 0 {
+                break;
+            }
+        }
+    }
+    Ok(Reply::Nil)
 }
 
-/// Returns the number of keys, and how many of them expire.
-pub(super) fn count(store: &Store) -> Result<(usize, usize), Reply> {
-    let (mut keys, mut expiring) = (0, 0);
+pub(super) fn size(client: &Client, _: &[&[u8]]) -> Outcome {
+    Ok(Reply::Integer(
+        count(&client.service.store)?[client.database.number()].keys,
+    ))
+}
+
+/// Counts the keys of each database. That takes a scan only while the cluster has an older member.
+pub(super) fn count(store: &Store) -> Result<[Count; DATABASES], Reply> {
+    if store.require_databases().is_ok() {
+        return Ok(store.count_keys(Instant::now() + OPERATION_TIMEOUT)?);
+    }
+    let mut counts = [Count::default(); DATABASES];
     walk(store, b"", &mut |part| {
-        keys += part.len();
-        expiring += part.iter().filter(|key| key.expires_at.is_some()).count();
+        for listed in part {
+            if let Some(database) = Database::of(&listed.key) {
+                counts[database.number()].add(Count::of_value(listed.expires_at, 1));
+            }
+        }
         Ok(())
     })?;
-    Ok((keys, expiring))
+    Ok(counts)
 }
 
-/// Runs `FLUSHDB` or `FLUSHALL`. The keys are gone when the reply arrives, even with `ASYNC`.
-pub(super) fn flush(store: &Store, arguments: &[&[u8]]) -> Outcome {
+pub(super) fn flush_database(client: &Client, arguments: &[&[u8]]) -> Outcome {
+    flush(&client.service.store, Some(client.database), arguments)
+}
+
+pub(super) fn flush_all(client: &Client, arguments: &[&[u8]]) -> Outcome {
+    flush(&client.service.store, None, arguments)
+}
+
+/// Empties one database, or all. The keys are gone when the reply arrives, even with `ASYNC`.
+fn flush(store: &Store, database: Option<Database>, arguments: &[&[u8]]) -> Outcome {
     if !is_flush_mode(arguments) {
         return Err(SYNTAX_ERROR);
     }
@@ -106,13 +197,18 @@ pub(super) fn flush(store: &Store, arguments: &[&[u8]]) -> Outcome {
         id: WriteId::UNASSIGNED,
     };
     let mut has_begun = false;
-    let flushed = walk(store, b"", &mut |part| {
-        has_begun |= !part.is_empty();
-        for result in store.write_all(part.into_iter().map(deletion).collect()) {
-            result?;
-        }
-        Ok(())
-    });
+    let flushed = walk(
+        store,
+        &database.unwrap_or_default().prefix(),
+        &mut |mut part| {
+            part.retain(|listed| database.is_none() || Database::of(&listed.key) == database);
+            has_begun |= !part.is_empty();
+            for result in store.write_all(part.into_iter().map(deletion).collect()) {
+                result?;
+            }
+            Ok(())
+        },
+    );
     match flushed {
         Err(Reply::Error(why)) if has_begun => Err(Reply::Error(
             format!("PARTIAL some keys may not have been deleted: {why}").into(),
@@ -121,16 +217,7 @@ pub(super) fn flush(store: &Store, arguments: &[&[u8]]) -> Outcome {
     }
 }
 
-/// Returns true if these are valid arguments for a command that flushes something.
-pub(super) fn is_flush_mode(arguments: &[&[u8]]) -> bool {
-    match arguments {
-        [] => true,
-        [mode] => is(mode, "sync") || is(mode, "async"),
-        _ => false,
-    }
-}
-
-/// Passes all keys that start with `prefix` to `visit`, a part at a time.
+/// Passes all keys that start with `prefix` to `visit`, a part at a time. An empty prefix covers all databases.
 fn walk(
     store: &Store,
     prefix: &[u8],
@@ -139,7 +226,7 @@ fn walk(
     if store.has_index_for(prefix) {
         let mut next = Some(Vec::new());
         while let Some(cursor) = next {
-            let page = store.list_sorted(prefix, &cursor, SORTED_PAGE)?;
+            let page = store.list_sorted(prefix, &cursor, SORTED_PAGE as i32)?;
             next = page.cursor;
             visit(page.keys)?;
         }
@@ -152,14 +239,4 @@ fn walk(
         visit(part)?;
     }
     Ok(())
-}
-
-pub(super) fn checked(pattern: &[u8]) -> Result<&[u8], Reply> {
-    if pattern.len() > glob::MAX_PATTERN {
-        let max = glob::MAX_PATTERN;
-        return Err(Reply::failure(format!(
-            "a pattern may have at most {max} bytes"
-        )));
-    }
-    Ok(pattern)
 }

@@ -12,7 +12,7 @@ pub(super) struct Mailbox<T> {
 }
 
 struct State<T> {
-    /// At most one for each connection.
+    /// At most a few for each connection.
     messages: Vec<T>,
     is_asleep: bool,
 }

@@ -1,71 +1,113 @@
 //! The Redis port of a store node: RESP2, RESP3, inline commands and pipelines.
 //!
-//! This module lies above the store. It uses only the operations in `store::access`, and knows nothing about
-//! replication. Most commands are a pure function from a key's entry to a new entry and a reply, which `batch`
-//! runs by a read and a conditional write. Plain reads, writes and increments go to the store directly.
+//! This module lies above the store. It uses only `store::access` and `store::bus`, and knows nothing about
+//! replication. Most commands, and all scripts and transactions, are a function from a key's entry to a new entry and
+//! a reply. The `updater` runs them by a read and a conditional write. Plain reads, writes and increments go to the
+//! store directly.
 //!
 //! A file uses only the files in the rows below its own.
 //!
 //! | file | job |
 //! |---|---|
 //! | `event_loop` | Gives many connections their turns, and starts their reads and writes together. |
-//! | `mailbox`, `workers` | Bring messages to an event loop, and run the jobs that may block. |
 //! | `connection` | Reads and writes a socket, and decides when to close it. |
-//! | `session` | Routes each command, and collects the commands of a pipeline into batches. |
-//! | `transaction` | Queues the commands between `MULTI` and `EXEC`, and confines them to one key. |
+//! | `session` | Routes each command of a connection. |
+//! | `pipeline`, `transaction` | Collect consecutive commands, and the commands between `MULTI` and `EXEC`. |
+//! | `batch`, `exec` | Run a connection's tasks in the order of each key, and split a transaction by its keys. |
+//! | `updater` | Runs the tasks of all connections that must read a key before they write it. |
+//! | `group` | Combines the tasks that wait for one key into one write. |
+//! | `evaluation` | Applies a task to a key's entry. |
+//! | `script_host` | Runs the commands that a script calls. |
 //! | `commands` | Lists the commands with their arguments and handlers. |
-//! | `client`, `info`, `keyspace` | Answer the commands about the connection, the server, and all keys. |
-//! | `batch` | Runs operations on the store, in the order of each key's commands. |
+//! | `info`, `keyspace`, `pubsub`, `scripting` | Answer the commands about the server, all keys, channels and scripts. |
+//! | `client`, `service` | Hold the settings of a connection, and what all connections share. |
+//! | `need`, `task` | Define what a connection waits for, and what can happen to a key at one instant. |
+//! | `hub`, `cursors`, `script_cache`, `interpreters` | Hold subscriptions, `SCAN` positions, scripts and Lua states. |
 //! | `syntax`, `writes` | Turn the arguments of a command into operations, and operations into writes. |
-//! | `operation` | Applies an operation to a key's entry. |
+//! | `operation`, `lua` | Apply an operation to a key's entry, and run a script in a sandbox. |
 //! | `input`, `output` | Buffer requests and replies. |
+//! | `mailbox`, `workers`, `recent` | Bring messages to an event loop, run jobs that may block, and cache. |
 //! | `request`, `reply`, `float`, `glob`, `password` | Parse and encode, without any I/O. |
 
 mod batch;
 mod client;
 mod commands;
 mod connection;
+mod cursors;
+mod evaluation;
 mod event_loop;
+mod exec;
 mod float;
 mod glob;
+mod group;
+mod hub;
 mod info;
 mod input;
+mod interpreters;
 mod keyspace;
+mod lua;
 mod mailbox;
+mod need;
 mod operation;
 mod output;
 mod password;
+mod pipeline;
+mod pubsub;
+mod recent;
 mod reply;
 pub mod request;
+mod script_cache;
+mod script_host;
+mod scripting;
+mod service;
 mod session;
 mod syntax;
+mod task;
 mod transaction;
+mod updater;
 mod workers;
 mod writes;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::time::Duration;
 
 use log::info;
 
+use self::connection::{Connection, NO_TIMEOUT};
 pub(crate) use self::password::Password;
-use self::{client::Service, connection::Connection, event_loop::Message, mailbox::Mailbox};
+pub(crate) use self::service::{Settings, Transactions};
+use self::{event_loop::Message, mailbox::Mailbox, service::Service, updater::Updater};
 use crate::base::error::Error;
 use crate::rpc::limits::ServerLimits;
 use crate::rpc::server::Server;
 use crate::rpc::tls::identity::Identity;
 use crate::store::thrift_port::StoreHandler;
-use crate::sys::{Instant, processors, thread};
+use crate::sys::{processors, thread};
 
 /// The most event loops of a port.
 const MAX_LOOPS: usize = 8;
+
+/// Adapts the limits of a node's Thrift port to what Redis clients expect. `idle_timeout` is the operator's, if any.
+pub(crate) fn port_limits(node: &ServerLimits, idle_timeout: Option<Duration>) -> ServerLimits {
+    let is_lowered = node.max_message < ServerLimits::default().max_message;
+    ServerLimits {
+        idle_timeout: idle_timeout.unwrap_or(NO_TIMEOUT),
+        max_message: if is_lowered {
+            node.max_message
+        } else {
+            reply::MAX_WORKING_BYTES
+        },
+        ..node.clone()
+    }
+}
 
 /// A bound Redis port.
 pub(crate) struct RedisServer {
     server: Server,
     address: SocketAddr,
-    password: Option<Password>,
+    settings: Settings,
 }
 
 impl RedisServer {
@@ -77,7 +119,7 @@ impl RedisServer {
         address: SocketAddr,
         limits: ServerLimits,
         identity: Option<Identity>,
-        password: Option<Password>,
+        settings: Settings,
     ) -> Result<RedisServer, Error> {
         let scheme = if identity.is_some() {
             "rediss"
@@ -91,7 +133,7 @@ impl RedisServer {
         Ok(RedisServer {
             server,
             address,
-            password,
+            settings,
         })
     }
 
@@ -107,17 +149,11 @@ impl RedisServer {
         let (server, endpoint) = (self.server, store.local_node().endpoint());
         let (handle, shutdown) = (server.handle(), endpoint.shutdown().clone());
         endpoint.redis_server.get_or_init(|| handle.clone());
-        let service = Arc::new(Service {
-            store,
-            password: self.password,
-            port: self.address.port(),
-            server: handle.clone(),
-            started: Instant::now(),
-            last_client_id: AtomicI64::new(0),
-        });
+        let service = Service::new(store, self.settings, self.address.port(), handle.clone());
+        let updater = Updater::start(&service).map_err(Error::Io)?;
         // The other half of the processors is left to the store.
         let loops =
-            (0..(processors() / 2).clamp(1, MAX_LOOPS)).map(|_| event_loop::start(&service));
+            (0..(processors() / 2).clamp(1, MAX_LOOPS)).map(|_| event_loop::start(&updater));
         let loops = loops.collect::<Result<_, _>>().map_err(Error::Io)?;
         let leaving = shutdown.clone();
         let stop = move || {
@@ -127,7 +163,7 @@ impl RedisServer {
         let stopper = thread::Builder::new().name("redis stopper".into());
         stopper.spawn(stop).map_err(Error::Io)?;
         let serving = thread::Builder::new().name("redis".into());
-        let serving = serving.spawn(move || serve(server, service, loops));
+        let serving = serving.spawn(move || serve(server, updater, loops));
         let serving = serving.map_err(Error::Io)?;
         let result = run_node();
         shutdown.request();
@@ -138,10 +174,10 @@ impl RedisServer {
 }
 
 /// Deals the server's connections out to the event loops until the server has stopped, and then stops the loops.
-fn serve(server: Server, service: Arc<Service>, loops: Arc<[Arc<Mailbox<Message>>]>) {
-    let (mailboxes, count) = (loops.clone(), AtomicUsize::new(0));
+fn serve(server: Server, updater: Arc<Updater>, loops: Arc<[Arc<Mailbox<Message>>]>) {
+    let (shared, mailboxes, count) = (updater.clone(), loops.clone(), AtomicUsize::new(0));
     server.accept_all(move |accepted| {
-        if let Some(connection) = Connection::open(accepted, &service) {
+        if let Some(connection) = Connection::open(accepted, &shared) {
             let next = count.fetch_add(1, Relaxed) % mailboxes.len();
             mailboxes[next].post(Message::Accepted(Box::new(connection)));
         }
@@ -149,4 +185,5 @@ fn serve(server: Server, service: Arc<Service>, loops: Arc<[Arc<Mailbox<Message>
     for mailbox in loops.iter() {
         mailbox.post(Message::Stop);
     }
+    updater.stop();
 }

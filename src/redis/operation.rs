@@ -4,9 +4,7 @@
 use std::ops::Range;
 
 use super::float::Float;
-use super::reply::{
-    MAX_WORKING_BYTES, NOT_AN_INTEGER, OK, OVERFLOW, Outcome, Reply, TOO_MUCH_DATA,
-};
+use super::reply::{NOT_AN_INTEGER, OK, OVERFLOW, Outcome, Reply};
 use crate::protocol::updates::parse_number;
 use crate::store::{Entry, Value};
 
@@ -38,19 +36,12 @@ pub(super) enum Operation {
     IncrementFloat(Float),
     Expire(Expiry, ExpireIf),
     Persist,
-    /// Applies all operations as one, if the key still has the watched version.
-    Transaction(Vec<Operation>, Option<i64>),
 }
 
 impl Operation {
-    /// Returns about the most bytes that the operation copies or compares in a value of `length` bytes. Raises
-    /// `length` if the value may grow.
-    pub fn cost(&self, length: &mut usize) -> usize {
+    /// Returns about the most bytes that the operation copies or compares in a value of `length` bytes.
+    pub fn cost(&self, length: usize) -> usize {
         let end = match self {
-            Operation::Transaction(operations, _) => {
-                let costs = operations.iter().map(|operation| operation.cost(length));
-                return costs.fold(0, usize::saturating_add);
-            }
             Operation::Set(set) => set.value.len(),
             Operation::Append(tail) => length.saturating_add(tail.len()),
             Operation::SetRange(offset, part) => offset.saturating_add(part.len()),
@@ -61,8 +52,32 @@ impl Operation {
             | Operation::IncrementFloat(_) => 0,
             _ => return 0,
         };
-        *length = end.max(*length);
-        *length
+        end.max(length)
+    }
+
+    /// Returns true if the operation never changes its key.
+    pub fn only_reads(&self) -> bool {
+        matches!(
+            self,
+            Operation::Get
+                | Operation::Exists
+                | Operation::Type
+                | Operation::Length
+                | Operation::Version
+                | Operation::GetRange(..)
+                | Operation::GetBit(_)
+                | Operation::Expiry(_)
+        )
+    }
+
+    /// Returns true if the operation counts as a hit or a miss.
+    fn is_lookup(&self) -> bool {
+        match self {
+            Operation::Version => false,
+            Operation::GetDelete | Operation::GetExpiring(_) => true,
+            Operation::Set(set) => set.reply == SetReply::OldValue,
+            _ => self.only_reads(),
+        }
     }
 
     /// Returns true if the operation may give the value an expiry.
@@ -195,10 +210,12 @@ pub(super) struct State {
     pub is_changed: bool,
     /// The total size of the values that the operations have computed.
     pub computed_bytes: usize,
+    pub hits: u64,
+    pub misses: u64,
     /// The version of the entry that was read, which may be a tombstone.
     version: i64,
     /// The instant at which all operations take effect.
-    now: i64,
+    pub now: i64,
     max_value: usize,
 }
 
@@ -211,13 +228,29 @@ impl State {
             value: entry.value,
             is_changed: false,
             computed_bytes: 0,
+            hits: 0,
+            misses: 0,
             now,
             max_value,
         }
     }
 
+    /// Returns the length of the value, or 0 if there is none.
+    pub fn len(&self) -> usize {
+        self.value.as_ref().map_or(0, |value| value.len())
+    }
+
+    /// Returns true if this is still the entry with that version.
+    pub fn has_version(&self, version: i64) -> bool {
+        self.version == version && !self.is_changed
+    }
+
     /// Applies an operation and returns its reply. An operation that fails changes nothing.
     pub fn apply(&mut self, operation: &Operation) -> Reply {
+        if operation.is_lookup() {
+            self.hits += u64::from(self.value.is_some());
+            self.misses += u64::from(self.value.is_none());
+        }
         self.try_apply(operation).unwrap_or_else(|error| error)
     }
 
@@ -278,26 +311,7 @@ impl State {
                 self.set_expiry(Expiry::Never);
                 flag(had_expiry)
             }
-            Operation::Transaction(ref operations, watched) => {
-                self.transact(operations, watched)?
-            }
         })
-    }
-
-    fn transact(&mut self, operations: &[Operation], watched: Option<i64>) -> Outcome {
-        if watched.is_some_and(|version| version != self.version) {
-            return Ok(Reply::NilArray);
-        }
-        let (mut state, mut replies) = (self.clone(), Vec::with_capacity(operations.len()));
-        for operation in operations {
-            replies.push(state.apply(operation));
-            // The replies can keep every intermediate value in memory.
-            if state.computed_bytes > MAX_WORKING_BYTES {
-                return Err(TOO_MUCH_DATA);
-            }
-        }
-        *self = state;
-        Ok(Reply::Array(replies))
     }
 
     /// Writes the value if the condition is met, and returns whether it is.

@@ -5,11 +5,11 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::reply::{Reply, Resp, Sink};
+use super::reply::{Reply, Resp, Sink, put_items};
 use crate::rpc::method_times::{MethodTimes, Times};
 use crate::store::Value;
 
-/// No further command is started while this many bytes of replies are waiting.
+/// The output is full once more bytes than this are waiting.
 pub(super) const BUFFER: usize = 64 * 1024;
 
 /// The largest buffer that a connection keeps while it is empty.
@@ -27,6 +27,8 @@ pub(super) struct Output {
     sent: usize,
     /// What follows the buffer.
     overflow: VecDeque<Part>,
+    /// The number of bytes that have not been sent.
+    length: usize,
     tallies: Vec<Tally>,
 }
 
@@ -48,6 +50,26 @@ impl Output {
     /// Adds the reply to the command with this name.
     pub fn reply(&mut self, name: &'static str, reply: &Reply, resp: Resp) {
         reply.encode(resp, self);
+        self.tally(name).failed += u64::from(reply.is_error());
+    }
+
+    /// Adds a message for a subscriber, or the confirmation of a subscription.
+    pub fn push(&mut self, items: &[Reply], resp: Resp) {
+        put_items(
+            if resp == Resp::Two { b'*' } else { b'>' },
+            items,
+            resp,
+            self,
+        );
+    }
+
+    /// Counts a command that has been answered by pushes.
+    pub fn count(&mut self, name: &'static str) {
+        self.tally(name);
+    }
+
+    /// Counts a command, and returns its tally.
+    fn tally(&mut self, name: &'static str) -> &mut Tally {
         let known = self.tallies.iter().position(|tally| tally.name == name);
         let index = known.unwrap_or(self.tallies.len());
         if known.is_none() {
@@ -59,7 +81,7 @@ impl Output {
             });
         }
         self.tallies[index].commands += 1;
-        self.tallies[index].failed += u64::from(reply.is_error());
+        &mut self.tallies[index]
     }
 
     /// Records that the commands that were answered since the last call have each taken `time`.
@@ -69,6 +91,10 @@ impl Output {
             times.record(time, tally.commands, tally.failed);
             (tally.commands, tally.failed) = (0, 0);
         }
+    }
+
+    pub fn len(&self) -> usize {
+        self.length
     }
 
     pub fn is_empty(&self) -> bool {
@@ -97,6 +123,7 @@ impl Output {
 
     /// Removes the first `count` of the [next bytes](Output::next_bytes).
     pub fn consume(&mut self, count: usize) {
+        self.length -= count;
         match self.overflow.front_mut() {
             Some(Part::Stored(_, range)) if self.buffer.is_empty() => range.start += count,
             _ => self.sent += count,
@@ -129,6 +156,7 @@ impl Part {
 
 impl Sink for Output {
     fn put(&mut self, bytes: &[u8]) {
+        self.length += bytes.len();
         if self.has_room_for(bytes.len()) {
             return self.buffer.extend_from_slice(bytes);
         }
@@ -146,6 +174,7 @@ impl Sink for Output {
         if range.len() <= SHORT_VALUE || self.has_room_for(range.len()) {
             return self.put(&value[range]);
         }
+        self.length += range.len();
         self.overflow.push_back(Part::Stored(value.clone(), range));
     }
 }

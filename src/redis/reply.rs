@@ -6,7 +6,10 @@ use std::ops::Range;
 use crate::base::refusal::{RefusalKind, StoreError};
 use crate::store::Value;
 
-/// The most bytes that one batch, transaction or listing may read or compute.
+/// A round takes no further keys or tasks once it has read or computed this many bytes.
+pub(super) const BYTES_PER_ROUND: usize = 64 * 1024 * 1024;
+
+/// The most bytes that the reply to one command may keep in memory.
 pub(super) const MAX_WORKING_BYTES: usize = 512 * 1024 * 1024;
 
 /// The most bytes of a client's argument that an error message repeats.
@@ -202,7 +205,7 @@ fn put_line(marker: u8, text: &str, sink: &mut impl Sink) {
     sink.put(b"\r\n");
 }
 
-fn put_items(marker: u8, items: &[Reply], resp: Resp, sink: &mut impl Sink) {
+pub(super) fn put_items(marker: u8, items: &[Reply], resp: Resp, sink: &mut impl Sink) {
     put_number(marker, items.len() as i64, sink);
     for item in items {
         item.encode(resp, sink);

@@ -10,7 +10,7 @@ use memchr::memchr;
 use crate::protocol::updates::parse_number;
 
 /// The most arguments in one request, including the command's name.
-pub const MAX_ARGUMENTS: usize = 256 * 1024;
+pub const MAX_ARGUMENTS: usize = 4 * 1024 * 1024;
 
 /// Requests with up to this many arguments are handled without allocating a list of them.
 pub(super) const FEW_ARGUMENTS: usize = 8;
@@ -264,7 +264,7 @@ mod tests {
     fn a_bad_request_is_refused_as_soon_as_that_is_certain() {
         for (text, error) in [
             ("*x\r\n", ProtocolError::ArrayLength),
-            ("*262145\r\n", ProtocolError::ArrayLength),
+            ("*4194305\r\n", ProtocolError::ArrayLength),
             (&format!("*{}", "1".repeat(22)), ProtocolError::ArrayLength),
             ("*1\r\n:", ProtocolError::NotBulk(b':')),
             ("*1\r\n$-1\r\n", ProtocolError::BulkLength),

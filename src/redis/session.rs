@@ -4,25 +4,28 @@
 //! for that batch. A `GET` that this node can answer at once needs no batch.
 
 use std::mem;
+use std::sync::Arc;
 
-use super::batch::{Answer, Batch, Effort, Need, TURN_BYTES};
+use super::batch::Batch;
 use super::client::Client;
 use super::commands::{self, Command, Handler, Verb};
+use super::exec::Exec;
 use super::input::Input;
+use super::need::{Answer, Effort, Need, TURN_BYTES};
 use super::operation::Operation;
 use super::output::Output;
+use super::pipeline::{Handled, MAX_PIPELINE, Pipeline};
+use super::pubsub;
 use super::reply::{OK, Reply};
 use super::request::ProtocolError;
-use super::syntax::{KeyOperation, is};
-use super::transaction::{Exec, Transaction};
+use super::syntax::is;
+use super::task::{KeyTask, Task};
+use super::transaction::Transaction;
+use super::updater::Updater;
 use crate::protocol::placement::KeyBytes;
 use crate::rpc::server_state::Closing;
 use crate::rpc::stats::CloseReason;
 use crate::store::store::Store;
-use crate::sys::thread;
-
-/// A batch is run once it has this many operations. A request with more words needs a worker.
-const MAX_BATCH: usize = 1024;
 
 /// The largest request of a client that has not authenticated, in bytes.
 const MAX_ANONYMOUS_REQUEST: usize = 16 * 1024;
@@ -30,26 +33,12 @@ const MAX_ANONYMOUS_REQUEST: usize = 16 * 1024;
 /// The name under which the metrics count the commands that do not exist.
 const UNKNOWN: &str = "other";
 
-/// The commands that wait to be run as a batch.
-#[derive(Default)]
-struct Pipeline {
-    /// Each command with the number of its operations.
-    commands: Vec<(&'static Command, usize)>,
-    operations: Vec<KeyOperation>,
-}
-
 /// The commands that wait for the replies of a batch.
 enum Purpose {
-    Pipeline(Vec<(&'static Command, usize)>),
+    Pipeline(Pipeline),
     Watch(KeyBytes),
-    Exec(Exec),
-}
-
-/// What has become of a request. Unless it is taken, it stays in the input.
-enum Handled {
-    Taken,
-    AfterPipeline,
-    NeedsWorker,
+    /// A transaction with this many tasks.
+    Exec(Exec, usize),
 }
 
 /// The state of one connection's commands.
@@ -58,7 +47,8 @@ pub(super) struct Session {
     pub output: Output,
     /// Set once no further request will be handled. The replies so far should still be sent.
     pub end: Option<Result<(), Closing>>,
-    transaction: Transaction,
+    pub transaction: Transaction,
+    updater: Arc<Updater>,
     pipeline: Pipeline,
     running: Option<Box<(Batch, Purpose)>>,
     max_message: usize,
@@ -66,9 +56,10 @@ pub(super) struct Session {
 
 impl Session {
     /// Creates a session whose requests and transactions may have up to `max_message` bytes.
-    pub fn new(client: Client, max_message: usize) -> Session {
+    pub fn new(client: Client, updater: Arc<Updater>, max_message: usize) -> Session {
         Session {
             client,
+            updater,
             output: Output::default(),
             end: None,
             transaction: Transaction::default(),
@@ -83,31 +74,51 @@ impl Session {
         self.running.is_some()
     }
 
-    /// Handles requests from `input`, up to the end of one batch. Returns what is needed to get there, if anything.
+    /// Returns true if the replies that wait leave room for more. Many clients send a whole pipeline before they read.
+    /// Something must then pile up, and this keeps the replies from taking more memory than the requests that wait.
+    pub fn has_room(&self, input: &Input) -> bool {
+        !self.output.is_full() || self.output.len() < input.len()
+    }
+
+    /// Handles requests from `input`, until one batch has replies. Returns what is needed to get there, if anything.
     pub fn advance(&mut self, input: &mut Input, effort: Effort) -> Option<Need> {
         if let Some(need) = self.take_requests(input, effort) {
             return Some(need);
         }
-        if !self.pipeline.commands.is_empty() {
-            let pipeline = mem::take(&mut self.pipeline);
-            self.start(pipeline.operations, Purpose::Pipeline(pipeline.commands));
+        if !self.pipeline.publications.is_empty() {
+            return Some(Need::Publish(mem::take(&mut self.pipeline.publications)));
         }
-        let (batch, _) = self.running.as_deref_mut()?;
-        if let Some(need) = batch.advance(&self.client.service.store, effort) {
-            return Some(need);
+        if !self.pipeline.is_empty() {
+            let mut pipeline = mem::take(&mut self.pipeline);
+            self.start(mem::take(&mut pipeline.tasks), Purpose::Pipeline(pipeline));
         }
-        let (batch, purpose) = *self.running.take()?;
-        self.answer_batch(batch.into_replies(), purpose);
-        None
+        let has_room = self.has_room(input);
+        let (batch, purpose) = self.running.as_deref_mut()?;
+        let count = match purpose {
+            Purpose::Pipeline(_) if !has_room => return None,
+            Purpose::Pipeline(pipeline) => pipeline.next_count(),
+            Purpose::Watch(_) => 1,
+            Purpose::Exec(_, count) => *count,
+        };
+        let need = batch.advance(&self.client.service, effort, count);
+        if need.is_none() {
+            self.answer_batch(count);
+        }
+        need
     }
 
     /// Takes the answer to the last need.
     pub fn accept(&mut self, answer: Answer) {
+        if let Answer::Published(answers) = answer {
+            return self
+                .pipeline
+                .answer_publications(answers, &self.client, &mut self.output);
+        }
         let (batch, _) = self
             .running
             .as_deref_mut()
             .expect("only a batch calls the store");
-        batch.accept(answer);
+        batch.accept(&self.client.service, answer);
     }
 
     /// Meets `need` on this thread, and then all further needs up to the end of the batch. Blocks.
@@ -119,7 +130,10 @@ impl Session {
                     self.accept(Answer::Read(self.store().read_some(&keys, deadline)))
                 }
                 Need::Write(writes) => self.accept(Answer::Written(self.store().write_all(writes))),
-                Need::Pause(time) => thread::sleep(time),
+                Need::Update(jobs) => self.accept(Answer::Updated(self.updater.run_jobs(jobs))),
+                Need::Publish(messages) => {
+                    return self.accept(Answer::Published(self.store().bus.send(messages).wait()));
+                }
                 Need::Worker => (),
             }
             next = self.advance(input, Effort::Unlimited);
@@ -135,20 +149,20 @@ impl Session {
         let mut bytes = 0;
         while !self.is_busy()
             && self.end.is_none()
-            && !self.output.is_full()
+            && self.has_room(input)
             && bytes < TURN_BYTES
-            && self.pipeline.operations.len() < MAX_BATCH
+            && !self.pipeline.is_full()
         {
             let length = match input.peek(self.max_request())? {
                 Ok(length) => length,
                 Err(error) => {
-                    if self.pipeline.commands.is_empty() {
+                    if self.pipeline.is_empty() {
                         self.end_with(error);
                     }
                     break;
                 }
             };
-            let is_large = length > TURN_BYTES || input.word_count() > MAX_BATCH;
+            let is_large = length > TURN_BYTES || input.word_count() > MAX_PIPELINE;
             if is_large && effort == Effort::Brief {
                 return Some(Need::Worker);
             }
@@ -195,25 +209,38 @@ impl Session {
             self.pipeline = Pipeline::default();
             return Handled::Taken;
         }
+        let counted_as = command.map_or(UNKNOWN, |command| command.name);
+        if !self.client.is_authenticated
+            && !["auth", "hello", "quit", "reset"].contains(&counted_as)
+        {
+            return self.refuse(counted_as, &Reply::error("NOAUTH Authentication required."));
+        }
         let Some(command) = command else {
             return self.refuse(UNKNOWN, &commands::unknown(name, arguments));
         };
         if let Err(refusal) = self.admit(command, arguments) {
             return self.refuse(command.name, &refusal);
         }
-        if matches!(command.handler, Handler::Key(..) | Handler::Keys(_))
-            && !self.transaction.has_begun()
-        {
-            return self.add(command, arguments);
+        match command.handler {
+            _ if self.transaction.has_begun() => (),
+            Handler::Publish(_) | Handler::Subscribe(_)
+                if effort == Effort::Brief && !self.store().bus.is_connected() =>
+            {
+                return Handled::NeedsWorker;
+            }
+            Handler::Key(..) | Handler::Keys(_) | Handler::Script(_) | Handler::Publish(_) => {
+                return self.add(command, arguments, effort);
+            }
+            _ => (),
         }
-        if !self.pipeline.commands.is_empty() {
+        if !self.pipeline.is_empty() {
             return Handled::AfterPipeline;
         }
         let is_slow = command.is_slow() || (command.name == "exec" && self.transaction.is_slow());
         if is_slow && effort == Effort::Brief {
             return Handled::NeedsWorker;
         }
-        if let Ok(Some(reply)) | Err(reply) = self.execute(command, arguments) {
+        if let Ok(Some(reply)) | Err(reply) = self.execute(command, arguments, effort) {
             self.answer(command.name, &reply);
         }
         Handled::Taken
@@ -221,7 +248,7 @@ impl Session {
 
     /// Answers a command that cannot run, unless the replies to earlier commands must come first.
     fn refuse(&mut self, name: &'static str, error: &Reply) -> Handled {
-        if !self.pipeline.commands.is_empty() {
+        if !self.pipeline.is_empty() {
             return Handled::AfterPipeline;
         }
         self.transaction.fail();
@@ -235,76 +262,83 @@ impl Session {
 
     /// Checks that a command may run with these arguments.
     fn admit(&mut self, command: &Command, arguments: &[&[u8]]) -> Result<(), Reply> {
-        if !command.accepts(arguments.len()) {
-            if command.name == "exec" {
-                self.transaction = Transaction::default();
-                return Err(Reply::error(
-                    "EXECABORT Transaction discarded because of: wrong number of arguments for 'exec' command",
-                ));
-            }
-            return Err(Reply::wrong_arity(command.name));
+        if command.name == "exec" && !arguments.is_empty() {
+            self.transaction = Transaction::default();
+            return Err(Reply::error(
+                "EXECABORT Transaction discarded because of: wrong number of arguments for 'exec' command",
+            ));
         }
-        if !self.client.is_authenticated
-            && !["auth", "hello", "quit", "reset"].contains(&command.name)
+        command.check(arguments)?;
+        if self.client.only_listens()
+            && !matches!(
+                command.handler,
+                Handler::Subscribe(_) | Handler::Unsubscribe(_)
+            )
+            && !["ping", "quit", "reset"].contains(&command.name)
         {
-            return Err(Reply::error("NOAUTH Authentication required."));
+            return Err(Reply::failure(format!(
+                "Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this \
+                 context",
+                command.name
+            )));
         }
         Ok(())
     }
 
-    /// Adds a command on keys to the pipeline, unless it can be answered at once.
-    fn add(&mut self, command: &'static Command, arguments: &[&[u8]]) -> Handled {
+    /// Adds a command to the pipeline, unless it can be answered at once.
+    fn add(&mut self, command: &'static Command, arguments: &[&[u8]], effort: Effort) -> Handled {
         if command.name == "get"
-            && self.pipeline.commands.is_empty()
-            && let Some(value) = self.store().value_at_hand(arguments[0])
+            && self.pipeline.is_empty()
+            && let Some(key) = self.client.database.stored(arguments[0])
+            && let Some(value) = self.store().value_at_hand(&key)
         {
+            self.client.service.statistics.record_read(value.is_some());
             self.answer(command.name, &Reply::value(value));
             return Handled::Taken;
         }
-        match command.plan(
-            arguments,
-            self.store().date(),
-            &mut self.pipeline.operations,
-        ) {
-            Ok(count) => self.pipeline.commands.push((command, count)),
-            Err(error) => return self.refuse(command.name, &error),
-        }
-        Handled::Taken
+        let added = self.pipeline.add(&self.client, command, arguments, effort);
+        added.unwrap_or_else(|error| self.refuse(command.name, &error))
     }
 
-    fn start(&mut self, operations: Vec<KeyOperation>, purpose: Purpose) {
-        self.running = Some(Box::new((Batch::new(operations), purpose)));
+    fn start(&mut self, tasks: Vec<KeyTask>, purpose: Purpose) {
+        self.running = Some(Box::new((Batch::new(tasks), purpose)));
     }
 
-    fn answer_batch(&mut self, mut replies: Vec<Reply>, purpose: Purpose) {
+    /// Answers the commands for which the batch has replies. The first of them has `count` tasks.
+    fn answer_batch(&mut self, count: usize) {
+        let (mut batch, purpose) = *self.running.take().expect("a batch is running");
+        let mut replies =
+            || Vec::from_iter(batch.take(count).expect("the batch has these replies"));
         match purpose {
-            Purpose::Pipeline(commands) => {
-                let mut replies = replies.into_iter();
-                for (command, count) in commands {
-                    self.answer(command.name, &command.combine(&mut replies, count));
+            Purpose::Pipeline(mut pipeline) => {
+                pipeline.answer(&mut batch, &self.client, &mut self.output);
+                if !pipeline.is_empty() {
+                    self.running = Some(Box::new((batch, Purpose::Pipeline(pipeline))));
                 }
             }
             Purpose::Watch(key) => {
-                let reply = self.transaction.end_watch(key, replies.swap_remove(0));
+                let reply = self.transaction.end_watch(key, replies().swap_remove(0));
                 self.answer("watch", &reply);
             }
-            Purpose::Exec(exec) => {
-                let reply = exec.end(replies.pop(), &mut self.client);
+            Purpose::Exec(exec, _) => {
+                let reply = exec.end(replies(), &mut self.client);
                 self.answer("exec", &reply);
             }
         }
     }
 
-    /// Runs or queues a command that does not belong in a pipeline. Returns None if it has started a batch.
+    /// Runs or queues a command that does not belong in a pipeline. Returns None if its reply comes another way.
     fn execute(
         &mut self,
         command: &'static Command,
         arguments: &[&[u8]],
+        effort: Effort,
     ) -> Result<Option<Reply>, Reply> {
         let has_begun = self.transaction.has_begun();
         let outcome = match command.handler {
             Handler::Control(Verb::Quit) => {
                 self.end = Some(Ok(()));
+                self.client.subscriber = None;
                 Ok(OK)
             }
             Handler::Control(Verb::Reset) => {
@@ -317,24 +351,35 @@ impl Session {
                 Err(Reply::failure(format!("{name} without MULTI")))
             }
             Handler::Control(Verb::Exec) => {
-                let now = self.store().date();
-                let (exec, operation) = mem::take(&mut self.transaction).begin_exec(now)?;
-                self.start(Vec::from_iter(operation), Purpose::Exec(exec));
+                let (exec, tasks) =
+                    mem::take(&mut self.transaction).begin_exec(&self.client, effort)?;
+                let purpose = Purpose::Exec(exec, tasks.len());
+                self.start(tasks, purpose);
                 return Ok(None);
             }
-            Handler::Control(Verb::Multi | Verb::Watch) if has_begun => {
+            Handler::Control(Verb::Multi | Verb::Watch)
+            | Handler::Subscribe(_)
+            | Handler::Unsubscribe(_)
+                if has_begun =>
+            {
                 self.transaction.fail();
                 let name = command.name;
                 let message = format!("Command '{name}' not allowed inside a transaction");
                 Err(Reply::failure(message))
             }
             Handler::Control(Verb::Multi) => {
-                self.transaction.begin();
+                self.transaction.begin(self.client.database);
                 Ok(OK)
             }
             Handler::Control(Verb::Watch) => {
-                if let Some(key) = self.transaction.begin_watch(arguments)? {
-                    self.start(vec![(key.clone(), Operation::Version)], Purpose::Watch(key));
+                if let Some(key) = self
+                    .transaction
+                    .begin_watch(self.client.database, arguments)?
+                {
+                    self.start(
+                        vec![(key.clone(), Task::Plain(Operation::Version))],
+                        Purpose::Watch(key),
+                    );
                     return Ok(None);
                 }
                 Ok(OK)
@@ -343,10 +388,32 @@ impl Session {
                 self.transaction = Transaction::default();
                 Ok(OK)
             }
-            Handler::AllKeys(_, run) if !has_begun => run(self.store(), arguments),
-            Handler::Server(run) if !has_begun => run(&mut self.client, arguments),
+            Handler::Subscribe(kind) => {
+                pubsub::subscribe(
+                    &mut self.client,
+                    &mut self.output,
+                    (command.name, kind),
+                    arguments,
+                )?;
+                return Ok(None);
+            }
+            Handler::Unsubscribe(kind) => {
+                pubsub::unsubscribe(
+                    &mut self.client,
+                    &mut self.output,
+                    (command.name, kind),
+                    arguments,
+                );
+                return Ok(None);
+            }
+            Handler::Server(_) if self.client.only_listens() => pubsub::ping(arguments),
+            Handler::AllKeys(_, run) if !has_begun => run(&self.client, arguments),
+            Handler::Server(run) if !has_begun => run(&self.client.service, arguments),
+            Handler::Connection(run) if !has_begun => run(&mut self.client, arguments),
             _ => {
-                let queued = self.transaction.queue(command, arguments, self.max_message);
+                let queued =
+                    self.transaction
+                        .queue(&self.client, command, arguments, self.max_message);
                 queued.inspect_err(|_| self.transaction.fail())
             }
         };

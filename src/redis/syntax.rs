@@ -3,6 +3,7 @@
 use super::float::Float;
 use super::operation::{ExpireIf, Expiry, NOT_A_FLOAT, Operation, Set, SetIf, SetReply, TimeForm};
 use super::reply::{NOT_AN_INTEGER, OK, Reply, SYNTAX_ERROR, quoted};
+use crate::protocol::databases::Database;
 use crate::protocol::placement::KeyBytes;
 use crate::protocol::updates::parse_number;
 use crate::store::Value;
@@ -21,9 +22,6 @@ pub(super) struct Call<'a> {
 /// An operation, or the error reply for invalid arguments.
 pub(super) type Parsed = Result<Operation, Reply>;
 
-/// An operation together with its key.
-pub(super) type KeyOperation = (KeyBytes, Operation);
-
 /// A command that does the same to each of several keys, one key at a time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum EachKey {
@@ -39,15 +37,14 @@ impl EachKey {
         if self == EachKey::Set { 2 } else { 1 }
     }
 
-    /// Returns the operation for the arguments of one key.
-    pub fn operation(self, arguments: &[&[u8]]) -> KeyOperation {
-        let operation = match self {
+    /// Returns the operation for a stored key and the arguments after it.
+    pub fn operation(self, key: &[u8], rest: &[&[u8]]) -> Operation {
+        match self {
             EachKey::Get => Operation::Get,
-            EachKey::Set => Operation::Set(plain_set(arguments[0], arguments[1])),
+            EachKey::Set => Operation::Set(plain_set(key, rest[0])),
             EachKey::Delete => Operation::Delete,
             EachKey::Exists => Operation::Exists,
-        };
-        (KeyBytes::from_slice(arguments[0]), operation)
+        }
     }
 
     /// Combines the replies for the keys into the command's reply.
@@ -95,6 +92,21 @@ pub(super) fn is(argument: &[u8], keyword: &str) -> bool {
 
 pub(super) fn integer(argument: &[u8]) -> Result<i64, Reply> {
     parse_number(argument).ok_or(NOT_AN_INTEGER)
+}
+
+pub(super) fn stored_key(database: Database, key: &[u8]) -> Result<KeyBytes, Reply> {
+    database.stored(key).ok_or(Reply::error(
+        "ERR the key starts with the prefix that is reserved for the databases 1 to 15",
+    ))
+}
+
+/// Returns true if these are valid arguments for a command that flushes something.
+pub(super) fn is_flush_mode(arguments: &[&[u8]]) -> bool {
+    match arguments {
+        [] => true,
+        [mode] => is(mode, "sync") || is(mode, "async"),
+        _ => false,
+    }
 }
 
 fn plain_set(key: &[u8], value: &[u8]) -> Set {

@@ -1,19 +1,31 @@
 //! `Transaction`: the watched key and the queued commands of a connection.
 //!
 //! The store can change one key atomically, so a transaction may touch only one key, including the key that it
-//! watches. All its operations become a single operation on that key.
+//! watches. If the operator agrees, a transaction without `WATCH` may touch more, and is then atomic for each of them.
 
-use super::batch::TURN_BYTES;
-use super::client::Client;
+use super::client::{Client, database_of};
 use super::commands::{Command, Handler};
-use super::operation::Operation;
+use super::exec::{Exec, Queued};
+use super::need::{Effort, TURN_BYTES};
+use super::output::BUFFER;
 use super::reply::{OK, Outcome, Reply};
-use super::syntax::KeyOperation;
+use super::service::Transactions;
+use super::syntax::stored_key;
+use super::task::KeyTask;
+use crate::protocol::databases::Database;
 use crate::protocol::placement::KeyBytes;
 
 const SEVERAL_KEYS: Reply = Reply::error(
-    "CROSSSLOT a transaction can touch only one key, including the key that it watches; send the commands \
-     without MULTI, for example with pipeline(transaction=False) in redis-py",
+    "CROSSSLOT a transaction can touch only one key; start the nodes with --redis-transactions per-key to make it \
+     atomic only for each key, or send the commands without MULTI, as pipeline(transaction=False) does in redis-py",
+);
+const UNWATCHED_KEY: Reply = Reply::error(
+    "CROSSSLOT a transaction with WATCH can watch and touch only one key, even with --redis-transactions per-key; \
+     send the other commands without MULTI, as pipeline(transaction=False) does in redis-py",
+);
+const ALL_KEYS: Reply = Reply::error(
+    "CROSSSLOT a transaction cannot include a command on all keys; send it without MULTI, as \
+     pipeline(transaction=False) does in redis-py",
 );
 
 /// The memory that a queued command or argument takes in addition to its bytes.
@@ -22,12 +34,14 @@ const OVERHEAD: usize = 64;
 /// The state of a connection's transaction. The default is the state without one.
 #[derive(Default)]
 pub(super) struct Transaction {
-    /// The only key that the transaction may touch, once that is decided.
+    /// The first stored key that the transaction watches or touches.
     key: Option<KeyBytes>,
     /// The version that the key had when it was watched.
     watched: Option<i64>,
     /// True if a `WATCH` has failed. A client that pipelines its commands sends the transaction anyway.
     is_unguarded: bool,
+    /// The database that the queued commands leave selected.
+    database: Database,
     stage: Stage,
 }
 
@@ -36,45 +50,17 @@ enum Stage {
     /// There has been no `MULTI`.
     #[default]
     Closed,
-    /// These commands are queued, and take this many bytes.
-    Open(Vec<Queued>, usize),
+    Open(Queue),
     /// A command could not be queued, so `EXEC` will fail.
     Failed,
 }
 
-struct Queued {
-    command: &'static Command,
-    arguments: Vec<Vec<u8>>,
-}
-
-impl Queued {
-    fn arguments(&self) -> Vec<&[u8]> {
-        self.arguments.iter().map(Vec::as_slice).collect()
-    }
-}
-
-/// The commands of a running `EXEC`, each with the number of its operations or with its error.
-pub(super) struct Exec(Vec<(Queued, Result<usize, Reply>)>);
-
-impl Exec {
-    /// Returns the reply to `EXEC`, given the reply to the transaction's operation if it has one.
-    pub fn end(self, reply: Option<Reply>, client: &mut Client) -> Reply {
-        let mut replies = match reply {
-            None => Vec::new().into_iter(),
-            Some(Reply::Array(items)) => items.into_iter(),
-            Some(aborted) => return aborted,
-        };
-        let reply_to = |(queued, count): (Queued, Result<usize, Reply>)| {
-            let outcome = match queued.command.handler {
-                Handler::Server(run) => run(client, &queued.arguments()),
-                // Only `UNWATCH` is ever queued, and `EXEC` ends the watch anyway.
-                Handler::Control(_) => Ok(OK),
-                _ => count.map(|count| queued.command.combine(&mut replies, count)),
-            };
-            outcome.unwrap_or_else(|error| error)
-        };
-        Reply::Array(self.0.into_iter().map(reply_to).collect())
-    }
+#[derive(Default)]
+struct Queue {
+    commands: Vec<Queued>,
+    bytes: usize,
+    /// True if a command may block or compute for long.
+    is_slow: bool,
 }
 
 impl Transaction {
@@ -83,8 +69,9 @@ impl Transaction {
         !matches!(self.stage, Stage::Closed)
     }
 
-    pub fn begin(&mut self) {
-        self.stage = Stage::Open(Vec::new(), 0);
+    pub fn begin(&mut self, database: Database) {
+        self.database = database;
+        self.stage = Stage::Open(Queue::default());
     }
 
     /// Makes `EXEC` fail, if a transaction has begun.
@@ -96,23 +83,27 @@ impl Transaction {
 
     /// Returns true if `EXEC` may block or compute for long.
     pub fn is_slow(&self) -> bool {
-        let Stage::Open(queue, bytes) = &self.stage else {
-            return false;
-        };
-        *bytes > TURN_BYTES || queue.iter().any(|queued| queued.command.is_slow())
+        matches!(&self.stage, Stage::Open(queue) if queue.is_slow || queue.bytes > TURN_BYTES)
     }
 
-    /// Begins `WATCH`. Returns the key whose version is needed, unless it is being watched already.
-    pub fn begin_watch(&mut self, keys: &[&[u8]]) -> Result<Option<KeyBytes>, Reply> {
-        self.check_keys(keys)
+    /// Returns true if a `WATCH` has failed, and the client has no reason to send `UNWATCH` once it knows.
+    pub fn is_only_failed_watch(&self) -> bool {
+        self.is_unguarded && self.watched.is_none() && !self.has_begun()
+    }
+
+    /// Begins `WATCH`. Returns the stored key whose version is needed, unless it is being watched already.
+    pub fn begin_watch(
+        &mut self,
+        database: Database,
+        keys: &[&[u8]],
+    ) -> Result<Option<KeyBytes>, Reply> {
+        let key = self
+            .only_key(database, keys, UNWATCHED_KEY)
             .inspect_err(|_| self.is_unguarded = true)?;
-        Ok(self
-            .watched
-            .is_none()
-            .then(|| KeyBytes::from_slice(keys[0])))
+        Ok(if self.watched.is_none() { key } else { None })
     }
 
-    /// Returns the reply to `WATCH`, given the reply to [`Operation::Version`]. A tombstone's version counts too, so
+    /// Returns the reply to `WATCH`, given the reply to `Operation::Version`. A tombstone's version counts too, so
     /// that a key that is created and deleted again has changed.
     pub fn end_watch(&mut self, key: KeyBytes, version: Reply) -> Reply {
         let Reply::Integer(version) = version else {
@@ -127,38 +118,55 @@ impl Transaction {
     /// Queues a command. The queue may take up to `max_bytes`.
     pub fn queue(
         &mut self,
+        client: &Client,
         command: &'static Command,
         arguments: &[&[u8]],
         max_bytes: usize,
     ) -> Outcome {
-        if matches!(command.handler, Handler::AllKeys(..)) {
-            return Err(SEVERAL_KEYS);
+        let (service, database) = (&client.service, self.database);
+        let is_slow = match command.handler {
+            Handler::AllKeys(..) => return Err(ALL_KEYS),
+            Handler::Publish(_) => true,
+            Handler::Script(eval) => eval.by_sha && service.scripts.get(arguments[0]).is_none(),
+            _ => command.is_slow(),
+        };
+        if self.watched.is_some() {
+            self.only_key(database, &command.keys(arguments), UNWATCHED_KEY)?;
+        } else if service.settings.transactions == Transactions::SingleKey {
+            self.key = self.only_key(database, &command.keys(arguments), SEVERAL_KEYS)?;
         }
-        let keys = command.keys(arguments);
-        self.check_keys(&keys)?;
-        if self.key.is_none() {
-            self.key = keys.first().map(|key| KeyBytes::from_slice(key));
+        if command.name == "select" {
+            self.database = database_of(service, arguments[0]).unwrap_or(database);
         }
-        if let Stage::Open(queue, bytes) = &mut self.stage {
+        if let Stage::Open(queue) = &mut self.stage {
             let sizes = arguments.iter().map(|argument| argument.len() + OVERHEAD);
-            *bytes += OVERHEAD + sizes.sum::<usize>();
+            queue.bytes += OVERHEAD + sizes.sum::<usize>();
             // The reply of a command about the server can be far larger than the command.
-            if matches!(command.handler, Handler::Server(_)) {
-                *bytes += OVERHEAD * OVERHEAD;
+            if command.is_slow() {
+                queue.bytes += BUFFER;
             }
-            if *bytes > max_bytes {
+            if queue.bytes > max_bytes {
                 let message = format!("a transaction may have at most {max_bytes} bytes");
                 return Err(Reply::failure(message));
             }
             let arguments = arguments.iter().map(|argument| argument.to_vec()).collect();
-            queue.push(Queued { command, arguments });
+            queue.commands.push(Queued {
+                command,
+                arguments,
+                database,
+            });
+            queue.is_slow |= is_slow;
         }
         Ok(Reply::status("QUEUED"))
     }
 
-    /// Begins `EXEC` at the date `now`. Returns the transaction's operation too, if it touches a key.
-    pub fn begin_exec(self, now: i64) -> Result<(Exec, Option<KeyOperation>), Reply> {
-        let Stage::Open(queue, _) = self.stage else {
+    /// Begins `EXEC`, and returns the transaction's task for each key.
+    pub fn begin_exec(
+        self,
+        client: &Client,
+        effort: Effort,
+    ) -> Result<(Exec, Vec<KeyTask>), Reply> {
+        let Stage::Open(queue) = self.stage else {
             return Err(Reply::error(
                 "EXECABORT Transaction discarded because of previous errors.",
             ));
@@ -168,23 +176,29 @@ impl Transaction {
                 "EXECABORT Transaction discarded because an earlier WATCH on this connection has failed.",
             ));
         }
-        let (mut operations, mut plans) = (Vec::new(), Vec::new());
-        for queued in queue {
-            let count = queued
-                .command
-                .plan(&queued.arguments(), now, &mut operations);
-            plans.push((queued, count));
-        }
-        let operations = operations.into_iter().map(|(_, operation)| operation);
-        let atomic = Operation::Transaction(operations.collect(), self.watched);
-        Ok((Exec(plans), self.key.map(|key| (key, atomic))))
+        Ok(Exec::begin(
+            client,
+            queue.commands,
+            self.key.zip(self.watched),
+            effort,
+        ))
     }
 
-    fn check_keys(&self, keys: &[&[u8]]) -> Result<(), Reply> {
-        let only = self.key.as_deref().or(keys.first().copied());
-        if keys.iter().any(|key| Some(*key) != only) {
-            return Err(SEVERAL_KEYS);
+    /// Returns the transaction's stored key once it includes `keys`. Fails with `refusal` if there would be several.
+    fn only_key(
+        &self,
+        database: Database,
+        keys: &[&[u8]],
+        refusal: Reply,
+    ) -> Result<Option<KeyBytes>, Reply> {
+        let mut only = self.key.clone();
+        for key in keys {
+            let key = stored_key(database, key)?;
+            if only.as_ref().is_some_and(|only| *only != key) {
+                return Err(refusal);
+            }
+            only = Some(key);
         }
-        Ok(())
+        Ok(only)
     }
 }

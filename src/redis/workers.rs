@@ -1,7 +1,7 @@
 //! `Workers`: threads for the jobs that may block.
 //!
-//! A job never waits for another job, which might be waiting for a failover. If no worker is idle, a new one starts.
-//! Each connection has at most one job, so the limit on connections also limits the workers.
+//! A job should not wait for another job, which might be waiting for a failover. If no worker is idle, a new one
+//! therefore starts, up to a limit.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -17,6 +17,7 @@ const MAX_IDLE_WORKERS: usize = 64;
 
 pub(super) struct Workers<J> {
     work: Box<dyn Fn(J) + Send + Sync>,
+    max_workers: usize,
     /// The lock is held only to add or take a job, or to start a thread.
     queue: Mutex<Queue<J>>,
     added: Condvar,
@@ -24,17 +25,20 @@ pub(super) struct Workers<J> {
 
 struct Queue<J> {
     jobs: VecDeque<J>,
-    /// The workers that are starting or waiting. There are at least as many as jobs.
+    /// The workers that are starting or waiting.
     idle_workers: usize,
+    workers: usize,
 }
 
 impl<J: Send + 'static> Workers<J> {
-    pub fn new(work: impl Fn(J) + Send + Sync + 'static) -> Arc<Workers<J>> {
+    pub fn new(max_workers: usize, work: impl Fn(J) + Send + Sync + 'static) -> Arc<Workers<J>> {
         Arc::new(Workers {
             work: Box::new(work),
+            max_workers,
             queue: Mutex::new(Queue {
                 jobs: VecDeque::new(),
                 idle_workers: 0,
+                workers: 0,
             }),
             added: Condvar::new(),
         })
@@ -43,7 +47,7 @@ impl<J: Send + 'static> Workers<J> {
     /// Runs `job` on another thread, or returns it if no thread can be started.
     pub fn run(self: &Arc<Self>, job: J) -> Result<(), J> {
         let mut queue = self.queue.lock();
-        if queue.jobs.len() == queue.idle_workers {
+        if queue.jobs.len() >= queue.idle_workers && queue.workers < self.max_workers {
             let (workers, thread) = (
                 self.clone(),
                 thread::Builder::new().name("redis worker".into()),
@@ -52,6 +56,7 @@ impl<J: Send + 'static> Workers<J> {
                 return Err(job);
             }
             queue.idle_workers += 1;
+            queue.workers += 1;
         }
         queue.jobs.push_back(job);
         drop(queue);
@@ -68,6 +73,7 @@ impl<J: Send + 'static> Workers<J> {
             }
             queue.idle_workers -= 1;
             let Some(job) = queue.jobs.pop_front() else {
+                queue.workers -= 1;
                 return;
             };
             drop(queue);

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::operation::{ExpireIf, Expiry, Operation, SetIf, SetReply, flag};
 use super::reply::Reply;
-use crate::base::refusal::StoreError;
+use crate::base::refusal::{RefusalKind, StoreError};
 use crate::protocol::lifetime::Lifetime;
 use crate::protocol::request::{Executed, Terms, WriteId};
 use crate::store::Value;
@@ -96,4 +96,9 @@ pub(super) fn client_write(
         terms: Terms { lifetime, ..terms },
         id: WriteId::UNASSIGNED,
     }
+}
+
+/// Returns true if a write has failed because of the cluster's state, and not because of what it wanted to write.
+pub(super) fn is_cluster_fault(error: &StoreError) -> bool {
+    error.may_have_taken_effect() || error.kind() == RefusalKind::Unavailable
 }

@@ -12,7 +12,7 @@ use rustls::ServerConnection;
 
 use crate::rpc::server_state::Connection;
 use crate::rpc::tls::errors::describe;
-use crate::sys::{Event, TcpStream, receive_now, send_now};
+use crate::sys::{Event, TcpStream, keep_alive, receive_now, send_now};
 
 /// Both directions of a connection. An operation that would have to wait returns None.
 pub(crate) struct PolledStream {
@@ -33,6 +33,7 @@ impl PolledStream {
     pub fn new(connection: &Connection, read_timeout: Duration) -> io::Result<PolledStream> {
         connection.tcp.set_nodelay(true)?;
         connection.tcp.set_read_timeout(Some(read_timeout))?;
+        keep_alive(&connection.tcp)?;
         let mut tls = None;
         if let Some(identity) = &connection.server.identity {
             tls = Some(Box::new(identity.server_side()?));
@@ -51,6 +52,11 @@ impl PolledStream {
         self.socket.is_readable = true;
         self.socket.is_writable = true;
         self.socket.has_ended |= event.has_ended;
+    }
+
+    /// Makes the next read look at the socket without waiting, even if no event has been reported.
+    pub fn look_again(&mut self) {
+        (self.socket.is_readable, self.socket.next_read_blocks) = (true, false);
     }
 
     /// Sets whether the next read of the socket waits for bytes, for up to the socket's read timeout. A thread with

@@ -1,6 +1,7 @@
 //! The store's operations in the form that a protocol above the store needs: with typed errors, in batches,
 //! and without blocking where that is possible. All expiry times here are dates in milliseconds since 1970.
 
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use super::rebalance::ReadRoute;
@@ -147,6 +148,11 @@ impl Store {
         let limit = self.storage.limits.memory;
         let limit = (limit != usize::MAX).then_some(limit);
         (self.storage.table.bytes(), limit)
+    }
+
+    /// Returns the number of expired values that this node has set out to delete or replace as their primary.
+    pub(crate) fn expired_values(&self) -> u64 {
+        self.storage.expired.load(Relaxed)
     }
 
     /// Returns the number of live nodes that are sure to hold an acknowledged write of any key.

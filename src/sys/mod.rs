@@ -37,7 +37,7 @@ pub(crate) use simulated::{
     locks::{ArcSwap, Condvar, Condvar as UnfairCondvar, Mutex, Mutex as UnfairMutex},
     mpsc,
     net::{
-        TcpListener, TcpStream, listen, receive_now, reset_on_close, resolve, send_now,
+        TcpListener, TcpStream, keep_alive, listen, receive_now, reset_on_close, resolve, send_now,
         wait_readable,
     },
     poll::Poller,
@@ -46,7 +46,7 @@ pub(crate) use simulated::{
 #[cfg(not(feature = "testing"))]
 pub(crate) use {
     arc_swap::ArcSwap,
-    net::{listen, receive_now, reset_on_close, resolve, send_now, wait_readable},
+    net::{keep_alive, listen, receive_now, reset_on_close, resolve, send_now, wait_readable},
     parking_lot::{Condvar, Mutex},
     poll::Poller,
     std::net::{TcpListener, TcpStream},

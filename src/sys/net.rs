@@ -45,6 +45,17 @@ pub fn receive_now(stream: &TcpStream, buffer: &mut [u8]) -> io::Result<usize> {
     )?)
 }
 
+/// Makes the kernel probe an idle connection, and break it if the peer is gone. On Linux that takes 90 seconds.
+pub fn keep_alive(stream: &TcpStream) -> io::Result<()> {
+    #[cfg(target_os = "linux")]
+    {
+        socket::setsockopt(stream, sockopt::TcpKeepIdle, &60)?;
+        socket::setsockopt(stream, sockopt::TcpKeepInterval, &10)?;
+        socket::setsockopt(stream, sockopt::TcpKeepCount, &3)?;
+    }
+    Ok(socket::setsockopt(stream, sockopt::KeepAlive, &true)?)
+}
+
 /// Makes the kernel reset the connection and discard unsent data when the stream is closed.
 pub fn reset_on_close(stream: &TcpStream) {
     let reset = linger {

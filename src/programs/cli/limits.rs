@@ -36,12 +36,12 @@ pub struct LimitOptions {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     max_connections_per_ip: Option<u32>,
 
-    /// Close a connection that has been idle for this long
+    /// Close a connection that has been idle for this long [default: 600]
     ///
-    /// A new connection is closed after at most 60 seconds if it has not made its first call.
-    #[arg(long, value_name = "SECONDS", default_value_t = ServerLimits::default().idle_timeout.as_secs(),
-        value_parser = clap::value_parser!(u64).range(1..=86_400))]
-    idle_timeout: u64,
+    /// A new connection is closed after at most 60 seconds if it has not made its first call. An authenticated
+    /// Redis client is closed only if you set this option, and a subscriber never is.
+    #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..=86_400))]
+    idle_timeout: Option<u64>,
 
     /// Close a connection if receiving one request or sending one reply stalls for this long
     ///
@@ -64,6 +64,11 @@ impl LimitOptions {
         self.max_message_size as usize
     }
 
+    /// Returns the idle timeout, if the operator has set one.
+    pub(super) fn idle_timeout(&self) -> Option<Duration> {
+        self.idle_timeout.map(Duration::from_secs)
+    }
+
     /// Returns the limits for the node's server. Raises the soft limit on file descriptors if the connections
     /// need more, and lowers the connection limit if that is not possible.
     pub(super) fn server_limits(&self) -> ServerLimits {
@@ -74,7 +79,7 @@ impl LimitOptions {
             max_connections,
             max_per_address: per_ip.unwrap_or(default.max_per_address),
             max_per_loopback: per_ip.unwrap_or(max_connections),
-            idle_timeout: Duration::from_secs(self.idle_timeout),
+            idle_timeout: self.idle_timeout().unwrap_or(default.idle_timeout),
             message_timeout: Duration::from_secs(self.message_timeout),
             max_message: self.max_message(),
             ..default

@@ -7,11 +7,11 @@ use std::{env, fs::File, io::Read};
 
 use clap::Args;
 
-use super::limits::fit_two_ports;
+use super::limits::{LimitOptions, fit_two_ports};
 use super::options::listen_address;
 use crate::base::error::Error;
 use crate::node::endpoint::BindOptions;
-use crate::redis::{Password, RedisServer};
+use crate::redis::{Password, RedisServer, Settings, Transactions, port_limits};
 
 /// The variable that holds the password. It is not an option, because every user can see a command line.
 const PASSWORD_VARIABLE: &str = "THRIFTY_REDIS_PASSWORD";
@@ -25,7 +25,8 @@ pub(crate) struct RedisOptions {
     /// Also serve Redis clients at this address
     ///
     /// If you give only a port, the address is 127.0.0.1. Every node answers for every key, so clients need no
-    /// cluster mode. Strings, counters and expiry are supported. If the node uses TLS, this port uses it too.
+    /// cluster mode. Strings, counters, expiry, scripts on one key and pub/sub are supported. If the node uses
+    /// TLS, this port uses it too.
     #[arg(long, value_name = "[ADDRESS:]PORT", value_parser = listen_address)]
     redis: Option<SocketAddr>,
 
@@ -39,6 +40,18 @@ pub(crate) struct RedisOptions {
     /// Allow a Redis port that other hosts can reach, although it has neither a password nor TLS
     #[arg(long, requires = "redis")]
     redis_unprotected: bool,
+
+    /// What to do with a Redis transaction (MULTI) on several keys
+    ///
+    /// The store cannot write several keys atomically. Many caches use MULTI only to send their writes together,
+    /// and work with per-key. Use the same value on all nodes.
+    #[arg(
+        long,
+        value_name = "MODE",
+        default_value = "single-key",
+        requires = "redis"
+    )]
+    redis_transactions: Transactions,
 }
 
 impl RedisOptions {
@@ -48,7 +61,11 @@ impl RedisOptions {
     /// # Errors
     /// [`Error::Usage`] if the password cannot be read or the port would be unprotected, and [`Error::Bind`] if
     /// the port is in use.
-    pub fn bind(&self, node: &mut BindOptions) -> Result<Option<RedisServer>, Error> {
+    pub fn bind(
+        &self,
+        node: &mut BindOptions,
+        options: &LimitOptions,
+    ) -> Result<Option<RedisServer>, Error> {
         let Some(address) = self.redis else {
             return Ok(None);
         };
@@ -62,8 +79,15 @@ impl RedisOptions {
             )));
         }
         fit_two_ports(&mut node.limits);
-        let (limits, identity) = (node.limits.clone(), node.identity.clone());
-        RedisServer::bind(address, limits, identity, password).map(Some)
+        let (limits, identity) = (
+            port_limits(&node.limits, options.idle_timeout()),
+            node.identity.clone(),
+        );
+        let settings = Settings {
+            password,
+            transactions: self.redis_transactions,
+        };
+        RedisServer::bind(address, limits, identity, settings).map(Some)
     }
 
     fn password(&self) -> Result<Option<Password>, Error> {

@@ -6,6 +6,7 @@
 mod link;
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 
 pub(crate) use self::link::Answers;
@@ -31,13 +32,14 @@ const OVERHEAD: usize = 256 * 1024;
 const MAX_LINKS: usize = 4096;
 
 /// Answers a message. It must not block.
-type Listener = Box<dyn Fn(&BusMessage) -> BusAnswer + Send + Sync>;
+type Listener = Box<dyn Fn(&BusMessage) -> Option<BusAnswer> + Send + Sync>;
 
 /// Shared between threads.
 pub(crate) struct Bus {
     view: Arc<View>,
     peers: Arc<Peers>,
     listener: OnceLock<Listener>,
+    has_served: AtomicBool,
     /// The lock is held only to find, add or remove links.
     links: Mutex<BTreeMap<ProcessId, Arc<Link>>>,
     /// The number of the next message of each incoming link, and when the link was last used. The lock is held while
@@ -51,12 +53,16 @@ impl Bus {
             view: view.clone(),
             peers: peers.clone(),
             listener: OnceLock::new(),
+            has_served: AtomicBool::new(false),
             links: Mutex::default(),
             expected: Mutex::default(),
         }
     }
 
-    pub fn listen(&self, listener: impl Fn(&BusMessage) -> BusAnswer + Send + Sync + 'static) {
+    pub fn listen(
+        &self,
+        listener: impl Fn(&BusMessage) -> Option<BusAnswer> + Send + Sync + 'static,
+    ) {
         self.listener.get_or_init(|| Box::new(listener));
     }
 
@@ -66,9 +72,11 @@ impl Bus {
         max_message.saturating_sub(OVERHEAD).min(MAX_VALUE)
     }
 
-    /// Returns true if this node and the other members know of each other, and so get each other's messages.
+    /// Returns true once this node and the other members know of each other, and so get each other's messages. It then
+    /// stays true, so that a caller who has checked it never waits.
     pub fn is_connected(&self) -> bool {
-        self.view.routing().is_serving()
+        let is_serving = self.view.routing().is_serving();
+        self.has_served.fetch_or(is_serving, Relaxed) || is_serving
     }
 
     /// Waits until the bus [is connected](Bus::is_connected), for ten seconds at most.
@@ -87,7 +95,11 @@ impl Bus {
     /// Sends messages to all members, including this one. Never blocks.
     pub fn send(&self, messages: Vec<BusMessage>) -> Answers {
         let messages: Vec<Arc<BusMessage>> = messages.into_iter().map(Arc::new).collect();
-        let links = self.links();
+        let links = if messages.is_empty() {
+            Vec::new()
+        } else {
+            self.links()
+        };
         let answers = Collector::with_capacity(messages.len() * (links.len() + 1));
         for link in links {
             link.send(&messages, &answers);
@@ -133,10 +145,8 @@ impl Bus {
     }
 
     fn answer(&self, message: &BusMessage) -> BusAnswer {
-        match self.listener.get() {
-            Some(listener) => listener(message),
-            None => BusAnswer::new(None, None),
-        }
+        let answer = self.listener.get().and_then(|listener| listener(message));
+        answer.unwrap_or(BusAnswer::new(None, None))
     }
 
     /// Returns the links to the other members, except for the members that are known to be too old.

@@ -3,6 +3,7 @@
 //! - `fetch` reads one key or several keys.
 //! - `scan` returns this node's share of all keys, page by page.
 //! - `lister` combines the shares of all members, for a client that calls only this node.
+//! - `turn_taker` reads a busy key in a turn that its primary grants.
 //!
 //! These modules add two guarantees to `replica_reads`. A client never gets a value that has expired, and it is
 //! never told that a key is missing if the key may exist on the other side of a network partition.

@@ -9,6 +9,7 @@ pub(super) mod key_log;
 pub(super) mod memory;
 pub mod pending_writes;
 
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, LazyLock, OnceLock};
 
 use arc_swap::ArcSwapOption;
@@ -34,6 +35,8 @@ pub(crate) struct Storage {
     pub table: Arc<Table>,
     /// The keys that this node is writing as their primary.
     pub locks: KeyLocks,
+    /// The number of expired values that this node has found when it wrote their keys as the primary.
+    pub expired: AtomicU64,
     /// The writes that other nodes have replicated to this node and that must not be read yet.
     pub pending: PendingWrites,
     /// The keys and prefixes whose watchers must hear of writes.

@@ -19,6 +19,15 @@ pub(crate) struct Count {
 }
 
 impl Count {
+    /// Returns the count of one value, multiplied by `sign`.
+    pub fn of_value(expiry: Option<i64>, sign: i64) -> Count {
+        Count {
+            keys: sign,
+            expiring: expiry.map_or(0, |_| sign),
+            expiries: i128::from(sign) * i128::from(expiry.unwrap_or(0)),
+        }
+    }
+
     pub fn add(&mut self, other: Count) {
         self.keys += other.keys;
         self.expiring += other.expiring;
@@ -71,10 +80,6 @@ impl Census {
         if number >= self.counts.len() {
             self.counts.resize(number + 1, Count::default());
         }
-        self.counts[number].add(Count {
-            keys: sign,
-            expiring: row.expires_at().map_or(0, |_| sign),
-            expiries: i128::from(sign) * i128::from(row.expires_at().unwrap_or(0)),
-        });
+        self.counts[number].add(Count::of_value(row.expires_at(), sign));
     }
 }

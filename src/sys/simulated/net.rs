@@ -199,3 +199,11 @@ pub fn wait_readable<'a>(
         Some(kernel) => Ok(kernel.wait_readable(&simulated, timeout)),
     }
 }
+
+/// Turns on the probes of a real connection. A simulated connection has none.
+pub fn keep_alive(stream: &TcpStream) -> io::Result<()> {
+    match stream {
+        Real(stream) => system::keep_alive(stream),
+        Simulated(..) => Ok(()),
+    }
+}

@@ -2,6 +2,8 @@
 
 use smallvec::smallvec;
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use super::Primary;
 use super::batch::{LockedKey, WriteBatch};
 use super::selection::{Selection, Unmet};
@@ -122,6 +124,9 @@ impl Primary {
             .as_ref()
             .filter(|entry| !entry.has_expired(batch.now));
         let current = unexpired.and_then(|entry| entry.value.as_ref());
+        if before.is_some() && unexpired.is_none() {
+            self.storage.expired.fetch_add(1, Relaxed);
+        }
         let mut existed = current.is_some();
         let ranks_low = !existed && self.only_confirms_absence(first);
 

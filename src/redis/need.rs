@@ -1,0 +1,40 @@
+//! `Need`: what a connection waits for. The event loop and the workers each meet needs in their own way.
+
+use super::task::{Job, Progress};
+use crate::base::refusal::StoreError;
+use crate::diststore::{BusAnswer, BusMessage};
+use crate::protocol::placement::KeyBytes;
+use crate::protocol::request::Executed;
+use crate::store::Entry;
+use crate::store::access::ClientWrite;
+use crate::sys::Instant;
+
+/// About the most bytes that an event loop handles for one connection before it turns to the next.
+pub(super) const TURN_BYTES: usize = 128 * 1024;
+
+/// What a step of a connection may do.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Effort {
+    /// Other connections may be waiting for the thread, so it must neither block nor compute for long.
+    Brief,
+    Unlimited,
+}
+
+/// What a connection needs before it can continue.
+pub(super) enum Need {
+    /// The entries of these keys, by this deadline.
+    Read(Vec<KeyBytes>, Instant),
+    Write(Vec<ClientWrite>),
+    Update(Vec<Job>),
+    Publish(Vec<BusMessage>),
+    Worker,
+}
+
+/// What the store has returned for a [`Need`].
+pub(super) enum Answer {
+    Read(Result<Vec<Option<Entry>>, StoreError>),
+    Written(Vec<Result<Executed, StoreError>>),
+    /// A job has no progress if its group has panicked.
+    Updated(Vec<Option<Progress>>),
+    Published(Vec<Option<(usize, BusAnswer)>>),
+}

@@ -1,0 +1,94 @@
+//! `Task`: something that happens to one key at one instant. It is an operation, a script or a transaction.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+use super::operation::Operation;
+use super::reply::{Reply, Resp};
+use super::script_cache::Cached;
+use crate::diststore::BusMessage;
+use crate::protocol::databases::{Database, MARKER};
+use crate::protocol::placement::KeyBytes;
+use crate::sys::Mutex;
+
+/// Stands in for the key of a script that declares none. No database has this stored key.
+pub(super) const NO_KEY: &[u8] = MARKER;
+
+#[derive(Clone)]
+pub(super) enum Task {
+    Plain(Operation),
+    Script(Arc<Invocation>),
+    /// Applies all tasks as one, if the key still has the watched version.
+    Transaction(Arc<[Task]>, Option<i64>),
+}
+
+/// A task together with its stored key.
+pub(super) type KeyTask = (KeyBytes, Task);
+
+impl Task {
+    pub fn operation(&self) -> Option<&Operation> {
+        match self {
+            Task::Plain(operation) => Some(operation),
+            Task::Script(_) | Task::Transaction(..) => None,
+        }
+    }
+
+    /// Returns the size of the longest value that the task is known to compute before its key has been read.
+    pub fn least_cost(&self) -> usize {
+        match self {
+            Task::Plain(operation) => operation.cost(0),
+            Task::Script(_) => 0,
+            Task::Transaction(tasks, _) => tasks.iter().map(Task::least_cost).max().unwrap_or(0),
+        }
+    }
+
+    /// Records that the last run of the task counts, and has this reply.
+    pub fn commit(&self, reply: &Reply) {
+        match (self, reply) {
+            (Task::Script(invocation), _) => invocation.is_committed.store(true, Relaxed),
+            (Task::Transaction(tasks, _), Reply::Array(replies)) => tasks
+                .iter()
+                .zip(replies)
+                .for_each(|(task, reply)| task.commit(reply)),
+            _ => (),
+        }
+    }
+}
+
+/// One call of a script. The script may run several times, of which one counts at most.
+pub(super) struct Invocation {
+    pub cached: Arc<Cached>,
+    pub keys: Vec<Vec<u8>>,
+    pub values: Vec<Vec<u8>>,
+    pub is_read_only: bool,
+    pub database: Database,
+    pub resp: Resp,
+    /// All runs get the same random numbers.
+    pub seed: u64,
+    /// The effects of the last run. The lock is held only to replace or take them.
+    pub effects: Mutex<Effects>,
+    pub is_committed: AtomicBool,
+}
+
+/// What a script does outside its key. It waits until the script's write has committed.
+#[derive(Default)]
+pub(super) struct Effects {
+    pub publications: Vec<BusMessage>,
+    pub log: Vec<(log::Level, String)>,
+}
+
+/// Consecutive tasks of one connection for one key.
+pub(super) struct Job {
+    pub key: KeyBytes,
+    pub tasks: Vec<Task>,
+}
+
+/// What has become of a job.
+pub(super) enum Progress {
+    /// The replies to its first tasks. The others have not been tried.
+    Answered(Vec<Reply>),
+    /// This many tasks have failed with this error because of the cluster's state.
+    Failed(usize, Reply),
+    /// Its first task is a script that wants this other key.
+    Moved(KeyBytes),
+}
