@@ -1,14 +1,23 @@
-//! Tests the Redis port with real clients in their default settings. `THRIFTY_PYTHON` names a Python with
-//! `redis` and `django`, and `THRIFTY_NODE` a directory in which npm has installed `ioredis` and `redis`.
+//! Tests the Redis port with real clients, libraries and tools in their default settings. `THRIFTY_PYTHON` names a
+//! Python with the packages of `requirements.txt`, and `THRIFTY_NODE` a directory in which npm has installed those
+//! of `npm-packages.txt`.
 
 use std::env;
-use std::process::Command;
+use std::io::{BufRead, BufReader};
+use std::net::TcpStream;
+use std::process::{Command, Stdio};
 
 use crate::common::certificates::{Certificates, with};
-use crate::common::{NodeProcess, command_path, console, pipe, skip};
-use crate::{is_installed, port_of, start};
+use crate::common::http::{metric, send};
+use crate::common::network::free_port;
+use crate::common::stores::Stores;
+use crate::common::{NodeProcess, SOON, command_path, console, eventually, pipe, skip};
+use crate::{REDIS, connect, is_installed, port_of, start};
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
+
+const DEFAULT: &[&str] = &[];
+const PER_KEY: &[&str] = &["--redis-transactions", "per-key"];
 
 #[track_caller]
 fn succeed(command: &mut Command, input: &str) -> String {
@@ -22,15 +31,46 @@ fn has_tools() -> bool {
     is_installed("redis-cli", Command::new("redis-cli").arg("--version"))
 }
 
-/// Runs one function of `clients.py` against the node, if Python has `packages`.
-fn run_python(packages: &str, node: &NodeProcess, arguments: &[&str]) {
-    let python = env::var("THRIFTY_PYTHON").unwrap_or("python3".into());
-    let import = format!("import {packages}");
-    if is_installed(packages, Command::new(&python).args(["-c", &import])) {
-        let mut script = Command::new(&python);
-        script.arg(format!("{ROOT}/tests/redis/clients.py"));
-        succeed(script.arg(port_of(node).to_string()).args(arguments), "");
+/// Returns the command that runs a script of this directory, or `None` if `package` is not installed.
+fn script(file: &str, package: &str) -> Option<Command> {
+    let (interpreter, flag, import) = if file.ends_with(".py") {
+        let python = env::var("THRIFTY_PYTHON").unwrap_or("python3".into());
+        (python, "-c", format!("import redis, {package}"))
+    } else {
+        ("node".to_owned(), "-e", format!("require('{package}')"))
+    };
+    let modules = env::var("THRIFTY_NODE").unwrap_or_default() + "/node_modules";
+    let command = |arguments: &[&str]| {
+        let mut command = Command::new(&interpreter);
+        command.env("NODE_PATH", &modules).args(arguments);
+        command
+    };
+    if !is_installed(package, &mut command(&[flag, &import])) {
+        return None;
     }
+    Some(command(&[&format!("{ROOT}/tests/redis/{file}")]))
+}
+
+/// Runs one function of a script against a new cluster of two nodes, if `package` is installed.
+fn run(file: &str, package: &str, function: &str, options: &[&str]) {
+    if let Some(mut script) = script(file, package) {
+        let stores = Stores::start(2, &[&REDIS, options].concat());
+        let ports = stores.nodes.iter().map(|node| port_of(node).to_string());
+        succeed(script.arg(function).args(ports), "");
+    }
+}
+
+/// Starts a node that has two keys in database 0 and one in database 1, and has had two hits and one miss.
+fn start_used_node() -> NodeProcess {
+    let node = start(&[]);
+    let mut client = connect(&node);
+    client.pipeline(&["SET fruit apple EX 600", "SET count 1"]);
+    client.pipeline(&["GET fruit", "GET count", "GET nothing"]);
+    assert_eq!(
+        client.pipeline(&["SELECT 1", "SET fruit pineapple"]),
+        ["+OK"; 2]
+    );
+    node
 }
 
 #[test]
@@ -56,6 +96,64 @@ fn the_tools_of_redis_work() {
     benchmark.args("-q -n 200 -c 5 -P 4 -t ping,set,get,incr,mset".split(' '));
     succeed(&mut benchmark, "");
     assert_eq!(cli(&["get", "counter:__rand_int__"], ""), "200\n");
+}
+
+#[test]
+fn redis_cli_finds_the_biggest_key_and_shows_statistics() {
+    if !has_tools() {
+        return;
+    }
+    let node = start_used_node();
+    let port = port_of(&node).to_string();
+    let report = succeed(
+        Command::new("redis-cli").args(["-p", &port, "--bigkeys"]),
+        "",
+    );
+    assert!(report.contains("2 strings with 6 bytes"), "{report}");
+    let is_biggest = |line: &str| line.contains("fruit") && line.ends_with("has 5 bytes");
+    assert!(report.lines().any(is_biggest), "{report}");
+
+    // The tool never ends, and buffers its output. The short interval fills the buffer quickly.
+    let mut stat = Command::new("redis-cli");
+    stat.args(["-p", &port, "--stat", "-i", "0.001"]);
+    let mut stat = stat.stdout(Stdio::piped()).spawn().unwrap();
+    let row = BufReader::new(stat.stdout.take().unwrap()).lines().nth(2);
+    stat.kill().unwrap();
+    stat.wait().unwrap();
+    let row = row.expect("a row below the headings").unwrap();
+    // The first column counts the keys. A field that `INFO` lacks shows as a negative number.
+    assert!(row.starts_with("3 ") && !row.contains('-'), "{row}");
+}
+
+#[test]
+fn the_exporter_reports_keys_hits_misses_and_commands() {
+    const EXPORTER: &str = "prometheus-redis-exporter";
+    if !is_installed(EXPORTER, Command::new(EXPORTER).arg("--version")) {
+        return;
+    }
+    let node = start_used_node();
+    let at = format!("127.0.0.1:{}", free_port());
+    let mut command = Command::new(EXPORTER);
+    command.arg(format!("--redis.addr=127.0.0.1:{}", port_of(&node)));
+    command.arg(format!("--web.listen-address={at}"));
+    let _exporter = NodeProcess::spawn_command(command, EXPORTER.to_owned());
+    eventually("the exporter listens", SOON, || {
+        TcpStream::connect(&at).is_ok()
+    });
+    // With HTTP/1.1 the body would come in chunks.
+    let metrics = send(&at, b"GET /metrics HTTP/1.0\r\n\r\n").unwrap().body;
+    for (name, value) in [
+        ("redis_up", 1.0),
+        (r#"redis_db_keys{db="db0"}"#, 2.0),
+        (r#"redis_db_keys{db="db1"}"#, 1.0),
+        ("redis_db_keys_expiring", 1.0),
+        ("redis_keyspace_hits_total", 2.0),
+        ("redis_keyspace_misses_total", 1.0),
+        (r#"redis_commands_total{cmd="get"}"#, 3.0),
+        (r#"redis_commands_total{cmd="set"}"#, 3.0),
+    ] {
+        assert_eq!(metric(&metrics, name), value, "{name} in {metrics}");
+    }
 }
 
 #[test]
@@ -86,33 +184,143 @@ fn the_commands_of_the_guide_print_what_it_shows() {
 }
 
 #[test]
-fn redis_py_works() {
-    run_python("redis", &start(&[]), &["plain"]);
+fn redis_py_works_over_tls() {
+    if let Some(mut script) = script("clients.py", "redis") {
+        let certificates = Certificates::new();
+        let node = start(&with(&[], &certificates.options("node")));
+        let port = port_of(&node).to_string();
+        succeed(script.args(["tls", &port, &certificates.path("")]), "");
+    }
 }
 
 #[test]
-fn redis_py_works_over_tls() {
-    let certificates = Certificates::new();
-    let node = start(&with(&[], &certificates.options("node")));
-    run_python("redis", &node, &["tls", &certificates.path("")]);
+fn redis_py_works() {
+    run("clients.py", "redis", "plain", DEFAULT);
+}
+
+#[test]
+fn redis_py_sends_a_transaction_on_several_keys_only_with_the_option() {
+    run("clients.py", "redis", "refused_batch", DEFAULT);
+    run("clients.py", "redis", "batches", PER_KEY);
+}
+
+#[test]
+fn a_refused_watch_does_not_break_the_next_user_of_a_pool() {
+    run("clients.py", "redis", "refused_watch", DEFAULT);
+    run("clients.py", "redis", "refused_watch", PER_KEY);
+}
+
+#[test]
+fn the_lock_of_redis_py_excludes_clients_of_other_nodes() {
+    run("clients.py", "redis", "lock", DEFAULT);
+}
+
+#[test]
+fn a_script_that_redis_py_has_registered_runs_at_any_node() {
+    run("clients.py", "redis", "scripts", DEFAULT);
+}
+
+#[test]
+fn redis_py_receives_messages_from_another_node_in_both_protocols() {
+    run("clients.py", "redis", "pubsub", DEFAULT);
 }
 
 #[test]
 fn the_cache_of_django_works() {
-    run_python("redis, django", &start(&[]), &["django"]);
+    run("applications.py", "django", "django_cache", DEFAULT);
+    run("applications.py", "django", "django_cache_batches", PER_KEY);
+}
+
+#[test]
+fn django_shares_sessions_between_nodes() {
+    run("applications.py", "django", "django_sessions", DEFAULT);
+}
+
+#[test]
+fn django_redis_works_and_leaves_database_0_alone() {
+    run("applications.py", "django_redis", "django_redis", DEFAULT);
+    run(
+        "applications.py",
+        "django_redis",
+        "django_redis_batches",
+        PER_KEY,
+    );
+}
+
+#[test]
+fn flask_shares_sessions_between_nodes() {
+    run("applications.py", "flask_session", "flask_session", DEFAULT);
+}
+
+#[test]
+fn flask_serves_a_page_that_was_cached_at_another_node() {
+    run("applications.py", "flask_caching", "flask_caching", DEFAULT);
+}
+
+#[test]
+fn flask_limiter_trips_at_its_limit() {
+    run("applications.py", "flask_limiter", "flask_limiter", DEFAULT);
+}
+
+#[test]
+fn dogpile_caches_and_locks() {
+    run("applications.py", "dogpile.cache", "dogpile", DEFAULT);
+    run(
+        "applications.py",
+        "dogpile.cache",
+        "dogpile_batches",
+        PER_KEY,
+    );
+}
+
+#[test]
+fn aiocache_caches_and_locks() {
+    run("applications.py", "aiocache", "aiocache", DEFAULT);
+    run("applications.py", "aiocache", "aiocache_batches", PER_KEY);
+}
+
+#[test]
+fn a_result_of_celery_reaches_a_caller_at_another_node() {
+    run("applications.py", "celery", "celery", DEFAULT);
 }
 
 #[test]
 fn ioredis_and_node_redis_work() {
-    let modules = env::var("THRIFTY_NODE").unwrap_or_default() + "/node_modules";
-    let node_js = |arguments: &[&str]| {
-        let mut command = Command::new("node");
-        command.env("NODE_PATH", &modules).args(arguments);
-        command
-    };
-    let mut import = node_js(&["-e", "require('ioredis'); require('redis')"]);
-    if is_installed("ioredis or node-redis", &mut import) {
-        let (node, script) = (start(&[]), format!("{ROOT}/tests/redis/clients.js"));
-        succeed(&mut node_js(&[&script, &port_of(&node).to_string()]), "");
-    }
+    run("clients.js", "ioredis", "plain", DEFAULT);
+}
+
+#[test]
+fn express_shares_sessions_between_nodes() {
+    run("clients.js", "connect-redis", "connectRedis", DEFAULT);
+}
+
+#[test]
+fn rate_limit_redis_trips_at_its_limit() {
+    run("clients.js", "rate-limit-redis", "rateLimitRedis", DEFAULT);
+}
+
+#[test]
+fn rate_limiter_flexible_trips_at_its_limit() {
+    run(
+        "clients.js",
+        "rate-limiter-flexible",
+        "rateLimiterFlexible",
+        DEFAULT,
+    );
+}
+
+#[test]
+fn redlock_excludes_clients_of_other_nodes() {
+    run("clients.js", "redlock", "redlock", DEFAULT);
+}
+
+#[test]
+fn keyv_works() {
+    run("clients.js", "@keyv/redis", "keyv", DEFAULT);
+    run("clients.js", "@keyv/redis", "keyvBatches", PER_KEY);
+}
+
+#[test]
+fn socket_io_reaches_the_sockets_of_another_server() {
+    run("clients.js", "socket.io", "socketIo", DEFAULT);
 }

@@ -1,0 +1,228 @@
+"""Runs a library that builds on redis-py against two nodes: applications.py FUNCTION PORT PORT.
+
+Each library has the settings from its own documentation. The functions that end in `_batches` send
+transactions on several keys.
+"""
+
+import asyncio
+import faulthandler
+import sys
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+import redis
+
+DJANGO = "django.core.cache.backends.redis.RedisCache"
+DJANGO_REDIS = "django_redis.cache.RedisCache"
+
+
+def url(port, database=0):
+    return f"redis://127.0.0.1:{port}/{database}"
+
+
+def django_caches(ports, backend, database=0):
+    from django.conf import settings
+    from django.core.cache import caches
+
+    one, other = ({"BACKEND": backend, "LOCATION": url(port, database)} for port in ports)
+    settings.configure(CACHES={"default": one, "other": other}, SECRET_KEY="secret")
+    return caches["default"], caches["other"]
+
+
+def check_django_cache(one, other):
+    one.set("user", {"name": "Ada"})
+    assert other.get("user") == {"name": "Ada"} and not other.add("user", 1)
+    assert one.get_or_set("count", 1) == 1 and other.incr("count", 4) == 5 and one.decr("count") == 4
+    assert one.touch("count", 600) and one.touch("count", None) and other.has_key("count")
+    assert other.get_many(["count", "nothing"]) == {"count": 4}
+    assert one.delete("count")
+    one.delete_many(["count", "nothing"])
+    one.clear()
+    assert other.get("user") is None
+
+
+def django_cache(ports):
+    check_django_cache(*django_caches(ports, DJANGO))
+
+
+def django_cache_batches(ports):
+    one, other = django_caches(ports, DJANGO)
+    one.set_many({"a": 1, "b": "two"}, 600)
+    assert other.get_many(["a", "b"]) == {"a": 1, "b": "two"}
+    assert 0 < redis.from_url(url(ports[1])).ttl(one.make_key("b")) <= 600
+
+
+def django_sessions(ports):
+    from django.conf import settings
+    from django.contrib.sessions.backends.cache import SessionStore
+
+    django_caches(ports, DJANGO)
+    session = SessionStore()
+    session["user"] = "Ada"
+    session.save()
+    key = session.session_key
+    settings.SESSION_CACHE_ALIAS = "other"
+    assert SessionStore(key)["user"] == "Ada"
+    session.flush()
+    assert "user" not in SessionStore(key)
+
+
+def django_redis(ports):
+    one, other = django_caches(ports, DJANGO_REDIS, database=1)
+    database_0 = redis.from_url(url(ports[0]))
+    database_0.set(one.make_key("user"), "kept")
+    check_django_cache(one, other)
+    assert database_0.get(one.make_key("user")) == b"kept"
+    one.set("fruit", "apple", 600)
+    assert 0 < other.ttl("fruit") <= 600
+    assert other.keys("*") == list(other.iter_keys("*")) == ["fruit"]
+    with one.lock("job"):
+        assert not other.lock("job").acquire(blocking=False)
+    assert other.lock("job").acquire(blocking=False)
+
+
+def django_redis_batches(ports):
+    one, other = django_caches(ports, DJANGO_REDIS, database=1)
+    values = {"user:1": "Ada", "user:2": "Alan", "fruit": "apple"}
+    one.set_many(values)
+    assert other.get_many(values) == values
+    assert other.delete_pattern("user:*") == 2
+    assert one.get_many(values) == {"fruit": "apple"}
+
+
+def flask_session(ports):
+    from flask import Flask, session
+    from flask_session import Session
+
+    def visit():
+        session["visits"] = session.get("visits", 0) + 1
+        return str(session["visits"])
+
+    def serve(port):
+        app = Flask(__name__)
+        app.config.update(SESSION_TYPE="redis", SESSION_REDIS=redis.from_url(url(port)))
+        Session(app)
+        app.route("/")(visit)
+        return app.test_client()
+
+    one, other = map(serve, ports)
+    assert one.get("/").text == "1"
+    other.set_cookie("session", one.get_cookie("session").value)
+    assert other.get("/").text == "2" and one.get("/").text == "3"
+
+
+def flask_caching(ports):
+    from flask import Flask
+    from flask_caching import Cache
+
+    def serve(port, page):
+        app = Flask(__name__)
+        cache = Cache(app, config={"CACHE_TYPE": "RedisCache", "CACHE_REDIS_URL": url(port)})
+        app.route("/")(cache.cached()(lambda: page))
+        return app.test_client(), cache
+
+    (one, cache), (other, _) = map(serve, ports, ["first", "second"])
+    assert one.get("/").text == other.get("/").text == "first"
+    assert cache.set_many({"a": 1, "b": 2}) and cache.get_many("a", "b") == [1, 2]
+    assert cache.clear() and other.get("/").text == "second"
+
+
+def flask_limiter(ports):
+    from flask import Flask
+    from flask_limiter import Limiter
+    from flask_limiter.util import get_remote_address
+
+    def serve(port):
+        app = Flask(__name__)
+        Limiter(get_remote_address, app=app, default_limits=["25 per hour"], storage_uri=url(port))
+        app.route("/")(lambda: "hello")
+        return app
+
+    apps = [serve(port) for port in ports]
+    with ThreadPoolExecutor(8) as threads:
+        statuses = threads.map(lambda app: app.test_client().get("/").status_code, apps * 20)
+    assert sorted(statuses) == [200] * 25 + [429] * 15
+
+
+def dogpile_region(port):
+    from dogpile.cache import make_region
+
+    arguments = {"url": url(port), "redis_expiration_time": 7200}
+    arguments.update(distributed_lock=True, thread_local_lock=False)
+    return make_region().configure("dogpile.cache.redis", arguments=arguments)
+
+
+def dogpile(ports):
+    one, other = map(dogpile_region, ports)
+
+    def create():
+        assert not other.backend.get_mutex("fruit").acquire(wait=False)
+        return "apple"
+
+    assert one.get_or_create("fruit", create) == other.get_or_create("fruit", lambda: "pear") == "apple"
+    one.delete("fruit")
+    assert other.get_or_create("fruit", lambda: "pear") == "pear"
+
+
+def dogpile_batches(ports):
+    one, other = map(dogpile_region, ports)
+    one.set_multi({"a": 1, "b": 2})
+    assert other.get_multi(["a", "b"]) == [1, 2]
+    other.delete_multi(["a", "b"])
+    assert not any(one.get_multi(["a", "b"]))
+
+
+def aiocache_at(port):
+    from aiocache import Cache
+
+    return Cache(Cache.REDIS, endpoint="127.0.0.1", port=port, namespace="main")
+
+
+async def aiocache(ports):
+    from aiocache.lock import OptimisticLock, OptimisticLockError, RedLock
+
+    async with aiocache_at(ports[0]) as one, aiocache_at(ports[1]) as other:
+        assert await one.set("count", 1, ttl=600) and await other.increment("count") == 2
+        async with RedLock(one, "job", lease=600):
+            assert await other.exists("job-lock")
+        assert not await other.exists("job-lock")
+        async with OptimisticLock(one, "count") as winner, OptimisticLock(other, "count") as loser:
+            await winner.cas(3)
+            [outcome] = await asyncio.gather(loser.cas(4), return_exceptions=True)
+        assert isinstance(outcome, OptimisticLockError) and await other.get("count") == 3
+        assert await one.clear("main") and await other.get("count") is None
+
+
+async def aiocache_batches(ports):
+    async with aiocache_at(ports[0]) as one, aiocache_at(ports[1]) as other:
+        await one.multi_set([("a", 1), ("b", 2)], ttl=600)
+        assert await other.multi_get(["a", "b"]) == [1, 2]
+        assert 0 < await other.raw("ttl", "main:b") <= 600
+
+
+def celery(ports):
+    from celery import Celery
+    from celery.contrib.testing.worker import start_worker
+
+    caller, worker = (Celery(broker="memory://", backend=url(port)) for port in ports)
+    is_waiting = threading.Event()
+
+    def add(a, b):
+        # The caller has found no stored result by then, so only a message can tell it the sum.
+        is_waiting.wait(60)
+        return a + b
+
+    worker.task(name="add")(add)
+    with start_worker(worker, perform_ping_check=False):
+        result = caller.send_task("add", (2, 3))
+        assert result.get(timeout=60, on_interval=is_waiting.set) == 5
+    assert caller.AsyncResult(result.id).state == "SUCCESS"
+    result.forget()
+    assert worker.AsyncResult(result.id).state == "PENDING"
+
+
+if __name__ == "__main__":
+    # A lock that is never released would otherwise block the test forever.
+    faulthandler.dump_traceback_later(120, exit=True)
+    if coroutine := globals()[sys.argv[1]]([int(port) for port in sys.argv[2:]]):
+        asyncio.run(coroutine)
