@@ -1,9 +1,11 @@
 //! `Group`: the jobs that wait for one key. They share one read and one conditional write in each *round*.
 //!
-//! A job joins before the round's read begins. If nothing changes, all tasks therefore count as having happened at the
-//! read. Otherwise they count only if the key still has the entry that was read, and are tried again if it does not.
+//! If the tasks change the key, they count only if it still has the entry that was read, and are tried again if it does
+//! not. If they change nothing, they count as having happened at the read. That is not true of a *late* job, which has
+//! joined after the read began, so such a job then waits for the next round.
 
 use std::collections::VecDeque;
+use std::mem;
 use std::time::Duration;
 
 use super::evaluation::{Evaluation, Interrupt};
@@ -51,6 +53,8 @@ pub(super) enum Applied {
 pub(super) struct Group {
     pub key: KeyBytes,
     pub jobs: VecDeque<Waiting>,
+    /// How many of the last jobs are late.
+    pub late_jobs: usize,
     /// The number of rounds in a row that have been lost against other writers.
     pub losses: u32,
     /// How long the tasks of the last round took to apply.
@@ -66,6 +70,7 @@ impl Group {
         Group {
             key,
             jobs: VecDeque::new(),
+            late_jobs: 0,
             losses: 0,
             computing_time: Duration::ZERO,
             tentative: None,
@@ -82,17 +87,25 @@ impl Group {
     pub fn apply(&mut self, service: &Service, entry: Option<Entry>, effort: Effort) -> Applied {
         let (condition, began) = (self.condition(entry.as_ref()), Instant::now());
         let mut evaluation = Evaluation::new(service, &self.key, entry, effort);
-        let Some(progress) = self.evaluate(&mut evaluation, effort, began) else {
+        let early_jobs = self.jobs.len() - mem::take(&mut self.late_jobs);
+        // The condition does not notice that the value has expired since the read.
+        let jobs = if evaluation.state.has_expired() {
+            early_jobs
+        } else {
+            self.jobs.len()
+        };
+        let Some(mut progress) = self.evaluate(&mut evaluation, jobs, effort, began) else {
             return Applied::TooSlow;
         };
         let state = evaluation.state;
         self.computing_time = began.elapsed();
         if !state.is_changed {
+            progress.truncate(early_jobs);
             self.commit(service, progress, &state);
             return Applied::Done;
         }
-        // An expiry that the value keeps is written as a date. If the value has expired since the read, the new value
-        // is then expired too, and the tasks count as having happened at the read.
+        // An expiry that the value keeps is written as a date. If the value expires before the write, the new value
+        // is then expired too, and the tasks count as having happened before that.
         let terms = Terms {
             condition: Some(condition),
             ..Terms::default()
@@ -157,15 +170,16 @@ impl Group {
         }
     }
 
-    /// Returns the progress of the first jobs, or None if that takes more effort.
+    /// Returns the progress of up to this many jobs, or None if that takes more effort.
     fn evaluate(
         &self,
         evaluation: &mut Evaluation<'_>,
+        jobs: usize,
         effort: Effort,
         began: Instant,
     ) -> Option<Vec<Progress>> {
         let mut progress = Vec::with_capacity(self.jobs.len());
-        for job in &self.jobs {
+        for job in self.jobs.iter().take(jobs) {
             let (mut replies, mut interrupt) = (Vec::with_capacity(job.tasks.len()), None);
             for task in &job.tasks {
                 // A long run comes first in its round, so that a runaway script holds up no task that is complete.

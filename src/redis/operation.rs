@@ -240,6 +240,12 @@ impl State {
         self.value.as_ref().map_or(0, |value| value.len())
     }
 
+    pub fn has_expired(&self) -> bool {
+        self.expiry
+            .date(self.now)
+            .is_some_and(|date| date <= self.now)
+    }
+
     /// Returns true if this is still the entry with that version.
     pub fn has_version(&self, version: i64) -> bool {
         self.version == version && !self.is_changed

@@ -287,7 +287,13 @@ impl Updater {
             is_exclusive: group.losses > 1,
         });
         match self.read(&group, turn) {
-            Ok(entry) => self.apply_and_write(&mut group, entry, turn, rivalry),
+            Ok(entry) => {
+                // Most jobs of a busy key arrive during the wait for a turn.
+                let early_jobs = group.jobs.len();
+                self.state.lock().refill(&mut group);
+                group.late_jobs = group.jobs.len() - early_jobs;
+                self.apply_and_write(&mut group, entry, turn, rivalry);
+            }
             Err(error) => group.fail(&error),
         }
         self.schedule([group]);
