@@ -133,17 +133,15 @@ fn stats(service: &Service) -> String {
 }
 
 fn command_stats(service: &Service) -> String {
-    let mut text = String::new();
+    let (mut text, rejected) = (String::new(), service.statistics.rejected.lock().clone());
     for (name, times) in service.server.methods() {
-        let (calls, micros, failed) = (
-            calls(&times),
-            times.nanos.load(Relaxed) / 1000,
-            times.failed.load(Relaxed),
-        );
+        let rejected = rejected.get(name.as_str()).copied().unwrap_or(0);
+        let calls = calls(&times).saturating_sub(rejected);
+        let failed = times.failed.load(Relaxed).saturating_sub(rejected);
+        let micros = times.nanos.load(Relaxed) / 1000;
         let average = micros as f64 / calls.max(1) as f64;
-        // Tools read these fields by their positions. The port counts a rejected command as a failed one.
         text += &format!("cmdstat_{name}:calls={calls},usec={micros},usec_per_call={average:.2},");
-        text += &format!("rejected_calls=0,failed_calls={failed}\r\n");
+        text += &format!("rejected_calls={rejected},failed_calls={failed}\r\n");
     }
     text
 }

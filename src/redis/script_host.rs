@@ -19,9 +19,8 @@ use crate::diststore::{BusMessage, BusTopic};
 use crate::protocol::databases::Database;
 use crate::protocol::placement::KeyBytes;
 
-/// The most lines that one script logs, and the most characters in each. The rest is dropped.
+/// The most lines that one script logs. Further lines are dropped.
 const MAX_LINES: usize = 16;
-const MAX_LINE: usize = 1024;
 
 /// The bytes that a publication takes in addition to its channel and its payload.
 const OVERHEAD: usize = 128;
@@ -76,9 +75,7 @@ impl Host for ScriptHost<'_> {
 
     fn log(&mut self, level: log::Level, message: String) {
         if self.effects.log.len() < MAX_LINES {
-            self.effects
-                .log
-                .push((level, message.chars().take(MAX_LINE).collect()));
+            self.effects.log.push((level, message));
         }
     }
 }

@@ -1,5 +1,6 @@
 //! `Service`: what all connections of the port share.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
 
@@ -54,6 +55,8 @@ pub(super) struct Statistics {
     pub misses: AtomicU64,
     pub bytes_received: AtomicU64,
     pub bytes_sent: AtomicU64,
+    /// How often each command was refused before it ran. The lock is held only to count or to copy.
+    pub rejected: Mutex<BTreeMap<&'static str, u64>>,
     /// The last counts of the keys. The lock is held only to copy them.
     pub keys: Mutex<Option<[Count; DATABASES]>>,
 }

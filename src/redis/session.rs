@@ -252,6 +252,14 @@ impl Session {
             return Handled::AfterPipeline;
         }
         self.transaction.fail();
+        *self
+            .client
+            .service
+            .statistics
+            .rejected
+            .lock()
+            .entry(name)
+            .or_default() += 1;
         self.answer(name, error);
         Handled::Taken
     }
