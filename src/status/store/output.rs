@@ -50,7 +50,35 @@ impl StoreStatus {
         let faults: String = faults
             .map(|(member, fault)| format!("{member} is out of service: {fault}\n"))
             .collect();
-        table + &network + &mode.unwrap_or_default() + &special + &faults + &self.verdict() + "\n"
+        let notes = special
+            + &faults
+            + &self
+                .unevenness()
+                .map_or_else(String::new, |note| note + "\n");
+        table + &network + &mode.unwrap_or_default() + &notes + &self.verdict() + "\n"
+    }
+
+    /// Describes the node that is the primary of far more keys than its share of the ring explains, if there is one.
+    fn unevenness(&self) -> Option<String> {
+        let keys_of = |node: &NodeStatus| node.stat(|stats| stats.primary_keys).unwrap_or(0) as f64;
+        let fullest = self
+            .nodes
+            .iter()
+            .max_by(|one, other| keys_of(one).total_cmp(&keys_of(other)))?;
+        let part = keys_of(fullest) / self.nodes.iter().map(keys_of).sum::<f64>();
+        let has_legacy = self.nodes.iter().any(|node| node.is_legacy);
+        // With fewer keys, chance could be the cause.
+        if !self.is_whole() || has_legacy || keys_of(fullest) < 500.0 || part < 1.5 * fullest.share
+        {
+            return None;
+        }
+        Some(format!(
+            "uneven: {} is the primary of {} of the keys, but has {} of the ring; keys of exactly 32 hexadecimal \
+             digits are not hashed, so put a prefix before them if many start alike",
+            fullest.location,
+            percent(part),
+            percent(fullest.share)
+        ))
     }
 
     /// Returns the status as a JSON object. Placement ids are hexadecimal strings, because some JSON parsers lose
@@ -65,6 +93,7 @@ impl StoreStatus {
             "safe_deaths": self.safe_deaths(),
             "keys": self.keys(),
             "keys_estimated": self.are_keys_estimated(),
+            "uneven": self.unevenness(),
             "copies": self.copies(),
             "expected_copies": self.expected_copies(),
             "zones": self.zones_of_each(),
