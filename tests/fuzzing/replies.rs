@@ -139,6 +139,17 @@ impl Replies {
                 .map(from_read_result)
                 .map(drop),
             "wait_for_prefix" => client.wait_for_prefix(Vec::new(), Vec::new(), 0).map(drop),
+            "count_keys" => client.count_keys(0).map(drop),
+            "scan_from" => client.scan_from(0, 0, Vec::new(), Vec::new(), 1).map(drop),
+            "take_turn" => client
+                .take_turn(
+                    Vec::new(),
+                    thrifty_p2p::diststore::WriteId::new(1, 2, None),
+                    0,
+                    false,
+                )
+                .map(drop),
+            "deliver" => client.deliver(0, 0, 0, Vec::new()).map(drop),
             "wait_for_commits" => client.wait_for_commits(Vec::new(), 0, 0).map(drop),
             "list_keys" => client.list_keys(Vec::new(), Vec::new(), 1).map(drop),
             "scan" => client

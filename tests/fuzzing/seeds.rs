@@ -7,12 +7,12 @@ use thrift::protocol::{
     TMessageType, TOutputProtocol, TSerializable, TType,
 };
 use thrifty_p2p::diststore::{
-    Ballot, ChangedKeys, CommittedKeys, Configuration, Copy, Cursor, Gap, HeldCopy, KeyPage,
-    KeyRange, KeyValue, ListedKey, NodeId, NodeStats, Page, Phase, PlacementHistory, PrimaryReply,
-    Pull, ReadResult, RebalanceStatus, RecentWrite, RecentWrites, Refused, Rejection, Relayed,
-    ReplicateResult, Report, Saved, ScannedKeys, Seat, ServerStats, SortedKeys, Stamp, StatusReply,
-    StoreSyncClient, TStoreSyncClient, Topology, Update, UpdateKind, Vote, Write, WriteId,
-    WriteResult,
+    Ballot, BusAnswer, BusMessage, BusTopic, ChangedKeys, CommittedKeys, Configuration, Copy,
+    Cursor, Gap, HeldCopy, KeyCount, KeyPage, KeyRange, KeyValue, ListedKey, NodeId, NodeStats,
+    Page, Phase, PlacementHistory, PrimaryReply, Pull, ReadResult, RebalanceStatus, RecentWrite,
+    RecentWrites, Refused, Rejection, Relayed, ReplicateResult, Report, RingKeys, Saved,
+    ScannedKeys, Seat, ServerStats, SortedKeys, Stamp, StatusReply, StoreSyncClient,
+    TStoreSyncClient, Topology, Update, UpdateKind, Vote, Write, WriteId, WriteResult,
 };
 use thrifty_p2p::locator::{
     Event, EventKind, Events, Gossip, HealthFinding, HealthProbeReply, Location, Member,
@@ -355,6 +355,22 @@ fn requests() -> Vec<Seed> {
         request("fetch_as_owner", |c| {
             c.fetch_as_owner(vec![key()], PLACEMENT_ID)
         }),
+        request("count_keys", |c| c.count_keys(PLACEMENT_ID)),
+        request("scan_from", |c| {
+            c.scan_from(PLACEMENT_ID, 7, key(), key(), 10)
+        }),
+        request("take_turn", |c| {
+            c.take_turn(key(), WriteId::new(1, 2, None), 1, true)
+        }),
+        request("end_turn", |c| c.end_turn(key(), WriteId::new(1, 2, None))),
+        request("deliver", |c| {
+            c.deliver(
+                OWN_GENERATION,
+                7,
+                7,
+                vec![BusMessage::new(BusTopic::PUBLISH, key(), key())],
+            )
+        }),
         request("confirm", |c| c.confirm(process(9902), PLACEMENT_ID)),
         request("report", |c| c.report(report())),
         request("rebalance_status", |c| c.rebalance_status(status(), true)),
@@ -607,6 +623,13 @@ fn replies() -> Vec<Seed> {
         ),
         reply("wait_until_finished", TType::Bool, &|o| o.write_bool(true)),
         records("recall_writes", &[WriteResult::new(-2, false, None, false)]),
+        records("count_keys", &[KeyCount::new(2, 1, EXPIRES_AT)]),
+        record(
+            "scan_from",
+            &RingKeys::new(vec![b"key".to_vec()], b"kez".to_vec()),
+        ),
+        record("take_turn", &ReadResult::new(None, VERSION, None)),
+        records("deliver", &[BusAnswer::new(1, b"key".to_vec())]),
         record("replicate", &result),
         records("fetch_as_owner", &[ReadResult::new(None, VERSION, None)]),
         record("rebalance_status", &StatusReply::new(status(), history)),

@@ -1,7 +1,6 @@
 //! Tests the Redis behaviour that `differential` cannot compare with a single Redis server, such as calls to
 //! several nodes, concurrent transactions and unsupported commands.
 
-use std::collections::BTreeSet;
 use std::thread;
 
 use crate::common::http::{HTTP, get, http_of, metric};
@@ -70,15 +69,49 @@ fn a_transaction_after_a_refused_watch_is_not_executed() {
 }
 
 #[test]
+fn a_refused_watch_that_the_client_has_seen_leaves_the_connection_usable() {
+    let node = start(&[]);
+    let mut client = connect(&node);
+    assert!(client.call("WATCH a b").starts_with("-CROSSSLOT"));
+    assert_eq!(client.pipeline(&["MULTI", "SET a 1", "EXEC"])[2], "[+OK]");
+}
+
+#[test]
+fn a_transaction_on_several_keys_reports_the_key_that_has_failed_and_publishes_nothing() {
+    let node = start(&["--redis-transactions", "per-key", "--max-key", "3"]);
+    let mut client = connect(&node);
+    let reply = &client.pipeline(&["MULTI", "INCR a", "INCR long", "PUBLISH c m", "EXEC"])[4];
+    assert!(
+        reply.starts_with("[:1, -ERR the key has 4") && reply.contains("not published"),
+        "{reply}"
+    );
+    let replies = client.pipeline(&["WATCH a", "MULTI", "INCR a", "INCR b", "EXEC", "GET a"]);
+    assert!(
+        replies[4].starts_with("-EXECABORT") && replies[5] == "\"1",
+        "{replies:?}"
+    );
+}
+
+#[test]
 fn a_command_with_a_small_reply_may_read_any_amount_of_data() {
     long_test!();
     let node = start(&[]);
     let mut client = connect(&node);
-    let keys: Vec<String> = (0..700).map(|number| format!("k{number}")).collect();
+    let keys: Vec<String> = (0..900).map(|number| format!("k{number}")).collect();
     for key in &keys {
         assert_eq!(client.call(&format!("SETRANGE {key} 999999 x")), ":1000000");
     }
-    assert_eq!(client.call(&format!("EXISTS {}", keys.join(" "))), ":700");
+    assert_eq!(client.call(&format!("EXISTS {}", keys.join(" "))), ":900");
+    // Each reply is short, but keeps its whole value in memory.
+    let mut reads = Vec::from_iter(keys.iter().map(|key| format!("GETRANGE {key} -1 -1")));
+    reads.extend(["SET small x".into(), "GET small".into()]);
+    let replies = client.pipeline(&reads);
+    assert_eq!(
+        (&replies[..900], &*replies[901]),
+        (&vec!["\"x".to_owned(); 900][..], "\"x")
+    );
+    let replies = client.pipeline(&[&format!("MGET {}", keys.join(" ")), "GET small"]);
+    assert!(replies[0].contains("512 MiB") && replies[1] == "\"x");
 }
 
 #[test]
@@ -93,41 +126,13 @@ fn what_the_store_cannot_do_is_refused_by_name() {
     assert_eq!(client.call("EXISTS a b"), ":0");
     for (command, expected) in [
         ("HSET h f v", "hashes are not supported"),
-        ("subscribe c", "pub/sub is not supported"),
-        ("EVAL 1 0", "Lua scripts are not supported"),
-        ("SELECT 1", "only database 0"),
+        ("FCALL f 0", "functions are not supported"),
         ("SETRANGE a 99999999999 x", "maximum allowed size"),
         ("MSET a 1 b 12345678901", "-PARTIAL"),
     ] {
         let reply = client.call(command);
         assert!(reply.contains(expected), "{command}: {reply}");
     }
-}
-
-#[test]
-fn a_scan_that_changes_nodes_lists_every_key_once() {
-    let stores = Stores::start(2, &REDIS);
-    let mut clients: Vec<_> = stores.nodes.iter().map(connect).collect();
-    // The keys are long, so that they need several pages.
-    let key = |number| format!("k{number}{}", "x".repeat(10_000));
-    let sets: Vec<_> = (0..300).map(|n| format!("SET {} v", key(n))).collect();
-    assert_eq!(clients[0].pipeline(&sets), ["+OK"; 300]);
-    clients[0].call("SET other v");
-    let (mut cursor, mut keys, mut pages) = ("0".to_owned(), BTreeSet::new(), 0);
-    while pages == 0 || cursor != "0" {
-        let reply = clients[pages % 2].call(&format!("SCAN {cursor} MATCH *x"));
-        let mut words = reply
-            .split(['[', ']', '"', ',', ' '])
-            .filter(|word| !word.is_empty());
-        cursor = words.next().unwrap().to_owned();
-        assert!(words.all(|key| keys.insert(key.to_owned())));
-        pages += 1;
-    }
-    assert!(pages > 1);
-    assert_eq!(clients[0].call("SCAN 0 MATCH oth*"), "[\"0, [\"other]]");
-    assert_eq!(clients[0].call("SCAN 4294967296"), "[\"0, []]");
-    assert!(keys == (0..300).map(key).collect(), "{} keys", keys.len());
-    assert_eq!(clients[1].pipeline(&["FLUSHALL", "DBSIZE"]), ["+OK", ":0"]);
 }
 
 #[test]

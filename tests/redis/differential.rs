@@ -11,6 +11,7 @@ use crate::common::network::free_high_port;
 use crate::common::stores::Stores;
 use crate::common::{SOON, eventually, skip};
 use crate::crowds::crowd;
+use crate::resp::eval;
 use crate::{REDIS, connect, connect_to, is_installed, long};
 
 /// The commands on the key `K`. A capital letter stands for a random word from [`WORDS`].
@@ -18,16 +19,18 @@ const ON_ONE_KEY: &str = "get K,get K,set K V,set K V,set K V O,set K V O O,set 
     getset K V,getdel K,getex K,getex K X U,getex K O,getex K persist,append K V,strlen K,getrange K N N,\
     setrange K P V,getbit K P,setbit K P P,incr K,incr K,decr K,incrby K N,decrby K N,incrbyfloat K F,del K,\
     unlink K K,exists K K,type K,expireat K T,pexpireat K T,expireat K T C,pexpireat K T C C,expiretime K,\
-    pexpiretime K,persist K,mget K K,mset K V K V,ping,echo V";
+    pexpiretime K,persist K,mget K K,mset K V K V,ping,echo V,touch K,publish K V";
 
 /// The commands that are not sent in a transaction: their replies depend on the time or differ between versions.
 const ALONE: &str = "mget a b c,mset a V b V,mset a V b,del a b a,exists a b c,get,set K,nonsense V,exec,discard,\
-    expire K -1 C,setex K 0 V,psetex K x V,select 0,dbsize,keys [a]*";
+    expire K -1 C,setex K 0 V,psetex K x V,select D,select D,select D,dbsize,dbsize,keys [a]*,flushdb,\
+    eval return N V,multi ; client id x ; exec";
 
 /// The commands that Redis 7 lacks, or answers differently from Valkey 9.
 const VALKEY_9: &str = "set K V ifeq V,set K V ifeq V O,delifeq K V,getex K X T";
 
-const WORDS: [(&str, &str); 9] = [
+const WORDS: [(&str, &str); 10] = [
+    ("D", "0|0|1|15|16|x"),
     (
         "V",
         "|0|7|-3|1.5|007|text|9223372036854775807|-9223372036854775808",
@@ -79,12 +82,26 @@ fn command(random: &mut Rng, templates: &str, key: &str) -> String {
     }
 }
 
+/// Returns a call of a script that runs a few random commands.
+fn script(random: &mut Rng, on_one_key: &str, key: &str) -> String {
+    let commands = [(); 2]
+        .map(|()| command(random, on_one_key, key))
+        .join(" ; ");
+    let calls = commands
+        .split(" ; ")
+        .map(|command| format!("redis.pcall('{}')", command.replace(' ', "','")));
+    eval(
+        &format!("return {{{}}}", Vec::from_iter(calls).join(",")),
+        &format!("1 {key}"),
+    )
+}
+
 /// Returns a pipeline of commands and transactions. A semicolon separates two commands that belong together.
 fn pipeline(random: &mut Rng, on_one_key: &str) -> Vec<String> {
     let mut commands = Vec::new();
     for _ in 0..[1, 1, 3, 20][random.below(4)] {
         let key = pick(random, "a|b|c", '|');
-        match random.below(10) {
+        match random.below(13) {
             0 => commands.push(command(random, ALONE, key)),
             1 => {
                 commands.push(command(
@@ -97,6 +114,19 @@ fn pipeline(random: &mut Rng, on_one_key: &str) -> Vec<String> {
                     commands.push(command(random, on_one_key, key));
                 }
                 commands.push(command(random, "exec,exec,exec,discard,get ; exec", key));
+            }
+            3 | 4 => commands.push(script(random, on_one_key, key)),
+            5 => {
+                commands.push("multi".into());
+                for key in [key, "a", "b"] {
+                    commands.push(command(random, on_one_key, key));
+                    commands.push(command(
+                        random,
+                        "select D,mset a V c V,del b c,mget c b a",
+                        key,
+                    ));
+                }
+                commands.extend([script(random, on_one_key, key), "exec".into()]);
             }
             2 => commands.extend(vec![command(random, "incrby K N,set K V", key); 3]),
             _ => commands.push(command(random, on_one_key, key)),
@@ -126,21 +156,35 @@ fn a_cluster_gives_the_same_replies_as_a_real_server() {
     let _server = Reference(server.stdout(Stdio::null()).spawn().unwrap());
     eventually("the server listens", SOON, || connect_to(port).is_ok());
     // Valkey 8 knows IFEQ, but not DELIFEQ.
-    let on_one_key = if connect_to(port).unwrap().call("delifeq a b") == ":0" {
+    let is_valkey_9 = connect_to(port).unwrap().call("delifeq a b") == ":0";
+    let on_one_key = if is_valkey_9 {
         format!("{ON_ONE_KEY},{VALKEY_9}")
     } else {
         skip(format!(
-            "IFEQ and DELIFEQ are not compared with {program}, which is not Valkey 9"
+            "scripts.txt, IFEQ and DELIFEQ are not compared with {program}, which is not Valkey 9"
         ));
         ON_ONE_KEY.to_owned()
     };
-    let stores = Stores::start(3, &REDIS);
+    let stores = Stores::start(
+        3,
+        &[&REDIS[..], &["--redis-transactions", "per-key"]].concat(),
+    );
     let _crowds = [crowd(&stores.nodes[0]), crowd(&stores.nodes[1])];
     for (seed, node) in stores.nodes.iter().enumerate() {
         let (mut ours, mut theirs) = (connect(node), connect_to(port).unwrap());
         let hello = format!("hello {}", 2 + seed % 2);
         ours.call(&hello);
         theirs.call(&hello);
+        if is_valkey_9 {
+            for script in include_str!("scripts.txt").lines() {
+                let commands = ["set a 1", &eval(script, "1 a 2"), "getdel a"];
+                assert_eq!(
+                    ours.pipeline(&commands),
+                    theirs.pipeline(&commands),
+                    "{script}"
+                );
+            }
+        }
         let mut random = Rng::new(seed as u64);
         for _ in 0..long::amount(60, 1_000) {
             let commands = pipeline(&mut random, &on_one_key);

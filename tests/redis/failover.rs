@@ -8,13 +8,27 @@ use crate::common::checker::{CallError, KeyValueStore, Workload};
 use crate::common::load::run_for_a_while;
 use crate::common::stores::Stores;
 use crate::crowds::crowd;
-use crate::resp::Resp;
+use crate::resp::{Resp, eval};
 use crate::{REDIS, connect_to, port_of};
+
+/// How a client writes.
+#[derive(Clone, Copy, PartialEq)]
+enum Style {
+    /// By plain commands, and with `WATCH` for conditions.
+    Commands,
+    /// By transactions that also write the same name in another database, and with `WATCH` for conditions.
+    Batches,
+    Scripts,
+}
 
 /// A client that moves on to the next node when its connection breaks. It never repeats a command.
 struct Client {
     ports: Vec<u16>,
     connection: Option<Resp<TcpStream>>,
+    style: Style,
+    database: u8,
+    /// The value that a script expects.
+    last_read: Option<Vec<u8>>,
 }
 
 impl Client {
@@ -22,9 +36,14 @@ impl Client {
         while self.connection.is_none() {
             self.ports.rotate_left(1);
             self.connection = connect_to(self.ports[0]).ok();
+            let select = format!("SELECT {}", self.database);
+            self.connection
+                .take_if(|connection| connection.try_call(&select).is_err());
         }
         match self.connection.as_mut().unwrap().try_call(command) {
-            Ok(error) if error.starts_with('-') => Err(CallError::new(error)),
+            Ok(error) if error.starts_with('-') || error.starts_with("[-") => {
+                Err(CallError::new(error))
+            }
             Ok(reply) => Ok(reply),
             Err(e) => {
                 self.connection = None;
@@ -56,14 +75,33 @@ impl KeyValueStore for Client {
     }
 
     fn put(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<(), CallError> {
-        self.call(&write_command(key, value)).map(drop)
+        let write = write_command(key, value);
+        match self.style {
+            Style::Commands => self.call(&write).map(drop),
+            Style::Scripts => self
+                .call(&eval("redis.call(unpack(ARGV))", &format!("0 {write}")))
+                .map(drop),
+            Style::Batches => {
+                let (other, back) = (
+                    format!("INCR {}", hex(key)),
+                    format!("SELECT {}", self.database),
+                );
+                let commands = [
+                    "UNWATCH", "MULTI", &write, "SELECT 2", &other, &back, "EXEC",
+                ];
+                commands
+                    .iter()
+                    .try_for_each(|command| self.call(command).map(drop))
+            }
+        }
     }
 
     /// The connection remembers the version, so the checker only gets a stand-in.
     fn read(&mut self, key: &[u8]) -> Result<Option<Versioned>, CallError> {
         self.call("UNWATCH")?;
         self.call(&format!("WATCH {}", hex(key)))?;
-        Ok(Some((self.get(key)?, 1)))
+        self.last_read = self.get(key)?;
+        Ok(Some((self.last_read.clone(), 1)))
     }
 
     fn put_if(
@@ -78,6 +116,17 @@ impl KeyValueStore for Client {
         if version == 0 {
             return Ok(self.get(key)?.is_none());
         }
+        if let (Style::Scripts, Some(expected)) = (self.style, &self.last_read) {
+            let script =
+                "return redis.call('get', KEYS[1]) == ARGV[1] and redis.call(unpack(ARGV, 2))";
+            let arguments = format!(
+                "1 {} {} {}",
+                hex(key),
+                hex(expected),
+                write_command(key, value)
+            );
+            return Ok(self.call(&eval(script, &arguments))? != "$-1");
+        }
         self.call("MULTI")?;
         self.call(&write_command(key, value))?;
         Ok(self.call("EXEC")? != "*-1")
@@ -87,17 +136,34 @@ impl KeyValueStore for Client {
 #[test]
 fn the_port_is_linearizable_while_nodes_are_killed() {
     long_test!();
-    let mut stores = Stores::start(4, &REDIS);
+    check_while_nodes_are_killed("continue", 0);
+}
+
+#[test]
+fn another_database_is_linearizable_while_nodes_are_killed() {
+    long_test!();
+    check_while_nodes_are_killed("stop", 1);
+}
+
+fn check_while_nodes_are_killed(on_split: &str, database: u8) {
+    let options = ["--redis-transactions", "per-key", "--on-split", on_split];
+    let mut stores = Stores::start(4, &[&REDIS[..], &options].concat());
     let _crowds = [crowd(&stores.nodes[0]), crowd(&stores.nodes[2])];
     let ports: Vec<u16> = stores.nodes.iter().map(port_of).collect();
     let clients = Cell::new(0);
     let connect = || {
         let mut ports = ports.clone();
         ports.rotate_left(clients.replace(clients.get() + 1) % 4);
-        let connection = None;
-        Client { ports, connection }
+        let style = [Style::Commands, Style::Batches, Style::Scripts][clients.get() % 3];
+        Client {
+            ports,
+            connection: None,
+            style,
+            database,
+            last_read: None,
+        }
     };
-    let load = Workload::start("key", 4, 4, connect);
+    let load = Workload::start("key", 6, 6, connect);
     for _ in 0..2 {
         run_for_a_while(&load);
         stores.kill(0);

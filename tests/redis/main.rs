@@ -12,8 +12,11 @@ mod commands;
 mod crowds;
 mod differential;
 mod failover;
+mod keyspace;
+mod pubsub;
 mod resp;
 mod safety;
+mod scripts;
 
 use std::io;
 use std::net::TcpStream;

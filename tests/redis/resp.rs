@@ -5,11 +5,17 @@ use std::io::{self, BufRead, BufReader, Read, Write};
 /// One connection.
 pub struct Resp<S>(pub BufReader<S>);
 
-/// Encodes a command whose words are separated by single spaces.
+/// Returns the command that runs a script. `rest` starts with the number of keys.
+pub fn eval(script: &str, rest: &str) -> String {
+    format!("EVAL {} {rest}", script.replace(' ', "␣"))
+}
+
+/// Encodes a command whose words are separated by single spaces. A space within a word is written as `␣`.
 pub fn encode(command: &str) -> Vec<u8> {
     let words: Vec<&str> = command.split(' ').collect();
     let mut request = format!("*{}\r\n", words.len());
     for word in words {
+        let word = word.replace('␣', " ");
         request += &format!("${}\r\n{word}\r\n", word.len());
     }
     request.into()
@@ -52,10 +58,11 @@ impl<S: Read + Write> Resp<S> {
                 self.0.read_exact(&mut bytes)?;
                 Ok(format!("\"{}", String::from_utf8_lossy(&bytes[..length])))
             }
-            ("*" | "%", Ok(length)) => {
+            ("*" | "%" | "~" | ">", Ok(length)) => {
                 let count = if marker == "%" { 2 * length } else { length };
                 let items: io::Result<Vec<_>> = (0..count).map(|_| self.receive()).collect();
-                Ok(format!("[{}]", items?.join(", ")))
+                let push = if marker == ">" { marker } else { "" };
+                Ok(format!("{push}[{}]", items?.join(", ")))
             }
             _ => Ok(line.to_owned()),
         }

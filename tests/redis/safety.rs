@@ -5,7 +5,7 @@ use std::net::TcpStream;
 
 use crate::common::{SOON, ended, eventually, run};
 use crate::resp::{Resp, encode};
-use crate::{connect, connect_to, start};
+use crate::{connect, connect_to, long, start};
 
 /// Sends bytes, and returns all that arrives until the node closes the connection.
 fn last_words(mut client: Resp<TcpStream>, request: &[u8]) -> String {
@@ -24,6 +24,8 @@ fn without_the_password_a_client_can_do_nothing() {
     for (command, start) in [
         ("GET k", "-NOAUTH"),
         ("HELLO 3", "-NOAUTH"),
+        ("GET", "-NOAUTH"),
+        ("NONSENSE", "-NOAUTH"),
         ("AUTH secre", "-WRONGPASS"),
         ("AUTH root secret", "-WRONGPASS"),
         ("MULTI", "-NOAUTH"),
@@ -71,8 +73,19 @@ fn a_redis_client_at_the_thrift_port_is_told_where_to_go() {
 fn a_pipeline_may_be_larger_than_the_buffers_of_its_connection() {
     let node = start(&[]);
     let message = "x".repeat(100_000);
-    let replies = connect(&node).pipeline(&vec![format!("ECHO {message}"); 300]);
+    let replies = connect(&node).pipeline(&vec![
+        format!("ECHO {message}");
+        long::amount(300, 2_000) as usize
+    ]);
     assert!(replies.iter().all(|reply| reply[1..] == message));
+}
+
+#[test]
+fn a_command_may_be_larger_than_a_thrift_message() {
+    long_test!();
+    let node = start(&[]);
+    let keys = format!(" {}", "k".repeat(100)).repeat(300_000);
+    assert_eq!(connect(&node).call(&format!("EXISTS{keys}")), ":0");
 }
 
 #[test]

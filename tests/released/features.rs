@@ -113,6 +113,29 @@ fn no_increment_is_lost_or_repeated_where_splits_stop() {
     no_increment_is_lost_or_repeated("stop");
 }
 
+#[test]
+fn scripts_and_pub_sub_work_beside_older_nodes_but_databases_wait_for_the_upgrade() {
+    let Some(cluster) = MixedCluster::start("continue") else {
+        return;
+    };
+    let mut clients = cluster.clients();
+    let scripts =
+        Vec::from_iter((0..KEYS).map(|key| {
+            crate::resp::eval("return redis.call('incr', KEYS[1])", &format!("1 {key}"))
+        }));
+    thread::scope(|scope| {
+        for client in clients.iter_mut().skip(1).step_by(2) {
+            scope.spawn(|| (0..10).for_each(|_| drop(client.pipeline(&scripts))));
+        }
+    });
+    assert_eq!(clients[1].pipeline(&scripts), [":21"; KEYS]);
+    assert_eq!(clients[1].call("DBSIZE"), format!(":{KEYS}"));
+    assert!(clients[1].call("SELECT 1").contains("upgrade all nodes"));
+    clients[3].call("SUBSCRIBE c");
+    assert_eq!(clients[1].call("PUBLISH c m"), ":1");
+    assert_eq!(clients[3].receive().unwrap(), "[\"message, \"c, \"m]");
+}
+
 /// Commands on the key `K` with their replies. Each goes to the next node, and so to the other version.
 const SESSION: &[(&str, &str)] = &[
     ("SET K 1 PXAT 4000000000000", "+OK"),

@@ -70,10 +70,11 @@ fn every_operation_works_through_the_only_address_that_the_client_reaches() {
             RingClient::connect(&location(peer)).unwrap(),
             Progress::of(None),
         );
-        load::load(&ring, lines("a").as_bytes(), &progress).unwrap();
+        let pairs = lines("a") + "@db-k7q2x9vw4m/1/key\tin another database\n";
+        load::load(&ring, pairs.as_bytes(), &progress).unwrap();
         let mut dumped = Vec::new();
         dump::dump(&ring, &mut dumped, &progress).unwrap();
-        assert_eq!(sorted(&dumped), lines("a"));
+        assert_eq!(sorted(&dumped), pairs);
         assert_eq!(ring.count(b"1").unwrap(), 10);
         let page = ring.list(b"2", b"", 3).unwrap();
         assert_eq!((page.keys.len(), page.cursor), (3, Some(b"23".to_vec())));

@@ -32,6 +32,8 @@ mod random;
 mod recalls;
 mod redis;
 mod redis_crowds;
+mod redis_pubsub;
+mod redis_scripts;
 mod refusals;
 mod relays;
 mod replays;

@@ -3,10 +3,12 @@
 #[path = "../../redis/resp.rs"]
 pub mod resp;
 
+use std::io::Write;
+
 use thrifty_p2p::parallel::parallel_map;
 use thrifty_p2p::sys::simulated::net::TcpStream;
 
-use self::resp::Resp;
+use self::resp::{Resp, encode};
 use crate::cluster::{Cluster, client};
 use crate::kernel::{Host, Link, address_of, ms, sleep, up_to};
 use crate::run::{simulate, simulate_seeds};
@@ -170,5 +172,19 @@ fn exec_notices_that_a_watched_missing_key_was_created_and_deleted_while_it_ran(
         });
         let undisturbed = redis.pipeline(&["WATCH k", "MULTI", "SET k 1", "EXEC"]);
         assert_eq!(undisturbed[3], "[+OK]");
+    });
+}
+
+#[test]
+fn a_redis_client_may_be_idle_for_long_and_then_send_over_a_slow_link() {
+    simulate(1, || {
+        let _cluster = Cluster::of(1, OPTIONS);
+        let mut stream = &connect(1);
+        sleep(ms(700_000));
+        for piece in encode(&format!("SET k {}", "x".repeat(100_000))).chunks(2_000) {
+            stream.write_all(piece).unwrap();
+            sleep(ms(1_000));
+        }
+        assert_eq!(Resp::new(stream).receive().unwrap(), "+OK");
     });
 }

@@ -20,13 +20,13 @@ const CROWD: usize = 24;
 /// What late packets and preempted threads can add up to in a command. Each fault here lasts over a second.
 const UNDISTURBED: Duration = Duration::from_millis(400);
 
-fn cluster_of(nodes: Host, seed: u64, more: &str) -> Cluster {
+pub fn cluster_of(nodes: Host, seed: u64, more: &str) -> Cluster {
     let mode = ["continue", "stop"][seed as usize % 2];
     Cluster::of(nodes, &format!("{OPTIONS} --on-split {mode} {more}"))
 }
 
 /// Runs `task` on `count` threads, each with its number.
-fn together<T: Send>(count: usize, task: impl Fn(usize) -> T + Sync) -> Vec<T> {
+pub fn together<T: Send>(count: usize, task: impl Fn(usize) -> T + Sync) -> Vec<T> {
     let results = parallel_map(&Vec::from_iter(0..count), count, |number| task(*number));
     assert_eq!(results.len(), count);
     results

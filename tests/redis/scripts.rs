@@ -1,0 +1,76 @@
+//! Tests where scripts differ from a real server: one key, limits, and a cache that spans the cluster.
+
+use crate::crowds::crowd;
+use crate::resp::eval;
+use crate::{connect, start};
+
+#[test]
+fn a_script_that_is_refused_or_stopped_changes_nothing_and_publishes_nothing() {
+    let node = start(&[]);
+    let (_crowd, mut client, mut subscriber) = (crowd(&node), connect(&node), connect(&node));
+    subscriber.call("SUBSCRIBE c");
+    for (end, error) in [
+        ("redis.pcall('get', 'b')", "-CROSSSLOT"),
+        ("pcall(redis.call, 'mset', 'a', 1, 'b', 2)", "-CROSSSLOT"),
+        (
+            "redis.call('select', 1) redis.call('get', 'a')",
+            "-CROSSSLOT",
+        ),
+        ("redis.pcall('flushall')", "-CROSSSLOT"),
+        (
+            "while true do pcall(string.find, ('a'):rep(3000), '.-.-.-.-b') end",
+            "time limit",
+        ),
+        (
+            "local s = 'x' while true do pcall(function() s = s .. s end) end",
+            "memory limit",
+        ),
+    ] {
+        let script =
+            format!("redis.call('set', KEYS[1], 1) redis.call('publish', 'c', 'early') {end}");
+        let replies = client.pipeline(&[&eval(&script, "1 a"), "DBSIZE"]);
+        assert!(
+            replies[0].contains(error) && replies[1] == ":0",
+            "{end}: {replies:?}"
+        );
+    }
+    assert_eq!(
+        client.call(&eval("return redis.call('publish', 'c', 'late')", "0")),
+        ":1"
+    );
+    assert_eq!(subscriber.receive().unwrap(), "[\"message, \"c, \"late]");
+}
+
+#[test]
+fn a_script_that_computes_its_key_keeps_its_place_in_a_pipeline() {
+    let node = start(&[]);
+    let mut client = connect(&node);
+    let derived = eval("return redis.call('incr', KEYS[1] .. ':1')", "1 k");
+    let undeclared = eval("return redis.call('incr', 'k:1')", "0");
+    let replies = client.pipeline(&["INCR k:1", &derived, &undeclared].repeat(3));
+    assert_eq!(
+        replies,
+        Vec::from_iter((1..=9).map(|sum| format!(":{sum}")))
+    );
+    let replies = client.pipeline(&["MULTI", "SET k v", &derived, "EXEC", "MGET k k:1"]);
+    assert!(
+        replies[3].starts_with("-CROSSSLOT") && replies[4] == "[$-1, \"9]",
+        "{replies:?}"
+    );
+}
+
+#[test]
+fn a_flood_of_scripts_pushes_out_no_loaded_script() {
+    let node = start(&[]);
+    let mut client = connect(&node);
+    let sha = client.call("SCRIPT LOAD return(-1)");
+    client.pipeline(&Vec::from_iter(
+        (0..2_000).map(|number| format!("EVAL return({number}) 0")),
+    ));
+    assert!(
+        client
+            .call("INFO memory")
+            .contains("number_of_cached_scripts:501\r")
+    );
+    assert_eq!(client.call(&format!("EVALSHA {} 0", &sha[1..])), ":-1");
+}
