@@ -375,7 +375,7 @@ struct NodeStats {
     1: i64 keys,
     /**
      * How many of these keys have this node as their primary. It is set only on request, and is an
-     * estimate if there are many keys.
+     * estimate if an older node has many keys.
      */
     2: optional i64 primary_keys,
     /** The estimated memory for keys and values, in bytes. */
@@ -558,7 +558,10 @@ struct RebalanceStatus {
      * an older node could mistake such a state for the newest one.
      */
     15: optional Saved saved_in_join,
-    /** Says which operations the sender supports. Level 1 adds updates and watches. It is 0 if it is absent. */
+    /**
+     * Says which operations the sender supports. It is 0 if it is absent. Level 1 adds updates and watches.
+     * Level 2 adds databases, turns and `deliver`.
+     */
     16: optional i32 feature_level,
     /**
      * False if the sender has no keys yet, or has missed writes while it was out of service. It counts as

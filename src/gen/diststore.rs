@@ -2623,7 +2623,7 @@ pub struct NodeStats {
   /// The number of keys on this node that have a value.
   pub keys: Option<i64>,
   /// How many of these keys have this node as their primary. It is set only on request, and is an
-  /// estimate if there are many keys.
+  /// estimate if an older node has many keys.
   pub primary_keys: Option<i64>,
   /// The estimated memory for keys and values, in bytes.
   pub bytes: Option<i64>,
@@ -3983,7 +3983,8 @@ pub struct RebalanceStatus {
   /// Sent instead of `saved` if the directory has no placement yet. It is a separate field because
   /// an older node could mistake such a state for the newest one.
   pub saved_in_join: Option<Saved>,
-  /// Says which operations the sender supports. Level 1 adds updates and watches. It is 0 if it is absent.
+  /// Says which operations the sender supports. It is 0 if it is absent. Level 1 adds updates and watches.
+  /// Level 2 adds databases, turns and `deliver`.
   pub feature_level: Option<i32>,
   /// False if the sender has no keys yet, or has missed writes while it was out of service. It counts as
   /// true if it is absent.

@@ -1,7 +1,8 @@
 //! The guide, in the order in which a new user needs its pages.
 //!
 //! - **Getting started:** [a tour and the commands](crate::guide::start).
-//! - **Using it:** [spreading work](crate::guide::work); [Redis clients](crate::guide::redis);
+//! - **Using it:** [spreading work](crate::guide::work); [Redis clients](crate::guide::redis) and
+//!   [the applications that work](crate::guide::applications);
 //!   [Python](crate::guide::python); [Rust and other languages](crate::guide::rust);
 //!   [recipes for counters, locks and watches](crate::guide::recipes).
 //! - **Operating it:** [a production setup](crate::guide::production);
@@ -30,7 +31,7 @@ macro_rules! pages {
 
 pages! {
     all start
-    work redis python rust recipes
+    work redis applications python rust recipes
     production operations durability tls monitoring backup upgrades
     consistency failures limits performance
     architecture contributing glossary

@@ -745,7 +745,7 @@ class NodeStats(TBase):
     Attributes:
      - keys: The number of keys on this node that have a value.
      - primary_keys: How many of these keys have this node as their primary. It is set only on request, and is an
-    estimate if there are many keys.
+    estimate if an older node has many keys.
      - bytes: The estimated memory for keys and values, in bytes.
      - replicas: The replication factor.
      - phase
@@ -1044,7 +1044,8 @@ class RebalanceStatus(TBase):
      - is_forced: True if the operator passed `--force-bootstrap`, in order not to wait for missing members.
      - saved_in_join: Sent instead of `saved` if the directory has no placement yet. It is a separate field because
     an older node could mistake such a state for the newest one.
-     - feature_level: Says which operations the sender supports. Level 1 adds updates and watches. It is 0 if it is absent.
+     - feature_level: Says which operations the sender supports. It is 0 if it is absent. Level 1 adds updates and watches.
+    Level 2 adds databases, turns and `deliver`.
      - holds_store: False if the sender has no keys yet, or has missed writes while it was out of service. It counts as
     true if it is absent.
      - brings_writes: True if the sender may have writes from another side of a network partition that are not merged yet.
