@@ -80,3 +80,18 @@ fn a_subscription_at_a_joining_node_is_confirmed_only_when_every_member_reaches_
         );
     });
 }
+
+#[test]
+fn a_node_that_returns_after_a_hang_gets_messages_again() {
+    simulate_seeds(4, |seed| {
+        let cluster = cluster_of(3, seed, "");
+        let streams = [1, 3].map(connect);
+        let (mut publisher, mut subscriber) = (Resp::new(&streams[0]), subscribe(&streams[1]));
+        cluster.stop(3);
+        sleep(ms([5_000, 15_000][seed as usize / 2 % 2]));
+        cluster.resume(3);
+        cluster.settle();
+        assert_eq!(publisher.call("PUBLISH c 0"), ":1");
+        assert_receives(&mut subscriber, 1);
+    });
+}
