@@ -41,6 +41,9 @@ const MAX_MOVES: u32 = 3;
 
 const NOT_EXECUTED: Reply =
     Reply::error("TRYAGAIN the command was not executed, because an earlier command has failed");
+const OUT_OF_ORDER: Reply = Reply::error(
+    "TRYAGAIN the script was not run, because it uses a key other than KEYS[1] that this pipeline uses too",
+);
 const PANICKED: Reply =
     Reply::error("OUTCOMEUNKNOWN a command for this key has panicked; see the node's log");
 
@@ -420,12 +423,22 @@ impl Batch {
                 }
             }
             Progress::Moved(_) if lane.moves == MAX_MOVES => self.answer(&mut lane, UNDECLARED_KEY),
+            Progress::Moved(key) if !self.is_next_for(&key, lane.waiting()[0]) => {
+                self.answer(&mut lane, OUT_OF_ORDER)
+            }
             Progress::Moved(key) => {
                 self.tasks[lane.waiting()[0]].0 = key;
                 lane.moves += 1;
             }
         }
         self.keep_unfinished(lane);
+    }
+
+    /// Returns true if the task at `index` can move to `key` without overtaking another task or being overtaken.
+    fn is_next_for(&self, key: &KeyBytes, index: usize) -> bool {
+        let mut of_key =
+            (self.taken..self.tasks.len()).filter(|other| self.tasks[*other].0 == *key);
+        of_key.all(|other| other < index && self.replies[other].is_some())
     }
 
     /// Answers the `count` operations that have become one write, of which the last has the reply `last`.

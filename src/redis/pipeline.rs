@@ -74,7 +74,7 @@ impl Pipeline {
                         }
                         prepared => prepared?,
                     };
-                self.is_closed = !invocation.cached.is_predictable();
+                self.is_closed = invocation.keys.len() > 1 || !invocation.cached.is_predictable();
                 if self.is_closed && !self.is_empty() {
                     return Ok(Handled::AfterPipeline);
                 }

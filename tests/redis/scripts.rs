@@ -1,4 +1,4 @@
-//! Tests where scripts differ from a real server: one key, limits, and a cache that spans the cluster.
+//! Tests where scripts differ from a real server: their single key, their limits and their cache.
 
 use crate::crowds::crowd;
 use crate::resp::eval;
@@ -57,6 +57,24 @@ fn a_script_that_computes_its_key_keeps_its_place_in_a_pipeline() {
         replies[3].starts_with("-CROSSSLOT") && replies[4] == "[$-1, \"9]",
         "{replies:?}"
     );
+}
+
+#[test]
+fn a_script_that_unexpectedly_uses_another_key_overwrites_no_later_write() {
+    let node = start(&[]);
+    let mut client = connect(&node);
+    let set = |key: &str| {
+        eval(
+            "return redis.call('set', ARGV[1], 'script')",
+            &format!("1 a {key}"),
+        )
+    };
+    client.call(&set("a"));
+    for first_reply in ["-TRYAGAIN", "+OK"] {
+        let replies = client.pipeline(&[&set("b"), "SET b later"]);
+        assert!(replies[0].starts_with(first_reply), "{replies:?}");
+        assert_eq!(client.call("GET b"), "\"later");
+    }
 }
 
 #[test]
