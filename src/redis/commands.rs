@@ -168,7 +168,7 @@ type Subcommand = (&'static str, usize, usize);
 #[rustfmt::skip]
 const SUBCOMMANDS: [(&str, &[Subcommand]); 8] = [
     ("client", &[("id", 0, 0), ("info", 0, 0), ("getname", 0, 0), ("setname", 1, 1), ("setinfo", 2, 2)]),
-    ("command", &[("count", 0, ANY), ("list", 0, ANY), ("info", 0, ANY), ("docs", 0, ANY)]),
+    ("command", &[("count", 0, ANY), ("list", 0, ANY), ("info", 0, 1024), ("docs", 0, 1024)]),
     ("config", &[("get", 1, ANY)]),
     ("function", &[("flush", 0, ANY)]),
     ("latency", &[("latest", 0, 0)]),

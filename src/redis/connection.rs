@@ -358,6 +358,9 @@ impl Connection {
         Err(match awaited {
             Awaited::Handshake => too_slow("the TLS handshake timed out"),
             Awaited::RestOfRequest => too_slow("a Redis request took too long to arrive"),
+            Awaited::Reading if self.input.len() >= MAX_BACKLOG => too_slow(&format!(
+                "it did not read its replies, and has reached the limit of {MAX_BACKLOG} bytes of waiting commands"
+            )),
             Awaited::Reading => too_slow(&format!(
                 "it did not read its replies within {:?}",
                 limits.message_timeout

@@ -1,15 +1,19 @@
 //! `Evaluation`: applies tasks to the state of one key, within the effort that the thread can afford.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use super::interpreters::{BRIEF_RUN, LONG_RUN};
 use super::lua::{Arguments, Limits, Stopped};
 use super::need::Effort;
 use super::operation::State;
+use super::pubsub;
 use super::reply::{MAX_WORKING_BYTES, Reply, TOO_MUCH_DATA};
-use super::script_host::{Halt, ScriptHost};
+use super::script_host::{Halt, Receivers, ScriptHost, Trace};
 use super::service::Service;
 use super::task::{Effects, Invocation, Task};
+use crate::diststore::{BusMessage, BusTopic};
 use crate::protocol::placement::KeyBytes;
 use crate::store::Entry;
 use crate::sys::Instant;
@@ -21,24 +25,32 @@ pub(super) const UNDECLARED_KEY: Reply =
 
 /// Why a task has no reply yet. It has left the state as it was.
 pub(super) enum Interrupt {
-    /// It needs a worker, and a long run if it is a script.
+    /// It needs a worker or a long run.
     Slow,
     /// It is a script that wants this other key.
     Moved(KeyBytes),
 }
 
-/// What the scripts of one task may take together.
-#[derive(Clone, Copy)]
+/// How often a script is run again with better counts of receivers. Its channels could depend on those counts.
+const MAX_RECOUNTS: usize = 2;
+
+/// The most brief runs of a script before it waits for a long run.
+const MAX_BRIEF_RUNS: usize = 4;
+
+/// What the scripts of one task may still take.
 struct Run {
     effort: Effort,
-    began: Instant,
+    limits: Limits,
 }
 
 pub(super) struct Evaluation<'a> {
     pub state: State,
+    /// How long the scripts have run so far.
+    pub script_time: Duration,
     service: &'a Service,
     key: &'a [u8],
     effort: Effort,
+    receivers: Receivers,
 }
 
 impl<'a> Evaluation<'a> {
@@ -54,39 +66,38 @@ impl<'a> Evaluation<'a> {
             service,
             key,
             effort,
+            receivers: Receivers::new(),
+            script_time: Duration::ZERO,
         }
     }
 
     /// Applies a task, and gives its scripts a brief run.
     pub fn apply(&mut self, task: &Task) -> Result<Reply, Interrupt> {
-        self.apply_within(
-            task,
-            Run {
-                effort: Effort::Brief,
-                began: Instant::now(),
-            },
-        )
+        let (effort, limits) = (Effort::Brief, BRIEF_RUN);
+        self.apply_within(task, &mut Run { effort, limits })
     }
 
     /// Applies a task, and gives its scripts a long run if they need one and the thread can afford it.
     pub fn apply_patiently(&mut self, task: &Task) -> Result<Reply, Interrupt> {
-        match self.apply(task) {
-            Err(Interrupt::Slow) if self.effort == Effort::Unlimited => (),
-            result => return result,
+        // While runaway scripts load the host, a short script can run out of time because its thread was not running.
+        // It then gets more attempts before it queues up behind them.
+        for _ in 0..MAX_BRIEF_RUNS {
+            match self.apply(task) {
+                Err(Interrupt::Slow) if self.effort == Effort::Unlimited => (),
+                result => return result,
+            }
+            if !self.service.interpreters.are_busy() {
+                break;
+            }
         }
+        let (effort, limits) = (Effort::Unlimited, LONG_RUN);
         match self.service.interpreters.permit() {
-            Ok(_permit) => self.apply_within(
-                task,
-                Run {
-                    effort: Effort::Unlimited,
-                    began: Instant::now(),
-                },
-            ),
+            Ok(_permit) => self.apply_within(task, &mut Run { effort, limits }),
             Err(busy) => Ok(busy),
         }
     }
 
-    fn apply_within(&mut self, task: &Task, run: Run) -> Result<Reply, Interrupt> {
+    fn apply_within(&mut self, task: &Task, run: &mut Run) -> Result<Reply, Interrupt> {
         match task {
             Task::Plain(operation) => {
                 let bytes = self
@@ -113,7 +124,7 @@ impl<'a> Evaluation<'a> {
         }
     }
 
-    fn transact(&mut self, tasks: &[Task], run: Run) -> Result<Reply, Interrupt> {
+    fn transact(&mut self, tasks: &[Task], run: &mut Run) -> Result<Reply, Interrupt> {
         let (mut replies, mut bytes) = (Vec::with_capacity(tasks.len()), 0);
         for task in tasks {
             let reply = match self.apply_within(task, run) {
@@ -122,6 +133,9 @@ impl<'a> Evaluation<'a> {
             };
             // The replies can keep every intermediate value in memory.
             bytes += reply.stored_bytes();
+            if let Task::Script(invocation) = task {
+                bytes += invocation.effects.lock().bytes;
+            }
             if bytes.min(self.state.computed_bytes) > MAX_WORKING_BYTES {
                 return Ok(TOO_MUCH_DATA);
             }
@@ -130,48 +144,76 @@ impl<'a> Evaluation<'a> {
         Ok(Reply::Array(replies))
     }
 
-    fn run_script(&mut self, invocation: &Invocation, run: Run) -> Result<Reply, Interrupt> {
-        *invocation.effects.lock() = Effects::default();
-        let limits = if run.effort == Effort::Brief {
-            BRIEF_RUN
-        } else {
-            LONG_RUN
-        };
-        let limits = Limits {
-            time: limits.time.saturating_sub(run.began.elapsed()),
-            ..limits
-        };
+    /// Runs a script without changing the state. Returns its result and what it has done.
+    fn try_script(
+        &self,
+        invocation: &Invocation,
+        limits: &mut Limits,
+    ) -> (Result<Reply, Stopped>, Trace) {
         let arguments = Arguments {
             keys: &invocation.keys,
             values: &invocation.values,
             seed: invocation.seed,
             resp: invocation.resp,
         };
-        let (cached, interpreters) = (&invocation.cached, &self.service.interpreters);
+        let receivers = (self.effort == Effort::Unlimited).then_some(&self.receivers);
         let mut host = ScriptHost::new(
             self.service,
             invocation,
             self.key,
             self.state.clone(),
-            run.effort,
+            limits.memory,
+            receivers,
         );
-        let result = interpreters
-            .with(|interpreter| interpreter.run(&cached.script, &arguments, limits, &mut host));
-        match (result.unwrap_or_else(Ok), host.halt) {
+        let result = self.service.interpreters.with(|interpreter| {
+            let began = Instant::now();
+            let result = interpreter.run(&invocation.cached.script, &arguments, *limits, &mut host);
+            limits.time = limits.time.saturating_sub(began.elapsed());
+            result
+        });
+        (result.unwrap_or_else(Ok), host.trace)
+    }
+
+    /// Counts the receivers of the channels for which a script has assumed none. Returns true if it was wrong.
+    fn count_receivers(&mut self, effects: &Effects) -> bool {
+        let names = effects.publications.iter().map(|message| &message.name);
+        let unknown: BTreeSet<Vec<u8>> = names
+            .filter(|name| !self.receivers.contains_key(*name))
+            .cloned()
+            .collect();
+        if unknown.is_empty() {
+            return false;
+        }
+        let questions = unknown
+            .iter()
+            .map(|name| BusMessage::new(BusTopic::COUNT_RECEIVERS, name.clone(), Vec::new()));
+        let counts = pubsub::count(self.service, questions.collect());
+        let was_wrong = counts.iter().any(|count| *count != Reply::Integer(0));
+        self.receivers.extend(unknown.into_iter().zip(counts));
+        was_wrong
+    }
+
+    fn run_script(&mut self, invocation: &Invocation, run: &mut Run) -> Result<Reply, Interrupt> {
+        *invocation.effects.lock() = Effects::default();
+        let (cached, limits) = (&invocation.cached, run.limits);
+        let (mut result, mut trace) = self.try_script(invocation, &mut run.limits);
+        for _ in 0..MAX_RECOUNTS {
+            if result.is_err() || !self.count_receivers(&trace.effects) {
+                break;
+            }
+            run.limits = limits;
+            (result, trace) = self.try_script(invocation, &mut run.limits);
+        }
+        self.script_time += limits.time - run.limits.time;
+        match (result, trace.halt) {
             // As in Redis, a script that ends with an error keeps what it has done until then.
             (Ok(reply), _) => {
                 cached.has_run.store(true, Relaxed);
                 // The script's intermediate values have been freed, but its reply and its messages remain.
-                let published: usize = host
-                    .effects
-                    .publications
-                    .iter()
-                    .map(|message| message.body.len())
-                    .sum();
-                host.state.computed_bytes =
-                    self.state.computed_bytes + reply.stored_bytes() + published;
-                self.state = host.state;
-                *invocation.effects.lock() = host.effects;
+                trace.state.computed_bytes =
+                    self.state.computed_bytes + reply.stored_bytes() + trace.effects.bytes;
+                self.state = trace.state;
+                *invocation.effects.lock() = trace.effects;
                 Ok(reply)
             }
             (_, Some(Halt::SecondKey)) => Ok(SECOND_KEY),

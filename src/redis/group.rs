@@ -23,7 +23,7 @@ use crate::store::access::{ClientWrite, OPERATION_TIMEOUT};
 use crate::store::{Entry, Value};
 use crate::sys::Instant;
 
-/// A round begins no further job, script or transaction once it has computed for this long.
+/// A round begins no further job, script or transaction once its scripts have run for this long.
 const ROUND_TIME: Duration = Duration::from_millis(10);
 
 /// The jobs fail once this many rounds in a row are lost and their time is up. That takes a primary without turns.
@@ -94,7 +94,7 @@ impl Group {
         } else {
             self.jobs.len()
         };
-        let Some(mut progress) = self.evaluate(&mut evaluation, jobs, effort, began) else {
+        let Some(mut progress) = self.evaluate(&mut evaluation, jobs, effort) else {
             return Applied::TooSlow;
         };
         let state = evaluation.state;
@@ -176,7 +176,6 @@ impl Group {
         evaluation: &mut Evaluation<'_>,
         jobs: usize,
         effort: Effort,
-        began: Instant,
     ) -> Option<Vec<Progress>> {
         let mut progress = Vec::with_capacity(self.jobs.len());
         for job in self.jobs.iter().take(jobs) {
@@ -190,7 +189,7 @@ impl Group {
                     let may_pause = replies.is_empty() || task.operation().is_none();
                     let is_full =
                         evaluation.state.computed_bytes > BYTES_PER_ROUND || self.single_rounds > 0;
-                    if is_full || (may_pause && began.elapsed() > ROUND_TIME) {
+                    if is_full || (may_pause && evaluation.script_time > ROUND_TIME) {
                         break;
                     }
                     evaluation.apply(task)

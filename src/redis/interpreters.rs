@@ -51,6 +51,11 @@ impl Interpreters {
         Ok(result)
     }
 
+    /// Returns true if a long run would have to wait.
+    pub fn are_busy(&self) -> bool {
+        *self.long_runs.lock() == MAX_LONG_RUNS
+    }
+
     /// Waits until a long run may begin.
     pub fn permit(&self) -> Result<Permit<'_>, Reply> {
         let (mut runs, deadline) = (self.long_runs.lock(), Instant::now() + OPERATION_TIMEOUT);

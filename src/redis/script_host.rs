@@ -7,16 +7,14 @@ use smallvec::SmallVec;
 use super::client::database_of;
 use super::commands::{self, Access, Command, Handler};
 use super::hub::Kind;
-use super::interpreters::{BRIEF_RUN, LONG_RUN};
 use super::lua::Host;
-use super::need::Effort;
 use super::operation::State;
 use super::pubsub;
 use super::reply::{OK, Reply};
 use super::service::Service;
 use super::task::{Effects, Invocation};
-use crate::diststore::{BusMessage, BusTopic};
 use crate::protocol::databases::Database;
+use crate::protocol::limits::MAX_VALUE;
 use crate::protocol::placement::KeyBytes;
 
 /// The most lines that one script logs. Further lines are dropped.
@@ -25,9 +23,12 @@ const MAX_LINES: usize = 16;
 /// The bytes that a publication takes in addition to its channel and its payload.
 const OVERHEAD: usize = 128;
 
+/// The replies to `PUBLISH`, by the names of the channels.
+pub(super) type Receivers = BTreeMap<Vec<u8>, Reply>;
+
 /// Why the host has stopped a script.
 pub(super) enum Halt {
-    /// It needs a long run.
+    /// It needs a worker.
     Slow,
     /// The first key that it touches is not the key of the state.
     OtherKey(KeyBytes),
@@ -47,19 +48,24 @@ impl From<Reply> for Failure {
     }
 }
 
-pub(super) struct ScriptHost<'a> {
+/// What one run of a script has done.
+pub(super) struct Trace {
     pub state: State,
     pub effects: Effects,
     pub halt: Option<Halt>,
+}
+
+pub(super) struct ScriptHost<'a> {
+    pub trace: Trace,
     service: &'a Service,
     key: &'a [u8],
-    effort: Effort,
+    /// The most bytes of one value, and of all messages.
+    max_bytes: usize,
     is_read_only: bool,
     database: Database,
     has_touched_key: bool,
-    /// The number of receivers of each channel to which the script has published.
-    receivers: BTreeMap<Vec<u8>, Reply>,
-    published_bytes: usize,
+    /// None if this thread must not block, and so cannot count receivers.
+    receivers: Option<&'a Receivers>,
 }
 
 impl Host for ScriptHost<'_> {
@@ -67,15 +73,15 @@ impl Host for ScriptHost<'_> {
         match self.execute(words[0], &words[1..]) {
             Ok(reply) | Err(Failure::Error(reply)) => Some(reply),
             Err(Failure::Halt(halt)) => {
-                self.halt = Some(halt);
+                self.trace.halt = Some(halt);
                 None
             }
         }
     }
 
     fn log(&mut self, level: log::Level, message: String) {
-        if self.effects.log.len() < MAX_LINES {
-            self.effects.log.push((level, message));
+        if self.trace.effects.log.len() < MAX_LINES {
+            self.trace.effects.log.push((level, message));
         }
     }
 }
@@ -86,20 +92,22 @@ impl<'a> ScriptHost<'a> {
         invocation: &Invocation,
         key: &'a [u8],
         state: State,
-        effort: Effort,
+        max_bytes: usize,
+        receivers: Option<&'a Receivers>,
     ) -> ScriptHost<'a> {
         ScriptHost {
-            state,
-            effects: Effects::default(),
-            halt: None,
+            trace: Trace {
+                state,
+                effects: Effects::default(),
+                halt: None,
+            },
             service,
             key,
-            effort,
+            max_bytes,
             is_read_only: invocation.is_read_only,
             database: invocation.database,
             has_touched_key: false,
-            receivers: BTreeMap::new(),
-            published_bytes: 0,
+            receivers,
         }
     }
 
@@ -141,7 +149,7 @@ impl<'a> ScriptHost<'a> {
         let count = command.plan(
             arguments,
             self.database,
-            self.state.now,
+            self.trace.state.now,
             |key, operation| operations.push((key, operation)),
         )?;
         let mut replies: SmallVec<[Reply; 1]> = SmallVec::new();
@@ -154,33 +162,25 @@ impl<'a> ScriptHost<'a> {
                 };
                 return Err(Failure::Halt(halt));
             }
-            if self.effort == Effort::Brief && operation.cost(self.state.len()) > BRIEF_RUN.memory {
-                return Err(Failure::Halt(Halt::Slow));
+            if operation.cost(self.trace.state.len()).min(MAX_VALUE) > self.max_bytes {
+                return Err(Failure::Halt(Halt::Memory));
             }
             self.has_touched_key = true;
-            replies.push(self.state.apply(&operation));
+            replies.push(self.trace.state.apply(&operation));
         }
         Ok(command.combine(&mut replies.into_iter(), count))
     }
 
-    /// Holds a message back, and returns the number of receivers that it would have now.
+    /// Holds a message back, and returns the number of receivers of its channel, or 0 if that is not known yet.
     fn publish(&mut self, kind: Kind, arguments: &[&[u8]]) -> Result<Reply, Failure> {
-        if self.effort == Effort::Brief {
-            return Err(Failure::Halt(Halt::Slow));
-        }
+        let receivers = self.receivers.ok_or(Failure::Halt(Halt::Slow))?;
         let message = pubsub::publication(self.service, kind, arguments)?;
-        self.published_bytes += 2 * message.name.len() + message.body.len() + OVERHEAD;
-        if self.published_bytes > LONG_RUN.memory {
+        self.trace.effects.bytes += message.name.len() + message.body.len() + OVERHEAD;
+        if self.trace.effects.bytes > self.max_bytes {
             return Err(Failure::Halt(Halt::Memory));
         }
-        let receivers = self
-            .receivers
-            .entry(message.name.clone())
-            .or_insert_with_key(|name| {
-                let question = BusMessage::new(BusTopic::COUNT_RECEIVERS, name.clone(), Vec::new());
-                pubsub::count(self.service, vec![question]).swap_remove(0)
-            });
-        self.effects.publications.push(message);
-        Ok(receivers.clone())
+        let count = receivers.get(&message.name).cloned();
+        self.trace.effects.publications.push(message);
+        Ok(count.unwrap_or(Reply::Integer(0)))
     }
 }

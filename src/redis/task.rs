@@ -74,6 +74,8 @@ pub(super) struct Invocation {
 #[derive(Default)]
 pub(super) struct Effects {
     pub publications: Vec<BusMessage>,
+    /// The size of the publications.
+    pub bytes: usize,
     pub log: Vec<(log::Level, String)>,
 }
 

@@ -97,7 +97,13 @@ fn the_commands_that_wait_for_one_key_share_their_rounds() {
         let [primary, _, asked] = owners("k");
         cluster.spoil(&[asked], &[primary], Link::Delays(ms(50)));
         let began = now();
-        together(40, |_| call(asked, "APPEND k x"));
+        let script = eval(
+            "redis.call('append', KEYS[1], 'x') redis.call('publish', 'c', 'm')",
+            "1 k",
+        );
+        together(40, |number| {
+            call(asked, ["APPEND k x", &script][number % 2])
+        });
         // A read and a write for each command would take four seconds.
         assert!(now() - began < ms(1_500), "{:?}", now() - began);
         assert_eq!(call(asked, "STRLEN k"), ":40");
