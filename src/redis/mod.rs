@@ -19,7 +19,7 @@
 //! | `evaluation` | Applies a task to a key's entry. |
 //! | `script_host` | Runs the commands that a script calls. |
 //! | `commands` | Lists the commands with their arguments and handlers. |
-//! | `info`, `keyspace`, `pubsub`, `scripting` | Answer the commands about the server, all keys, channels and scripts. |
+//! | `info`, `keyspace`, `pubsub`, `scripting` | Answer commands about the server, all keys, channels and scripts. |
 //! | `client`, `service` | Hold the settings of a connection, and what all connections share. |
 //! | `need`, `task` | Define what a connection waits for, and what can happen to a key at one instant. |
 //! | `hub`, `cursors`, `script_cache`, `interpreters` | Hold subscriptions, `SCAN` positions, scripts and Lua states. |

@@ -4,6 +4,7 @@ use super::float::Float;
 use super::operation::{ExpireIf, Expiry, NOT_A_FLOAT, Operation, Set, SetIf, SetReply, TimeForm};
 use super::reply::{NOT_AN_INTEGER, OK, Reply, SYNTAX_ERROR, quoted};
 use crate::protocol::databases::Database;
+use crate::protocol::limits::{MAX_KEY, MAX_VALUE};
 use crate::protocol::placement::KeyBytes;
 use crate::protocol::updates::parse_number;
 use crate::store::Value;
@@ -95,6 +96,13 @@ pub(super) fn integer(argument: &[u8]) -> Result<i64, Reply> {
 }
 
 pub(super) fn stored_key(database: Database, key: &[u8]) -> Result<KeyBytes, Reply> {
+    // A read of such a key would not fit into a message to its replica.
+    if key.len() > MAX_VALUE {
+        return Err(Reply::failure(format!(
+            "the key has {} bytes; at most {MAX_KEY} are accepted",
+            key.len()
+        )));
+    }
     database.stored(key).ok_or(Reply::error(
         "ERR the key starts with the prefix that is reserved for the databases 1 to 15",
     ))

@@ -1,7 +1,7 @@
 //! `Updater`: runs the jobs of all connections that must read a key before they can write it.
 //!
-//! Each key has one [`Group`] at most, so the connections of a node never compete for a key. The jobs that arrive during
-//! a round wait for the next, and a busier key therefore has larger rounds.
+//! Each key has one [`Group`] at most, so the connections of a node never compete for a key. The jobs that arrive
+//! during a round wait for the next, and a busier key therefore has larger rounds.
 //!
 //! One thread takes all groups through their rounds without blocking, and starts their calls together. A round that
 //! must block or compute for long goes to a worker. So does the round of a key that other nodes compete for, because it

@@ -86,6 +86,8 @@ fn a_command_may_be_larger_than_a_thrift_message() {
     let node = start(&[]);
     let keys = format!(" {}", "k".repeat(100)).repeat(300_000);
     assert_eq!(connect(&node).call(&format!("EXISTS{keys}")), ":0");
+    let reply = connect(&node).call(&format!("EXISTS {}", keys.replace(' ', "")));
+    assert!(reply.starts_with("-ERR the key has"), "{reply}");
 }
 
 #[test]

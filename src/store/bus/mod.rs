@@ -119,8 +119,8 @@ impl Bus {
         messages: &[BusMessage],
     ) -> Vec<BusAnswer> {
         let mut expected = self.expected.lock();
-        // After a restart, a subscriber may already have got these messages from the previous process. After a return to
-        // the cluster, they could arrive behind newer ones.
+        // After a restart, a subscriber may already have got these messages from the previous process. After a return
+        // to the cluster, they could arrive behind newer ones.
         let is_addressee = generation == self.view.routing().me().generation;
         let mut next = expected.get(&link).map_or(0, |(next, _)| *next);
         let (mut answers, mut bytes) = (Vec::new(), 0);
