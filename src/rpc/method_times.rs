@@ -2,7 +2,7 @@
 //!
 //! Recording a call takes no lock, because the counters are atomics in a shared map. Method names come
 //! from clients, so their number must be limited. A method only gets its own counters once it has been
-//! called without an application exception, and at most 128 methods do. All other calls are counted as
+//! called without an application exception, and at most 96 methods do. All other calls are counted as
 //! `other`.
 
 use std::collections::BTreeMap;
@@ -14,8 +14,8 @@ use arc_swap::ArcSwap;
 
 use crate::sys::Instant;
 
-/// The most methods that have counters of their own.
-const MAX_METHODS: usize = 128;
+/// The most methods that have counters of their own. It leaves room for all Redis commands.
+const MAX_METHODS: usize = 96;
 
 /// The name of all other methods.
 const OTHER: &str = "other";
