@@ -10,7 +10,7 @@ use thrift::protocol::{
     TBinaryInputProtocol, TBinaryOutputProtocol, TInputProtocol, TOutputProtocol,
 };
 use thrifty_p2p::client::ring::RingClient;
-use thrifty_p2p::diststore::{self, StoreSyncClient, TStoreSyncClient};
+use thrifty_p2p::diststore::{self, StoreSyncClient, TStoreSyncClient, WriteId};
 use thrifty_p2p::error::Error;
 use thrifty_p2p::location::Location;
 use thrifty_p2p::locator::{self, TBaseSyncClient, TLocatorSyncClient};
@@ -142,13 +142,9 @@ impl Replies {
             "count_keys" => client.count_keys(0).map(drop),
             "scan_from" => client.scan_from(0, 0, Vec::new(), Vec::new(), 1).map(drop),
             "take_turn" => client
-                .take_turn(
-                    Vec::new(),
-                    thrifty_p2p::diststore::WriteId::new(1, 2, None),
-                    0,
-                    false,
-                )
+                .take_turn(Vec::new(), WriteId::new(1, 2, None), 0, false)
                 .map(drop),
+            "end_turn" => client.end_turn(Vec::new(), WriteId::new(1, 2, None)),
             "deliver" => client.deliver(0, 0, 0, Vec::new()).map(drop),
             "wait_for_commits" => client.wait_for_commits(Vec::new(), 0, 0).map(drop),
             "list_keys" => client.list_keys(Vec::new(), Vec::new(), 1).map(drop),

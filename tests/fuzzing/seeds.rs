@@ -535,6 +535,7 @@ fn replies() -> Vec<Seed> {
     );
     vec![
         empty_reply("ping"),
+        empty_reply("end_turn"),
         reply("service_type", TType::String, &|o| {
             o.write_string("diststore.Store")
         }),
