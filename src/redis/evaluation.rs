@@ -18,6 +18,18 @@ use crate::protocol::placement::KeyBytes;
 use crate::store::Entry;
 use crate::sys::Instant;
 
+/// How often a script is run again with better counts of receivers. Its channels could depend on those counts.
+const MAX_RECOUNTS: usize = 2;
+
+/// The most brief runs of a script before it waits for a long run.
+const MAX_BRIEF_RUNS: usize = 4;
+
+/// The most bytes that a transaction may copy for one key. Each change copies the whole value.
+const MAX_COPIED: usize = 3 << 30;
+
+const TOO_MUCH_WORK: Reply = Reply::error(
+    "ERR the transaction changes a large value too often; send fewer commands at a time",
+);
 const SECOND_KEY: Reply =
     Reply::error("CROSSSLOT a script can touch only one key, so it has changed nothing");
 pub(super) const UNDECLARED_KEY: Reply =
@@ -30,12 +42,6 @@ pub(super) enum Interrupt {
     /// It is a script that wants this other key.
     Moved(KeyBytes),
 }
-
-/// How often a script is run again with better counts of receivers. Its channels could depend on those counts.
-const MAX_RECOUNTS: usize = 2;
-
-/// The most brief runs of a script before it waits for a long run.
-const MAX_BRIEF_RUNS: usize = 4;
 
 /// What the scripts of one task may still take.
 struct Run {
@@ -138,6 +144,9 @@ impl<'a> Evaluation<'a> {
             }
             if bytes.min(self.state.computed_bytes) > MAX_WORKING_BYTES {
                 return Ok(TOO_MUCH_DATA);
+            }
+            if self.state.computed_bytes > MAX_COPIED {
+                return Ok(TOO_MUCH_WORK);
             }
             replies.push(reply);
         }

@@ -91,6 +91,17 @@ fn a_command_may_be_larger_than_a_thrift_message() {
 }
 
 #[test]
+fn a_transaction_cannot_keep_its_key_busy_without_end() {
+    long_test!();
+    let node = start(&[]);
+    let mut client = connect(&node);
+    client.call("MULTI");
+    client.pipeline(&["SETRANGE k 100000 x"].repeat(40_000));
+    assert!(client.call("EXEC").contains("too often"));
+    assert_eq!(client.call("EXISTS k"), ":0");
+}
+
+#[test]
 fn a_client_that_stalls_is_disconnected() {
     long_test!();
     let node = start(&["--message-timeout", "1"]);
