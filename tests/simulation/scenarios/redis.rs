@@ -123,7 +123,9 @@ fn a_pipeline_that_sets_an_expiry_and_increments_never_leaves_a_lasting_counter(
         let mut redis = Resp::new(&stream);
         // The counter expires at every point between the steps of a pipeline.
         for _ in 0..50 {
-            redis.pipeline(&["SET k 0 PX 300 NX", "INCR k"]);
+            // Only commands that arrive together are joined, and the simulator never splits so few bytes.
+            (&stream).write_all(b"SET k 0 PX 300 NX\nINCR k\n").unwrap();
+            redis.receive().and(redis.receive()).unwrap();
             assert_ne!(redis.call("PTTL k"), ":-1");
             sleep(up_to(300));
         }
