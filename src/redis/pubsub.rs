@@ -13,6 +13,7 @@ use super::reply::{Outcome, Reply};
 use super::service::Service;
 use crate::diststore::{BusAnswer, BusMessage, BusTopic};
 use crate::protocol::limits::MAX_KEY;
+use crate::store::bus::Bus;
 
 /// Runs `SUBSCRIBE` or a relative with this name. Each confirmation is a reply of its own.
 pub(super) fn subscribe(
@@ -24,7 +25,6 @@ pub(super) fn subscribe(
     for text in texts {
         check(kind, text)?;
     }
-    client.service.store.bus.wait_until_connected()?;
     let resp = client.resp;
     client.with_subscriber(|subscriber| {
         subscriber.check_room(texts)?;
@@ -88,7 +88,7 @@ fn confirmation(name: &str, text: Option<&[u8]>, count: usize) -> [Reply; 3] {
     [Reply::string(name), text, Reply::Integer(count as i64)]
 }
 
-/// Returns the message that carries out `PUBLISH` or `SPUBLISH`. Blocks until the bus is connected.
+/// Returns the message that carries out `PUBLISH` or `SPUBLISH`. Blocks until the bus can send.
 pub(super) fn publication(
     service: &Service,
     kind: Kind,
@@ -101,7 +101,7 @@ pub(super) fn publication(
             "a message may have at most {max} bytes"
         )));
     }
-    service.store.bus.wait_until_connected()?;
+    service.store.bus.wait_until(Bus::can_send)?;
     Ok(BusMessage::new(
         BusTopic::PUBLISH,
         kind.name(channel),
@@ -126,7 +126,7 @@ pub(super) fn count(service: &Service, messages: Vec<BusMessage>) -> Vec<Reply> 
 
 /// Runs `PUBSUB`.
 pub(super) fn inspect(service: &Service, arguments: &[&[u8]]) -> Outcome {
-    service.store.bus.wait_until_connected()?;
+    service.store.bus.wait_until(Bus::can_send)?;
     let (subcommand, rest) = (arguments[0].to_ascii_lowercase(), &arguments[1..]);
     let (kind, question) = match subcommand.strip_prefix(b"shard") {
         Some(question) => (Kind::Shard, question),

@@ -21,6 +21,7 @@ use super::task::{Invocation, NO_KEY};
 use crate::diststore::{BusMessage, BusTopic};
 use crate::protocol::databases::Database;
 use crate::protocol::placement::KeyBytes;
+use crate::store::bus::Bus;
 
 pub(super) const NO_SCRIPT: Reply = Reply::error("NOSCRIPT No matching script. Please use EVAL.");
 
@@ -95,7 +96,7 @@ fn find(service: &Service, sha: &[u8], effort: Effort) -> Option<Arc<Cached>> {
     if cached.is_some() || effort == Effort::Brief || sha.len() != size_of::<Sha>() {
         return cached;
     }
-    service.store.bus.wait_until_connected().ok()?;
+    service.store.bus.wait_until(Bus::can_send).ok()?;
     service
         .scripts
         .add(&service.find(BusTopic::FIND_SCRIPT, sha)?, Origin::Load)

@@ -25,6 +25,7 @@ use super::updater::Updater;
 use crate::protocol::placement::KeyBytes;
 use crate::rpc::server_state::Closing;
 use crate::rpc::stats::CloseReason;
+use crate::store::bus::Bus;
 use crate::store::store::Store;
 
 /// The largest request of a client that has not authenticated, in bytes.
@@ -223,10 +224,18 @@ impl Session {
         }
         match command.handler {
             _ if self.transaction.has_begun() => (),
-            Handler::Publish(_) | Handler::Subscribe(_)
-                if effort == Effort::Brief && !self.store().bus.is_connected() =>
-            {
+            Handler::Publish(_) if effort == Effort::Brief && !self.store().bus.can_send() => {
                 return Handled::NeedsWorker;
+            }
+            Handler::Subscribe(_)
+                if self.pipeline.is_empty() && !self.store().bus.can_receive() =>
+            {
+                if effort == Effort::Brief {
+                    return Handled::NeedsWorker;
+                }
+                if let Err(error) = self.store().bus.wait_until(Bus::can_receive) {
+                    return self.refuse(command.name, &error.into());
+                }
             }
             Handler::Key(..) | Handler::Keys(_) | Handler::Script(_) | Handler::Publish(_) => {
                 return self.add(command, arguments, effort);

@@ -72,21 +72,25 @@ impl Bus {
         max_message.saturating_sub(OVERHEAD).min(MAX_VALUE)
     }
 
-    /// Returns true once this node and the other members know of each other, and so get each other's messages. It then
-    /// stays true, so that a caller who has checked it never waits.
-    pub fn is_connected(&self) -> bool {
+    /// Returns true if the other members count this node as a member, and so send it their messages.
+    pub fn can_receive(&self) -> bool {
+        let routing = self.view.routing();
+        routing.is_serving() && self.view.is_current(&routing)
+    }
+
+    /// Returns true once this node knows the members. It then stays true, so a caller who has checked it never waits.
+    pub fn can_send(&self) -> bool {
         let is_serving = self.view.routing().is_serving();
         self.has_served.fetch_or(is_serving, Relaxed) || is_serving
     }
 
-    /// Waits until the bus [is connected](Bus::is_connected), for ten seconds at most.
-    pub fn wait_until_connected(&self) -> Result<(), StoreError> {
+    /// Waits until one of the two conditions above holds, for ten seconds at most.
+    pub fn wait_until(&self, condition: fn(&Bus) -> bool) -> Result<(), StoreError> {
         let deadline = call_deadline();
-        while !self.is_connected() {
+        while !condition(self) {
             if !self.view.pause_until(deadline) {
-                return Err(
-                    RefusalKind::Unavailable.because("this node has not joined its cluster yet")
-                );
+                return Err(RefusalKind::Unavailable
+                    .because("this node is not in contact with its cluster"));
             }
         }
         Ok(())

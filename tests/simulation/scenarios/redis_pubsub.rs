@@ -2,11 +2,12 @@
 
 use thrifty_p2p::sys::simulated::net::TcpStream;
 
-use super::redis::connect;
 use super::redis::resp::Resp;
+use super::redis::{OPTIONS, connect};
 use super::redis_crowds::{cluster_of, together};
+use crate::cluster::Cluster;
 use crate::kernel::{Link, address_of, ms, now, sleep};
-use crate::run::simulate_seeds;
+use crate::run::{simulate, simulate_seeds};
 
 fn subscribe(stream: &TcpStream) -> Resp<&TcpStream> {
     stream.set_read_timeout(Some(ms(20_000))).unwrap();
@@ -89,9 +90,22 @@ fn a_node_that_returns_after_a_hang_gets_messages_again() {
         let (mut publisher, mut subscriber) = (Resp::new(&streams[0]), subscribe(&streams[1]));
         cluster.stop(3);
         sleep(ms([5_000, 15_000][seed as usize / 2 % 2]));
+        cluster.split(&[3], Link::Delays(ms(50)));
         cluster.resume(3);
-        cluster.settle();
-        assert_eq!(publisher.call("PUBLISH c 0"), ":1");
+        let newcomer = connect(3);
+        subscribe(&newcomer);
+        assert_eq!(publisher.call("PUBLISH c 0"), ":2");
         assert_receives(&mut subscriber, 1);
+    });
+}
+
+#[test]
+fn a_node_without_a_quorum_confirms_no_subscription() {
+    simulate(2, || {
+        let cluster = Cluster::of(3, &format!("{OPTIONS} --on-split stop"));
+        cluster.split(&[3], Link::Drops);
+        sleep(ms(5_000));
+        let reply = Resp::new(&connect(3)).call("SUBSCRIBE c");
+        assert!(reply.starts_with("-TRYAGAIN"), "{reply}");
     });
 }
