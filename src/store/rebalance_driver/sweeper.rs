@@ -31,18 +31,14 @@ const QUIET_BEFORE_SWEEP: Duration = Duration::from_secs(10);
 /// The interval between sweeps while the placement stays the same.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The age at which a tombstone is dropped, counted in sweeps that are at least [`SWEEP_INTERVAL`] apart.
-/// This amounts to an hour, which is longer than any older value of the key can be in flight. Counting sweeps
-/// makes the age independent of the wall clock.
-const TOMBSTONE_AGE: u8 = 60;
+/// The age at which a tombstone is dropped.
+const TOMBSTONE_AGE: Duration = Duration::from_secs(3_600);
 
 /// The state that the mover thread keeps between sweeps.
 #[derive(Default)]
 pub(crate) struct LastSweep {
     /// The placement id and the time of the last sweep.
     swept: Option<(u64, Instant)>,
-    /// The time of the last sweep that increased the age of tombstones.
-    aged: Option<Instant>,
 }
 
 /// Drops entries that this node does not need from the table. Only the mover thread uses it.
@@ -83,19 +79,12 @@ impl Sweeper {
         }
         let now = Instant::now();
         last.swept = Some((placement_id, now));
-        // Every new placement triggers a sweep. If each of those sweeps aged the tombstones, frequent
-        // membership changes would make them expire too early.
-        let counts_age = last.aged.is_none_or(|at| now - at >= SWEEP_INTERVAL);
-        if counts_age {
-            last.aged = Some(now);
-        }
-        self.sweep(counts_age);
+        self.sweep(now);
         true
     }
 
-    /// Drops old tombstones and the keys of which this node is not a replica. If `counts_age` is true, the
-    /// sweep also increases the age of the remaining tombstones.
-    fn sweep(&self, counts_age: bool) {
+    /// Drops old tombstones and the keys of which this node is not a replica.
+    fn sweep(&self, began: Instant) {
         let routing = self.view.routing().clone();
         let (current, me) = (routing.current(), routing.me());
         let Some(replicas) = routing.replicas() else {
@@ -134,7 +123,7 @@ impl Sweeper {
         };
         let mut dropped = 0;
         for stripe in 0..STRIPES {
-            let swept = self.storage.table.sweep(stripe, counts_age, may_drop, keep);
+            let swept = self.storage.table.sweep(stripe, began, may_drop, keep);
             self.storage.disk().append(removed.take());
             match swept {
                 Some(count) => dropped += count,

@@ -18,14 +18,16 @@ mod digests;
 mod key_index;
 mod pages;
 mod point_index;
+mod recency;
 mod row;
 mod sorted;
 mod stripe;
+mod sweep;
 
-use std::ops::RangeInclusive;
+use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
-use std::sync::atomic::AtomicI64;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicI64};
 
 use self::chunks::Slot;
 use self::row::OVERHEAD;
@@ -34,14 +36,14 @@ use crate::protocol::databases::DATABASES;
 use crate::protocol::limits::COUNTED;
 use crate::protocol::placement::{Key, Placement, ProcessId};
 use crate::protocol::versions::Entry;
-use crate::sys::{Mutex, MutexGuard};
+use crate::sys::{Instant, Mutex, MutexGuard};
 
 pub(crate) use self::census::Count;
 pub use self::digests::{BUCKETS, Digests, bucket_at};
 pub use self::pages::Page;
-pub use self::row::Tombstone;
 pub(crate) use self::row::{Row, Usage};
 pub(crate) use self::sorted::Span;
+pub use self::sweep::Tombstone;
 pub use crate::protocol::stripes::{Cursor, STRIPES, stripe_at, stripe_of};
 
 /// The number of points sampled per stripe to estimate a count.
@@ -83,6 +85,10 @@ pub struct Table {
     /// The estimated memory of the keys with a value, including their values.
     value_bytes: AtomicI64,
     tombstone_bytes: AtomicI64,
+    /// The instant from which the time stamps of the rows count.
+    created: Instant,
+    /// True if a lookup renews the time stamp of a value.
+    tracks_reads: AtomicBool,
 }
 
 impl Default for Table {
@@ -95,6 +101,8 @@ impl Default for Table {
             expiring: AtomicI64::new(0),
             value_bytes: AtomicI64::new(0),
             tombstone_bytes: AtomicI64::new(0),
+            created: Instant::now(),
+            tracks_reads: AtomicBool::new(false),
         }
     }
 }
@@ -107,7 +115,13 @@ impl Table {
 
     /// Returns the entry for `key`, and whether it is committed.
     pub fn look_up(&self, key: Key<'_>) -> Option<Held> {
-        self.stripe(stripe_of(key)).find(key).map(|row| Held {
+        let mut stripe = self.stripe(stripe_of(key));
+        let row = if self.tracks_reads.load(Relaxed) {
+            stripe.find_and_restamp(key, self.stamp())
+        } else {
+            stripe.find(key)
+        };
+        row.map(|row| Held {
             entry: row.entry(),
             is_committed: row.is_committed(),
         })
@@ -131,7 +145,7 @@ impl Table {
     /// stored. A pending entry with the same version becomes committed. The key must be shorter than 4 GiB.
     pub fn apply(&self, key: Key<'_>, entry: Entry) -> bool {
         let shared = Row::share(key, &entry);
-        let (applied, _) = self.apply_row(&Row::new(key, &entry, shared.as_ref()));
+        let (applied, _) = self.apply_row(Row::new(key, &entry, shared.as_ref()));
         if applied == Applied::Known(false) {
             self.mark_committed(key, entry.version);
         }
@@ -149,19 +163,20 @@ impl Table {
         let shared = Row::share(key, &entry);
         let mut row = Row::new(key, &entry, shared.as_ref());
         row.is_pending = true;
-        self.apply_row(&row)
+        self.apply_row(row)
     }
 
-    fn apply_row(&self, row: &Row<'_>) -> (Applied, i64) {
+    fn apply_row(&self, mut row: Row<'_>) -> (Applied, i64) {
+        row.stamp = self.stamp();
         let mut stripe = self.stripe(stripe_at(row.point));
-        stripe.put_if_newer(row, |held| {
+        stripe.put_if_newer(&row, |held| {
             let before = held.map_or(0, |held| held.version);
             match held {
                 Some(_) if before > row.version => return (Applied::Older(before), before),
                 Some(held) if before == row.version => {
                     return (Applied::Known(held.is_committed()), before);
                 }
-                _ => self.add(row, 1),
+                _ => self.add(&row, 1),
             }
             if let Some(replaced) = held {
                 self.add(&replaced, -1);
@@ -232,79 +247,31 @@ impl Table {
             }
             drop(own);
             for row in rows.rows() {
-                self.apply_row(&row);
+                self.apply_row(row);
             }
         }
     }
 
     /// Visits all rows of a stripe in no particular order, releasing the lock at short intervals.
     fn each_row(&self, stripe: usize, mut visit: impl FnMut(&Row<'_>)) {
-        self.each_slot(stripe, |rows, slot| {
-            if let Some(row) = rows.row_in(slot) {
-                visit(&row);
-            }
-        });
-    }
-
-    /// Visits all slots of a stripe, releasing the lock at short intervals. This reads memory sequentially, unlike
-    /// a walk by point. A key keeps its slot, so a key that stays in the table is visited exactly once.
-    fn each_slot(&self, stripe: usize, mut visit: impl FnMut(&mut Stripe, Slot)) {
-        for first in (0..Slot::MAX).step_by(LOCKED_SCAN) {
-            let mut rows = self.stripe(stripe);
-            let end = rows.end();
-            for slot in (first..end).take(LOCKED_SCAN) {
-                visit(&mut rows, slot);
-            }
-            if end as usize <= first as usize + LOCKED_SCAN {
-                return;
-            }
+        for (rows, slots) in self.runs_of_slots(stripe) {
+            slots
+                .filter_map(|slot| rows.row_in(slot))
+                .for_each(|row| visit(&row));
         }
     }
 
-    /// Drops the rows of one stripe that `keep` rejects. Returns the number of values dropped, or `None` if
-    /// `may_drop` returned false and ended the sweep early.
-    ///
-    /// Pending writes are never dropped. If their primary dies, they may be all that is left of the write.
-    ///
-    /// If `counts_age` is true, the age of each tombstone increases by one. `may_drop` is called before each
-    /// drop while the stripe is locked, so no entry can be added between its answer and the drop. Both
-    /// `may_drop` and `keep` must be quick.
-    pub fn sweep(
+    /// Locks a stripe once for each short run of its slots. This reads memory sequentially, unlike a walk by point.
+    /// A key keeps its slot, so a key that stays in the table is in exactly one run.
+    fn runs_of_slots(
         &self,
         stripe: usize,
-        counts_age: bool,
-        may_drop: impl Fn() -> bool,
-        keep: impl Fn(Key<'_>, Option<Tombstone>) -> bool,
-    ) -> Option<usize> {
-        let mut rejected = Vec::new();
-        self.each_slot(stripe, |rows, slot| {
-            if counts_age {
-                rows.age_tombstone(slot);
-            }
-            if let Some(row) = rows.row_in(slot)
-                && row.is_committed()
-                && !keep(row.key(), row.tombstone())
-            {
-                rejected.push((row.point, row.key().bytes.to_vec(), row.version));
-            }
-        });
-        let mut dropped = 0;
-        for (point, bytes, version) in &rejected {
-            let mut rows = self.stripe(stripe);
-            if !may_drop() {
-                return None;
-            }
-            let point = *point;
-            let key = Key { point, bytes };
-            if let Some(row) = rows.find(key)
-                && row.version == *version
-            {
-                self.add(&row, -1);
-                dropped += usize::from(!row.is_tombstone);
-                rows.remove(key);
-            }
-        }
-        Some(dropped)
+    ) -> impl Iterator<Item = (MutexGuard<'_, Stripe>, Range<Slot>)> {
+        (0..Slot::MAX).step_by(LOCKED_SCAN).map_while(move |first| {
+            let rows = self.stripe(stripe);
+            let end = rows.end().min(first.saturating_add(LOCKED_SCAN as Slot));
+            (first < end).then_some((rows, first..end))
+        })
     }
 
     /// Counts the keys that have a value and whose point `wanted` selects. To avoid scanning a large table, the

@@ -6,7 +6,7 @@
 //! | 4 | the key's point |
 //! | 2 | in a small row, the length of the key |
 //! | 1 | the flags |
-//! | 1 | the age of a tombstone |
+//! | 4 | the time stamp (`recency`) |
 //! | the rest of a small row | the key, the value and, if the value expires, the expiry time |
 //! | the rest of a large row | the position of its key and value in the stripe's list of large rows |
 //!
@@ -16,8 +16,9 @@
 //! The memory of deleted small rows goes back to the operating system when their chunk shrinks (`chunks`), although
 //! the heap may keep the space of their index entries.
 
+use super::recency::Stamp;
 use crate::protocol::placement::Key;
-use crate::protocol::versions::{Entry, Value, written_at};
+use crate::protocol::versions::{Entry, Value};
 
 /// The estimated memory for a row in addition to its key and value, in bytes.
 pub(super) const OVERHEAD: usize = 50;
@@ -29,22 +30,13 @@ pub(super) const MAX_SMALL: usize = 256;
 const POINT_AT: usize = 8;
 const KEY_LEN_AT: usize = 12;
 const FLAGS_AT: usize = 14;
-const AGE_AT: usize = 15;
-const HEADER: usize = 16;
+const STAMP_AT: usize = 15;
+const HEADER: usize = 19;
 
 const TOMBSTONE: u8 = 1;
 const PENDING: u8 = 2;
 const EXPIRES: u8 = 4;
 const LARGE: u8 = 8;
-
-/// The details of a tombstone that a sweep uses to decide whether to drop it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Tombstone {
-    /// When the key was deleted, in milliseconds since 1970 on the primary's clock.
-    pub deleted_at: i64,
-    /// The number of age-counting sweeps that the tombstone has survived.
-    pub age: u8,
-}
 
 /// The estimated memory of some rows, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -75,8 +67,7 @@ pub(crate) struct Row<'a> {
     pub version: i64,
     pub is_tombstone: bool,
     pub(super) is_pending: bool,
-    /// The number of age-counting sweeps that a tombstone has survived.
-    age: u8,
+    pub(super) stamp: Stamp,
     key: &'a [u8],
     /// Empty for a tombstone.
     value: &'a [u8],
@@ -107,7 +98,7 @@ impl<'a> Row<'a> {
             version: entry.version,
             is_tombstone: entry.is_tombstone(),
             is_pending: false,
-            age: 0,
+            stamp: 0,
             key: key.bytes,
             value: entry.value.as_deref().unwrap_or_default(),
             expires_at: entry.expires_at(),
@@ -139,7 +130,7 @@ impl<'a> Row<'a> {
             version: i64::from_ne_bytes(field(header, 0)),
             is_tombstone: flags & TOMBSTONE != 0,
             is_pending: flags & PENDING != 0,
-            age: header[AGE_AT],
+            stamp: Stamp::from_ne_bytes(field(header, STAMP_AT)),
             key,
             value,
             expires_at,
@@ -169,7 +160,7 @@ impl<'a> Row<'a> {
         header[FLAGS_AT] = u8::from(self.is_tombstone) * TOMBSTONE
             + u8::from(self.is_pending) * PENDING
             + u8::from(self.expires_at.is_some()) * EXPIRES;
-        header[AGE_AT] = self.age;
+        Row::restamp(header, self.stamp);
         if self.shared.is_some() {
             header[FLAGS_AT] |= LARGE;
             rest.copy_from_slice(&large_position.to_ne_bytes());
@@ -190,9 +181,9 @@ impl<'a> Row<'a> {
         encoded[FLAGS_AT] &= !PENDING;
     }
 
-    /// Adds one to the age of an encoded row.
-    pub(super) fn increase_age(encoded: &mut [u8]) {
-        encoded[AGE_AT] = encoded[AGE_AT].saturating_add(1);
+    /// Sets the time stamp of an encoded row.
+    pub(super) fn restamp(encoded: &mut [u8], stamp: Stamp) {
+        encoded[STAMP_AT..HEADER].copy_from_slice(&stamp.to_ne_bytes());
     }
 
     pub fn key(&self) -> Key<'a> {
@@ -221,6 +212,11 @@ impl<'a> Row<'a> {
         self.shared
     }
 
+    /// Returns the value, which is empty for a tombstone.
+    pub fn value(&self) -> &'a [u8] {
+        self.value
+    }
+
     /// Returns the length of the value, or 0 for a tombstone.
     pub fn value_len(&self) -> usize {
         self.value.len()
@@ -229,13 +225,6 @@ impl<'a> Row<'a> {
     /// Returns the expiry time of the value, if it has one.
     pub fn expires_at(&self) -> Option<i64> {
         self.expires_at
-    }
-
-    pub(super) fn tombstone(&self) -> Option<Tombstone> {
-        self.is_tombstone.then(|| Tombstone {
-            deleted_at: written_at(self.version),
-            age: self.age,
-        })
     }
 
     /// Returns true if the write is committed, so that the row may be read.
@@ -253,7 +242,7 @@ impl<'a> Row<'a> {
     }
 
     /// Returns the estimated size of the row in bytes.
-    pub(super) fn size(&self) -> usize {
+    pub fn size(&self) -> usize {
         self.content_len() + OVERHEAD
     }
 

@@ -6,6 +6,7 @@ use super::census::{Census, Count};
 use super::chunks::{Chunks, Slot};
 use super::key_index::KeyIndex;
 use super::point_index::{PointIndex, Position};
+use super::recency::Stamp;
 use super::row::Row;
 use crate::protocol::placement::{Key, Placement, ProcessId};
 
@@ -15,7 +16,7 @@ pub(super) struct Stripe {
     /// All rows, ordered by point and then by key. A lookup usually reads no row but the one that it finds.
     by_point: PointIndex,
     /// The rows that [may have a value](Row::may_have_value), ordered by key. Leaving out the tombstones keeps a
-    /// listing from paying for the keys that were deleted in the last hour.
+    /// listing from paying for the keys that were deleted recently.
     by_key: KeyIndex,
     census: Option<Box<Census>>,
 }
@@ -131,11 +132,13 @@ impl Stripe {
         Row::mark_committed(self.rows.encoded_mut(slot));
     }
 
-    /// Increases the age of the row in a slot, if that row is a tombstone.
-    pub fn age_tombstone(&mut self, slot: Slot) {
-        if self.row_in(slot).is_some_and(|row| row.is_tombstone) {
-            Row::increase_age(self.rows.encoded_mut(slot));
+    /// Works like [`find`](Stripe::find), and gives the row a new time stamp if it has a value.
+    pub fn find_and_restamp(&mut self, key: Key<'_>, stamp: Stamp) -> Option<Row<'_>> {
+        let slot = self.search(key).1?;
+        if !self.rows.get(slot).is_tombstone {
+            Row::restamp(self.rows.encoded_mut(slot), stamp);
         }
+        Some(self.rows.get(slot))
     }
 
     pub fn remove(&mut self, key: Key<'_>) {

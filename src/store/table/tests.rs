@@ -106,7 +106,10 @@ fn keys_of_one_point_are_distinguished_and_swept_in_parts() {
     assert_eq!(keys_by_pages(&table, 1000), expected);
     let is_kept = |key: Key<'_>, _| key.bytes.ends_with(b"0");
     let kept = count.div_ceil(16);
-    assert_eq!(table.sweep(0, false, || true, is_kept), Some(count - kept));
+    assert_eq!(
+        table.sweep(0, Instant::now(), || true, is_kept),
+        Some(count - kept)
+    );
     assert_eq!(table.keys(), kept);
     assert_eq!(table.read(keys[16]), Some(entry(17, "value")));
     assert_eq!(table.read(keys[17]), None);
@@ -118,7 +121,10 @@ fn a_sweep_stops_when_it_may_not_drop() {
     let key = Key::new(b"key");
     table.apply(key, entry(1, "value"));
     let stripe = stripe_of(key);
-    assert_eq!(table.sweep(stripe, false, || false, |_, _| false), None);
+    assert_eq!(
+        table.sweep(stripe, Instant::now(), || false, |_, _| false),
+        None
+    );
     assert_eq!(table.keys(), 1);
 }
 
@@ -126,7 +132,7 @@ fn a_sweep_stops_when_it_may_not_drop() {
 fn a_sweep_keeps_a_replicated_write_until_it_is_committed() {
     let table = Table::default();
     let key = Key::new(b"key");
-    let sweep = || table.sweep(stripe_of(key), false, || true, |_, _| false);
+    let sweep = || table.sweep(stripe_of(key), Instant::now(), || true, |_, _| false);
     table.apply_replicated(key, entry(1, "value"));
     assert_eq!(sweep(), Some(0));
     table.mark_committed(key, 1);
@@ -163,19 +169,31 @@ fn a_replicated_write_is_pending_until_it_is_committed() {
 }
 
 #[test]
-fn a_tombstone_becomes_older_with_the_sweeps_that_count() {
-    let table = Table::default();
-    let key = Key::new(b"key");
-    let value = None;
+fn a_tombstone_has_the_age_that_it_had_when_the_sweep_began() {
+    let (table, before) = (Table::default(), Instant::now());
+    let (key, value) = (Key::new(b"key"), None);
+    // This makes the table ten seconds older without a wait.
+    let age_by = std::time::Duration::from_secs(10);
+    let created = table.created.checked_sub(age_by).unwrap();
     table.apply(key, Entry { version: 7, value });
-    let stripe = stripe_of(key);
-    for (counts_age, age) in [(true, 1), (false, 1), (true, 2)] {
-        let keep = |_: Key<'_>, tombstone: Option<Tombstone>| {
-            assert_eq!(tombstone.unwrap().age, age);
-            true
-        };
-        assert_eq!(table.sweep(stripe, counts_age, || true, keep), Some(0));
-    }
+    let table = Table { created, ..table };
+    table.track_reads();
+    table.look_up(key);
+    let age_at = |began| {
+        let mut age = None;
+        table.sweep(
+            stripe_of(key),
+            began,
+            || true,
+            |_, tombstone| {
+                age = tombstone.map(|tombstone| tombstone.age);
+                true
+            },
+        );
+        age.unwrap()
+    };
+    assert!(age_at(Instant::now()) > age_by / 2);
+    assert!(age_at(before.checked_sub(2 * age_by).unwrap()).is_zero());
 }
 
 #[test]
@@ -190,7 +208,7 @@ fn a_transfer_resumes_after_a_key_that_is_gone() {
     let next = page(&Cursor::default()).next.unwrap();
     let after = next.after.as_deref();
     assert_eq!(after, Some(keys[1].bytes), "in the order of points");
-    table.sweep(0, false, || true, |key, _| key != keys[1]);
+    table.sweep(0, Instant::now(), || true, |key, _| key != keys[1]);
     let rest = page(&next).entries;
     let rest: Vec<_> = rest.iter().map(|(key, _)| Key::new(key)).collect();
     assert_eq!(rest, keys[2..]);
@@ -265,7 +283,7 @@ fn primary_keys_are_counted_while_keys_come_and_go() {
     let four = placement(4);
     assert_eq!(counted(&four), expected(&four, &names));
     for number in 0..STRIPES {
-        table.sweep(number, false, || true, |_, _| false);
+        table.sweep(number, Instant::now(), || true, |_, _| false);
     }
     assert_eq!(counted(&four), 0);
     assert_eq!((table.keys(), table.bytes()), (0, 0));
@@ -327,7 +345,7 @@ fn a_table_agrees_with_a_map_after_any_changes() {
         if version % 4_000 == 0 {
             let keep = |key: Key<'_>| key.bytes.ends_with(b"2");
             for stripe in 0..STRIPES {
-                table.sweep(stripe, true, || true, |key, _| keep(key));
+                table.sweep(stripe, Instant::now(), || true, |key, _| keep(key));
             }
             model.retain(|name, held| !held.is_committed || keep(Key::new(name)));
         }
@@ -488,7 +506,12 @@ fn a_table_takes_no_more_than_its_estimate_and_shrinks_with_its_keys() {
     }
     assert_eq!(allocated(), full);
     for stripe in 0..STRIPES {
-        table.sweep(stripe, false, || true, |key, _| key.bytes.ends_with(b"0"));
+        table.sweep(
+            stripe,
+            Instant::now(),
+            || true,
+            |key, _| key.bytes.ends_with(b"0"),
+        );
     }
     assert!(allocated() < full / 4, "{} of {full} bytes", allocated());
 }

@@ -1,0 +1,59 @@
+//! Removes rows from a table for good: old tombstones, and keys that have moved to other nodes.
+
+use std::time::Duration;
+
+use super::Table;
+use super::recency::time_between;
+use crate::protocol::placement::{Key, KeyBytes};
+use crate::protocol::versions::written_at;
+use crate::sys::Instant;
+
+/// The details of a tombstone that a sweep uses to decide whether to drop it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Tombstone {
+    /// When the key was deleted, in milliseconds since 1970 on the primary's clock.
+    pub deleted_at: i64,
+    /// For how long the table had held the tombstone when the sweep began. It is zero if the tombstone came later.
+    pub age: Duration,
+}
+
+impl Table {
+    /// Drops the rows of one stripe that `keep` rejects, for a sweep that `began` at the given time. Returns the
+    /// number of values dropped, or `None` if `may_drop` returned false and ended the sweep early.
+    ///
+    /// Pending writes are never dropped. If their primary dies, they may be all that is left of the write.
+    ///
+    /// `may_drop` is called whenever the stripe has been locked, so no entry can be added between its answer and
+    /// a drop. Both `may_drop` and `keep` must be quick.
+    pub fn sweep(
+        &self,
+        stripe: usize,
+        began: Instant,
+        may_drop: impl Fn() -> bool,
+        mut keep: impl FnMut(Key<'_>, Option<Tombstone>) -> bool,
+    ) -> Option<usize> {
+        let mut dropped = 0;
+        for (mut rows, slots) in self.runs_of_slots(stripe) {
+            if !may_drop() {
+                return None;
+            }
+            let (now, elapsed) = (self.stamp(), began.elapsed());
+            for slot in slots {
+                let Some(row) = rows.row_in(slot).filter(|row| row.is_committed()) else {
+                    continue;
+                };
+                let tombstone = row.is_tombstone.then(|| Tombstone {
+                    deleted_at: written_at(row.version),
+                    age: time_between(row.stamp, now).saturating_sub(elapsed),
+                });
+                if !keep(row.key(), tombstone) {
+                    self.add(&row, -1);
+                    dropped += usize::from(!row.is_tombstone);
+                    let (point, bytes) = (row.point, &KeyBytes::from_slice(row.key().bytes));
+                    rows.remove(Key { point, bytes });
+                }
+            }
+        }
+        Some(dropped)
+    }
+}
