@@ -560,7 +560,7 @@ struct RebalanceStatus {
     15: optional Saved saved_in_join,
     /**
      * Says which operations the sender supports. It is 0 if it is absent. Level 1 adds updates and watches.
-     * Level 2 adds databases, turns and `deliver`.
+     * Level 2 adds databases, turns, `deliver`, the clearance of tombstones and eviction.
      */
     16: optional i32 feature_level,
     /**
@@ -572,6 +572,16 @@ struct RebalanceStatus {
     18: optional bool brings_writes,
     /** The latest processes whose keys the sender holds. They include the sender once it is synced. */
     19: optional list<NodeId> synced_as,
+    /** The id in the sender's data directory, as in `NodeStats.node_id`. Nodes below level 2 do not send it. */
+    20: optional i64 node_id,
+}
+
+/** How far a node has finished the writes that it coordinates. */
+struct FinishedWrites {
+    /** All writes with smaller sequence numbers are committed. */
+    1: i64 finished,
+    /** The node's cluster time. Its later writes get versions of at least this time. */
+    2: i64 time,
 }
 
 /** The members that a placement has lost before their keys were copied. */
@@ -986,4 +996,14 @@ service Store extends locator.Locator {
      * A process of another generation drops them.
      */
     list<BusAnswer> deliver(1: i64 generation, 2: i64 link, 3: i64 first, 4: list<BusMessage> messages),
+    /**
+     * Waits until the writes that this node has begun are committed. The node refuses unless it is settled in this
+     * placement and knows of no missing member.
+     */
+    FinishedWrites finish_writes(1: i64 placement_id) throws (1: Refused refused),
+    /**
+     * Promises that this node will never need the tombstones that are older than the caller's `finish_writes` calls.
+     * `finished` has the number from each member's reply, in the order of the placement.
+     */
+    void clear_tombstones(1: i64 placement_id, 2: list<i64> finished) throws (1: Refused refused),
 }

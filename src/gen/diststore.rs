@@ -3984,7 +3984,7 @@ pub struct RebalanceStatus {
   /// an older node could mistake such a state for the newest one.
   pub saved_in_join: Option<Saved>,
   /// Says which operations the sender supports. It is 0 if it is absent. Level 1 adds updates and watches.
-  /// Level 2 adds databases, turns and `deliver`.
+  /// Level 2 adds databases, turns, `deliver`, the clearance of tombstones and eviction.
   pub feature_level: Option<i32>,
   /// False if the sender has no keys yet, or has missed writes while it was out of service. It counts as
   /// true if it is absent.
@@ -3993,6 +3993,8 @@ pub struct RebalanceStatus {
   pub brings_writes: Option<bool>,
   /// The latest processes whose keys the sender holds. They include the sender once it is synced.
   pub synced_as: Option<Vec<NodeId>>,
+  /// The id in the sender's data directory, as in `NodeStats.node_id`. Nodes below level 2 do not send it.
+  pub node_id: Option<i64>,
 }
 
 impl RebalanceStatus {
@@ -4017,6 +4019,7 @@ impl RebalanceStatus {
       holds_store: None,
       brings_writes: None,
       synced_as: None,
+      node_id: None,
     }
   }
 }
@@ -4043,6 +4046,7 @@ impl TSerializable for RebalanceStatus {
     let mut f_17: Option<bool> = None;
     let mut f_18: Option<bool> = None;
     let mut f_19: Option<Vec<NodeId>> = None;
+    let mut f_20: Option<i64> = None;
     loop {
       let field_ident = i_prot.read_field_begin()?;
       if field_ident.field_type == TType::Stop {
@@ -4138,6 +4142,10 @@ impl TSerializable for RebalanceStatus {
           i_prot.read_list_end()?;
           f_19 = Some(val);
         },
+        20 => {
+          let val = i_prot.read_i64()?;
+          f_20 = Some(val);
+        },
         _ => {
           i_prot.skip(field_ident.field_type)?;
         },
@@ -4165,6 +4173,7 @@ impl TSerializable for RebalanceStatus {
       holds_store: f_17,
       brings_writes: f_18,
       synced_as: f_19,
+      node_id: f_20,
     };
     Ok(ret)
   }
@@ -4274,6 +4283,11 @@ impl TSerializable for RebalanceStatus {
       o_prot.write_list_end()?;
       o_prot.write_field_end()?
     }
+    if let Some(fld_var) = self.node_id {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 20))?;
+      o_prot.write_i64(fld_var)?;
+      o_prot.write_field_end()?
+    }
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
   }
@@ -4301,6 +4315,89 @@ impl Default for RebalanceStatus {
       holds_store: Some(false),
       brings_writes: Some(false),
       synced_as: Some(Vec::new()),
+      node_id: Some(0),
+    }
+  }
+}
+
+//
+// FinishedWrites
+//
+
+/// How far a node has finished the writes that it coordinates.
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct FinishedWrites {
+  /// All writes with smaller sequence numbers are committed.
+  pub finished: Option<i64>,
+  /// The node's cluster time. Its later writes get versions of at least this time.
+  pub time: Option<i64>,
+}
+
+impl FinishedWrites {
+  pub fn new<F1, F2>(finished: F1, time: F2) -> FinishedWrites where F1: Into<Option<i64>>, F2: Into<Option<i64>> {
+    FinishedWrites {
+      finished: finished.into(),
+      time: time.into(),
+    }
+  }
+}
+
+impl TSerializable for FinishedWrites {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<FinishedWrites> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<i64> = Some(0);
+    let mut f_2: Option<i64> = Some(0);
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let val = i_prot.read_i64()?;
+          f_1 = Some(val);
+        },
+        2 => {
+          let val = i_prot.read_i64()?;
+          f_2 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = FinishedWrites {
+      finished: f_1,
+      time: f_2,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    if let Some(fld_var) = self.finished {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 1))?;
+      o_prot.write_i64(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.time {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 2))?;
+      o_prot.write_i64(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+impl Default for FinishedWrites {
+  fn default() -> Self {
+    FinishedWrites{
+      finished: Some(0),
+      time: Some(0),
     }
   }
 }
@@ -6991,6 +7088,18 @@ pub trait TStoreSyncClient : locator::TLocatorSyncClient {
   fn deliver(&mut self, generation: i64, link: i64, first: i64, messages: Vec<BusMessage>) -> thrift::Result<Vec<BusAnswer>> {
     Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method deliver"))
   }
+  /// Waits until the writes that this node has begun are committed. The node refuses unless it is settled in this
+  /// placement and knows of no missing member.
+  #[allow(unused_variables)]
+  fn finish_writes(&mut self, placement_id: i64) -> thrift::Result<FinishedWrites> {
+    Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method finish_writes"))
+  }
+  /// Promises that this node will never need the tombstones that are older than the caller's `finish_writes` calls.
+  /// `finished` has the number from each member's reply, in the order of the placement.
+  #[allow(unused_variables)]
+  fn clear_tombstones(&mut self, placement_id: i64, finished: Vec<i64>) -> thrift::Result<()> {
+    Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method clear_tombstones"))
+  }
 }
 
 pub trait TStoreSyncClientMarker {}
@@ -8059,6 +8168,60 @@ impl <C: TThriftClient + TStoreSyncClientMarker + locator::TLocatorSyncClientMar
       result.ok_or()
     }
   }
+  fn finish_writes(&mut self, placement_id: i64) -> thrift::Result<FinishedWrites> {
+    (
+      {
+        self.increment_sequence_number();
+        let message_ident = TMessageIdentifier::new("finish_writes", TMessageType::Call, self.sequence_number());
+        let call_args = StoreFinishWritesArgs { placement_id };
+        self.o_prot_mut().write_message_begin(&message_ident)?;
+        call_args.write_to_out_protocol(self.o_prot_mut())?;
+        self.o_prot_mut().write_message_end()?;
+        self.o_prot_mut().flush()
+      }
+    )?;
+    {
+      let message_ident = self.i_prot_mut().read_message_begin()?;
+      verify_expected_sequence_number(self.sequence_number(), message_ident.sequence_number)?;
+      verify_expected_service_call("finish_writes", &message_ident.name)?;
+      if message_ident.message_type == TMessageType::Exception {
+        let remote_error = thrift::Error::read_application_error_from_in_protocol(self.i_prot_mut())?;
+        self.i_prot_mut().read_message_end()?;
+        return Err(thrift::Error::Application(remote_error))
+      }
+      verify_expected_message_type(TMessageType::Reply, message_ident.message_type)?;
+      let result = StoreFinishWritesResult::read_from_in_protocol(self.i_prot_mut())?;
+      self.i_prot_mut().read_message_end()?;
+      result.ok_or()
+    }
+  }
+  fn clear_tombstones(&mut self, placement_id: i64, finished: Vec<i64>) -> thrift::Result<()> {
+    (
+      {
+        self.increment_sequence_number();
+        let message_ident = TMessageIdentifier::new("clear_tombstones", TMessageType::Call, self.sequence_number());
+        let call_args = StoreClearTombstonesArgs { placement_id, finished };
+        self.o_prot_mut().write_message_begin(&message_ident)?;
+        call_args.write_to_out_protocol(self.o_prot_mut())?;
+        self.o_prot_mut().write_message_end()?;
+        self.o_prot_mut().flush()
+      }
+    )?;
+    {
+      let message_ident = self.i_prot_mut().read_message_begin()?;
+      verify_expected_sequence_number(self.sequence_number(), message_ident.sequence_number)?;
+      verify_expected_service_call("clear_tombstones", &message_ident.name)?;
+      if message_ident.message_type == TMessageType::Exception {
+        let remote_error = thrift::Error::read_application_error_from_in_protocol(self.i_prot_mut())?;
+        self.i_prot_mut().read_message_end()?;
+        return Err(thrift::Error::Application(remote_error))
+      }
+      verify_expected_message_type(TMessageType::Reply, message_ident.message_type)?;
+      let result = StoreClearTombstonesResult::read_from_in_protocol(self.i_prot_mut())?;
+      self.i_prot_mut().read_message_end()?;
+      result.ok_or()
+    }
+  }
 }
 
 //
@@ -8235,6 +8398,18 @@ pub trait StoreSyncHandler : locator::LocatorSyncHandler {
   fn handle_deliver(&self, generation: i64, link: i64, first: i64, messages: Vec<BusMessage>) -> thrift::Result<Vec<BusAnswer>> {
     Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method deliver"))
   }
+  /// Waits until the writes that this node has begun are committed. The node refuses unless it is settled in this
+  /// placement and knows of no missing member.
+  #[allow(unused_variables)]
+  fn handle_finish_writes(&self, placement_id: i64) -> thrift::Result<FinishedWrites> {
+    Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method finish_writes"))
+  }
+  /// Promises that this node will never need the tombstones that are older than the caller's `finish_writes` calls.
+  /// `finished` has the number from each member's reply, in the order of the placement.
+  #[allow(unused_variables)]
+  fn handle_clear_tombstones(&self, placement_id: i64, finished: Vec<i64>) -> thrift::Result<()> {
+    Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method clear_tombstones"))
+  }
 }
 
 pub struct StoreSyncProcessor<H: StoreSyncHandler> {
@@ -8363,6 +8538,12 @@ impl <H: StoreSyncHandler> StoreSyncProcessor<H> {
   }
   fn process_deliver(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     TStoreProcessFunctions::process_deliver(&self.handler, incoming_sequence_number, i_prot, o_prot)
+  }
+  fn process_finish_writes(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    TStoreProcessFunctions::process_finish_writes(&self.handler, incoming_sequence_number, i_prot, o_prot)
+  }
+  fn process_clear_tombstones(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    TStoreProcessFunctions::process_clear_tombstones(&self.handler, incoming_sequence_number, i_prot, o_prot)
   }
   fn process_join(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     locator::TLocatorProcessFunctions::process_join(&self.handler, incoming_sequence_number, i_prot, o_prot)
@@ -10595,6 +10776,126 @@ impl TStoreProcessFunctions {
       },
     }
   }
+  pub fn process_finish_writes<H: StoreSyncHandler>(handler: &H, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let args = StoreFinishWritesArgs::read_from_in_protocol(i_prot)?;
+    match handler.handle_finish_writes(args.placement_id) {
+      Ok(handler_return) => {
+        let message_ident = TMessageIdentifier::new("finish_writes", TMessageType::Reply, incoming_sequence_number);
+        o_prot.write_message_begin(&message_ident)?;
+        let ret = StoreFinishWritesResult { result_value: Some(handler_return), refused: None };
+        ret.write_to_out_protocol(o_prot)?;
+        o_prot.write_message_end()?;
+        o_prot.flush()
+      },
+      Err(e) => {
+        match e {
+          thrift::Error::User(usr_err) => {
+            if usr_err.downcast_ref::<Refused>().is_some() {
+              let err = usr_err.downcast::<Refused>().expect("downcast already checked");
+              let ret_err = StoreFinishWritesResult{ result_value: None, refused: Some(*err) };
+              let message_ident = TMessageIdentifier::new("finish_writes", TMessageType::Reply, incoming_sequence_number);
+              o_prot.write_message_begin(&message_ident)?;
+              ret_err.write_to_out_protocol(o_prot)?;
+              o_prot.write_message_end()?;
+              o_prot.flush()
+            } else {
+              let ret_err = {
+                ApplicationError::new(
+                  ApplicationErrorKind::Unknown,
+                  usr_err.to_string()
+                )
+              };
+              let message_ident = TMessageIdentifier::new("finish_writes", TMessageType::Exception, incoming_sequence_number);
+              o_prot.write_message_begin(&message_ident)?;
+              thrift::Error::write_application_error_to_out_protocol(&ret_err, o_prot)?;
+              o_prot.write_message_end()?;
+              o_prot.flush()
+            }
+          },
+          thrift::Error::Application(app_err) => {
+            let message_ident = TMessageIdentifier::new("finish_writes", TMessageType::Exception, incoming_sequence_number);
+            o_prot.write_message_begin(&message_ident)?;
+            thrift::Error::write_application_error_to_out_protocol(&app_err, o_prot)?;
+            o_prot.write_message_end()?;
+            o_prot.flush()
+          },
+          _ => {
+            let ret_err = {
+              ApplicationError::new(
+                ApplicationErrorKind::Unknown,
+                e.to_string()
+              )
+            };
+            let message_ident = TMessageIdentifier::new("finish_writes", TMessageType::Exception, incoming_sequence_number);
+            o_prot.write_message_begin(&message_ident)?;
+            thrift::Error::write_application_error_to_out_protocol(&ret_err, o_prot)?;
+            o_prot.write_message_end()?;
+            o_prot.flush()
+          },
+        }
+      },
+    }
+  }
+  pub fn process_clear_tombstones<H: StoreSyncHandler>(handler: &H, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let args = StoreClearTombstonesArgs::read_from_in_protocol(i_prot)?;
+    match handler.handle_clear_tombstones(args.placement_id, args.finished) {
+      Ok(_) => {
+        let message_ident = TMessageIdentifier::new("clear_tombstones", TMessageType::Reply, incoming_sequence_number);
+        o_prot.write_message_begin(&message_ident)?;
+        let ret = StoreClearTombstonesResult { refused: None };
+        ret.write_to_out_protocol(o_prot)?;
+        o_prot.write_message_end()?;
+        o_prot.flush()
+      },
+      Err(e) => {
+        match e {
+          thrift::Error::User(usr_err) => {
+            if usr_err.downcast_ref::<Refused>().is_some() {
+              let err = usr_err.downcast::<Refused>().expect("downcast already checked");
+              let ret_err = StoreClearTombstonesResult{ refused: Some(*err) };
+              let message_ident = TMessageIdentifier::new("clear_tombstones", TMessageType::Reply, incoming_sequence_number);
+              o_prot.write_message_begin(&message_ident)?;
+              ret_err.write_to_out_protocol(o_prot)?;
+              o_prot.write_message_end()?;
+              o_prot.flush()
+            } else {
+              let ret_err = {
+                ApplicationError::new(
+                  ApplicationErrorKind::Unknown,
+                  usr_err.to_string()
+                )
+              };
+              let message_ident = TMessageIdentifier::new("clear_tombstones", TMessageType::Exception, incoming_sequence_number);
+              o_prot.write_message_begin(&message_ident)?;
+              thrift::Error::write_application_error_to_out_protocol(&ret_err, o_prot)?;
+              o_prot.write_message_end()?;
+              o_prot.flush()
+            }
+          },
+          thrift::Error::Application(app_err) => {
+            let message_ident = TMessageIdentifier::new("clear_tombstones", TMessageType::Exception, incoming_sequence_number);
+            o_prot.write_message_begin(&message_ident)?;
+            thrift::Error::write_application_error_to_out_protocol(&app_err, o_prot)?;
+            o_prot.write_message_end()?;
+            o_prot.flush()
+          },
+          _ => {
+            let ret_err = {
+              ApplicationError::new(
+                ApplicationErrorKind::Unknown,
+                e.to_string()
+              )
+            };
+            let message_ident = TMessageIdentifier::new("clear_tombstones", TMessageType::Exception, incoming_sequence_number);
+            o_prot.write_message_begin(&message_ident)?;
+            thrift::Error::write_application_error_to_out_protocol(&ret_err, o_prot)?;
+            o_prot.write_message_end()?;
+            o_prot.flush()
+          },
+        }
+      },
+    }
+  }
 }
 
 impl <H: StoreSyncHandler> TProcessor for StoreSyncProcessor<H> {
@@ -10717,6 +11018,12 @@ impl <H: StoreSyncHandler> TProcessor for StoreSyncProcessor<H> {
       },
       "deliver" => {
         self.process_deliver(message_ident.sequence_number, i_prot, o_prot)
+      },
+      "finish_writes" => {
+        self.process_finish_writes(message_ident.sequence_number, i_prot, o_prot)
+      },
+      "clear_tombstones" => {
+        self.process_clear_tombstones(message_ident.sequence_number, i_prot, o_prot)
       },
       "join" => {
         self.process_join(message_ident.sequence_number, i_prot, o_prot)
@@ -16130,6 +16437,256 @@ impl StoreDeliverResult {
         e.write_to_out_protocol(o_prot)?;
       }
       o_prot.write_list_end()?;
+      o_prot.write_field_end()?
+    }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
+// StoreFinishWritesArgs
+//
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+struct StoreFinishWritesArgs {
+  placement_id: i64,
+}
+
+impl StoreFinishWritesArgs {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<StoreFinishWritesArgs> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<i64> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let val = i_prot.read_i64()?;
+          f_1 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    verify_required_field_exists("StoreFinishWritesArgs.placement_id", &f_1)?;
+    let ret = StoreFinishWritesArgs {
+      placement_id: f_1.expect("auto-generated code should have checked for presence of required fields"),
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 1))?;
+    o_prot.write_i64(self.placement_id)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
+// StoreFinishWritesResult
+//
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+struct StoreFinishWritesResult {
+  result_value: Option<FinishedWrites>,
+  refused: Option<Refused>,
+}
+
+impl StoreFinishWritesResult {
+  fn ok_or(self) -> thrift::Result<FinishedWrites> {
+    if self.refused.is_some() {
+      Err(thrift::Error::User(Box::new(self.refused.unwrap())))
+    } else if self.result_value.is_some() {
+      Ok(self.result_value.unwrap())
+    } else {
+      Err(
+        thrift::Error::Application(
+          ApplicationError::new(
+            ApplicationErrorKind::MissingResult,
+            "no result received for StoreFinishWrites"
+          )
+        )
+      )
+    }
+  }
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<StoreFinishWritesResult> {
+    i_prot.read_struct_begin()?;
+    let mut f_0: Option<FinishedWrites> = None;
+    let mut f_1: Option<Refused> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        0 => {
+          let val = FinishedWrites::read_from_in_protocol(i_prot)?;
+          f_0 = Some(val);
+        },
+        1 => {
+          let val = Refused::read_from_in_protocol(i_prot)?;
+          f_1 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = StoreFinishWritesResult {
+      result_value: f_0,
+      refused: f_1,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    if let Some(ref fld_var) = self.result_value {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 0))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.refused {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
+// StoreClearTombstonesArgs
+//
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+struct StoreClearTombstonesArgs {
+  placement_id: i64,
+  finished: Vec<i64>,
+}
+
+impl StoreClearTombstonesArgs {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<StoreClearTombstonesArgs> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<i64> = None;
+    let mut f_2: Option<Vec<i64>> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let val = i_prot.read_i64()?;
+          f_1 = Some(val);
+        },
+        2 => {
+          let list_ident = i_prot.read_list_begin()?;
+          let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
+          for _ in 0..list_ident.size {
+            let list_elem_61 = i_prot.read_i64()?;
+            val.push(list_elem_61);
+          }
+          i_prot.read_list_end()?;
+          f_2 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    verify_required_field_exists("StoreClearTombstonesArgs.placement_id", &f_1)?;
+    verify_required_field_exists("StoreClearTombstonesArgs.finished", &f_2)?;
+    let ret = StoreClearTombstonesArgs {
+      placement_id: f_1.expect("auto-generated code should have checked for presence of required fields"),
+      finished: f_2.expect("auto-generated code should have checked for presence of required fields"),
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 1))?;
+    o_prot.write_i64(self.placement_id)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 2))?;
+    o_prot.write_list_begin(&TListIdentifier::new(TType::I64, self.finished.len() as i32))?;
+    for e in &self.finished {
+      o_prot.write_i64(*e)?;
+    }
+    o_prot.write_list_end()?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
+// StoreClearTombstonesResult
+//
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+struct StoreClearTombstonesResult {
+  refused: Option<Refused>,
+}
+
+impl StoreClearTombstonesResult {
+  fn ok_or(self) -> thrift::Result<()> {
+    if self.refused.is_some() {
+      Err(thrift::Error::User(Box::new(self.refused.unwrap())))
+    } else {
+      Ok(())
+    }
+  }
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<StoreClearTombstonesResult> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<Refused> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let val = Refused::read_from_in_protocol(i_prot)?;
+          f_1 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = StoreClearTombstonesResult {
+      refused: f_1,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    if let Some(ref fld_var) = self.refused {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
+      fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
     o_prot.write_field_stop()?;

@@ -29,6 +29,8 @@ pub enum Feature {
     Turns,
     /// Messages between the Redis ports of the members.
     Bus,
+    /// Dropping tombstones early, evicting, and holding writes back for a replica that is making room.
+    Reclaiming,
 }
 
 impl Feature {
@@ -36,7 +38,7 @@ impl Feature {
     pub fn is_in(self, level: i32) -> bool {
         match self {
             Feature::Updates | Feature::Watches | Feature::Locks | Feature::KeyIndex => level >= 1,
-            Feature::Databases | Feature::Turns | Feature::Bus => level >= 2,
+            Feature::Databases | Feature::Turns | Feature::Bus | Feature::Reclaiming => level >= 2,
         }
     }
 
@@ -49,6 +51,7 @@ impl Feature {
             Feature::KeyIndex => "indexed listings",
             Feature::Databases => "databases other than 0",
             Feature::Turns => "turns",
+            Feature::Reclaiming => "evictions",
             Feature::Bus => "messages between Redis ports",
         };
         RefusalKind::Unsupported.because(format!(

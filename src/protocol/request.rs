@@ -319,8 +319,8 @@ impl Condition {
     /// the condition is met. Otherwise returns the result that the write's caller gets.
     ///
     /// An expired value meets the condition "no value", but it also keeps its version until it is deleted or
-    /// replaced. A key never returns to an earlier version, so "no value" is the only condition that can be met
-    /// after it has failed once.
+    /// replaced. A key never returns to an earlier version, so only "no value" and "no entry" can be met after they
+    /// have failed once.
     pub fn unmet(self, held: Option<&Entry>, unix_millis: i64) -> Option<WriteOutcome> {
         let version = held.map_or(0, |entry| entry.version);
         let existed = held.is_some_and(|entry| !entry.is_tombstone());

@@ -17,6 +17,7 @@ use super::legacy::LegacyNodes;
 use super::partitions::confirmations::Confirmations;
 use super::partitions::guard::PartitionGuard;
 use super::partitions::losses::PartitionLosses;
+use super::rebalance_driver::clearance::Clearance;
 use super::rebalance_driver::members::Members;
 use super::rebalance_driver::puller::Puller;
 use super::rebalance_driver::source::PageSource;
@@ -75,6 +76,7 @@ pub struct Store {
     pub(super) exchange: StatusExchange,
     pub(super) puller: Puller,
     pub(super) source: PageSource,
+    pub(super) clearance: Arc<Clearance>,
     pub(super) sweeper: Sweeper,
     pub(super) restart: Restart,
 }
@@ -110,6 +112,7 @@ impl Store {
         let fetcher = Fetcher::new(&view, &storage, &guard, &lookup, &expiry);
         let members = Members::new(&view, &peers, &confirmations, &losses);
         let consensus = Consensus::new(node, view.agreement.clone(), members.clone(), stopped);
+        let clearance = Clearance::new(&view, &peers, &storage, &receiver);
         Store {
             oneway: OnewayPuts::new(&view, &storage, &legacy, &lookup, &primary, &writer),
             watches: Watches::new(&view, &peers, &storage, &guard, &fetcher),
@@ -117,10 +120,10 @@ impl Store {
             turn_taker: TurnTaker::new(&view, &peers, &storage, &fetcher, &primary.turns),
             bus: Bus::new(&view, &peers),
             lister: Lister::new(&view, &peers, &guard),
-            exchange: StatusExchange::new(&view, &peers, &members),
+            exchange: StatusExchange::new(&view, &peers, &members, &clearance.roster),
             puller: Puller::new(&view, &peers, &storage, &throttle, &losses, &dedup),
             source: PageSource::new(&view, &storage, &throttle, &lookup),
-            sweeper: Sweeper::new(&view, &storage, &legacy, &lookup, &receiver),
+            sweeper: Sweeper::new(&view, &storage, &legacy, &lookup, &receiver, &clearance),
             restart: Restart::new(&view, &storage, &guard, &dedup, &consensus),
             storage,
             view,
@@ -140,6 +143,7 @@ impl Store {
             fetcher,
             members,
             consensus,
+            clearance,
         }
     }
 
@@ -157,7 +161,15 @@ impl Store {
     /// Returns [`Error::Data`] if a file is damaged or cannot be read, and [`Error::Io`] if a thread cannot be
     /// started.
     pub fn use_directory(&mut self, directory: Directory, is_forced: bool) -> Result<(), Error> {
-        self.restart.use_directory(directory, is_forced)
+        let (roster, path) = (&self.clearance.roster, directory.path().to_owned());
+        self.restart.use_directory(directory, is_forced)?;
+        if let Some(claim) = self.restart.claim() {
+            roster.use_directory(claim.id(), &path);
+        }
+        if self.restart.is_returning() {
+            roster.load(&path);
+        }
+        Ok(())
     }
 
     /// Looks for `peers`, and for the members that this node knew before it restarted. Call this before the

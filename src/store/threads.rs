@@ -98,9 +98,8 @@ fn move_keys(store: &Store) {
             // A node without a data directory needs this too, because it may have copied recovered write
             // results from nodes that have one.
             store.dedup.confirm_recovered_writes();
-            if !store.sweeper.sweep_if_due(&mut last_sweep) {
-                view.wait_for_change(changes, IDLE_INTERVAL);
-            }
+            let pause = store.sweeper.sweep_if_due(&mut last_sweep);
+            view.wait_for_change(changes, pause.min(IDLE_INTERVAL));
         } else if pulls.is_empty() {
             view.wait_for_change(changes, POLL_INTERVAL);
         } else {

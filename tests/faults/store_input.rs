@@ -398,6 +398,8 @@ fn a_call_without_its_arguments_fails_and_harms_no_other_call() {
         "take_turn",
         "end_turn",
         "deliver",
+        "finish_writes",
+        "clear_tombstones",
         "list_keys",
         "scan",
         "write_as_primary",

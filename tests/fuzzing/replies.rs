@@ -145,6 +145,8 @@ impl Replies {
                 .take_turn(Vec::new(), WriteId::new(1, 2, None), 0, false)
                 .map(drop),
             "end_turn" => client.end_turn(Vec::new(), WriteId::new(1, 2, None)),
+            "finish_writes" => client.finish_writes(0).map(drop),
+            "clear_tombstones" => client.clear_tombstones(0, Vec::new()),
             "deliver" => client.deliver(0, 0, 0, Vec::new()).map(drop),
             "wait_for_commits" => client.wait_for_commits(Vec::new(), 0, 0).map(drop),
             "list_keys" => client.list_keys(Vec::new(), Vec::new(), 1).map(drop),

@@ -8,11 +8,12 @@ use thrift::protocol::{
 };
 use thrifty_p2p::diststore::{
     Ballot, BusAnswer, BusMessage, BusTopic, ChangedKeys, CommittedKeys, Configuration, Copy,
-    Cursor, Gap, HeldCopy, KeyCount, KeyPage, KeyRange, KeyValue, ListedKey, NodeId, NodeStats,
-    Page, Phase, PlacementHistory, PrimaryReply, Pull, ReadResult, RebalanceStatus, RecentWrite,
-    RecentWrites, Refused, Rejection, Relayed, ReplicateResult, Report, RingKeys, Saved,
-    ScannedKeys, Seat, ServerStats, SortedKeys, Stamp, StatusReply, StoreSyncClient,
-    TStoreSyncClient, Topology, Update, UpdateKind, Vote, Write, WriteId, WriteResult,
+    Cursor, FinishedWrites, Gap, HeldCopy, KeyCount, KeyPage, KeyRange, KeyValue, ListedKey,
+    NodeId, NodeStats, Page, Phase, PlacementHistory, PrimaryReply, Pull, ReadResult,
+    RebalanceStatus, RecentWrite, RecentWrites, Refused, Rejection, Relayed, ReplicateResult,
+    Report, RingKeys, Saved, ScannedKeys, Seat, ServerStats, SortedKeys, Stamp, StatusReply,
+    StoreSyncClient, TStoreSyncClient, Topology, Update, UpdateKind, Vote, Write, WriteId,
+    WriteResult,
 };
 use thrifty_p2p::locator::{
     Event, EventKind, Events, Gossip, HealthFinding, HealthProbeReply, Location, Member,
@@ -363,6 +364,8 @@ fn requests() -> Vec<Seed> {
             c.take_turn(key(), WriteId::new(1, 2, None), 1, true)
         }),
         request("end_turn", |c| c.end_turn(key(), WriteId::new(1, 2, None))),
+        request("finish_writes", |c| c.finish_writes(7)),
+        request("clear_tombstones", |c| c.clear_tombstones(7, vec![1])),
         request("deliver", |c| {
             c.deliver(
                 OWN_GENERATION,
@@ -536,6 +539,10 @@ fn replies() -> Vec<Seed> {
     vec![
         empty_reply("ping"),
         empty_reply("end_turn"),
+        empty_reply("clear_tombstones"),
+        reply("finish_writes", TType::Struct, &|o| {
+            FinishedWrites::new(7, 7).write_to_out_protocol(o)
+        }),
         reply("service_type", TType::String, &|o| {
             o.write_string("diststore.Store")
         }),

@@ -78,6 +78,7 @@ impl From<&RebalanceStatus> for wire::RebalanceStatus {
             feature_level: Some(status.feature_level),
             holds_store: Some(status.holds_store),
             brings_writes: Some(status.brings_writes),
+            node_id: None,
             synced_as: Some(status.synced_as.iter().map(Into::into).collect()),
         }
     }

@@ -14,7 +14,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::progress::PlacementHistory;
-use super::sequence::WriteSequence;
 use super::state::{DEFAULT_REPLICAS, Rebalance};
 use crate::protocol::placement::ProcessId;
 
@@ -43,7 +42,7 @@ impl Rebalance {
         let current = self.current().clone();
         let routing = &mut self.routing;
         // Replacing the write sequence stops this node from committing writes that its old process started.
-        routing.sequence = Arc::new(WriteSequence::new(me.clone()));
+        routing.sequence = Arc::new(routing.sequence.successor(me.clone()));
         routing.me = me;
         routing.is_admitted = false;
         routing.reconfirmed_by = None;

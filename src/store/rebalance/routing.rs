@@ -471,6 +471,12 @@ impl Routing {
         !self.is_gone(node) && placements.any(|placement| placement.owns(node, key, replicas))
     }
 
+    /// Returns true if this node is a replica of `key` in the current placement.
+    pub(crate) fn is_current_replica(&self, key: Key<'_>) -> bool {
+        self.current()
+            .owns(&self.me, key, self.replicas.unwrap_or(0))
+    }
+
     /// Returns true if this node is the replica that counts a value in the statistics of values lost in a
     /// network partition (see [`losses`](crate::store::partitions::losses)). `point` is the ring position of
     /// the value's key, and `writer` identifies the process that wrote the value.

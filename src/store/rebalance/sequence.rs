@@ -9,7 +9,7 @@ use crate::protocol::placement::ProcessId;
 use crate::protocol::versions::next_version;
 use crate::sys::{Condvar, Instant, Mutex, wait_while};
 
-/// Assigns sequence numbers, starting at 1, to the writes of one process. Threads share one instance.
+/// Assigns ascending sequence numbers to the writes of one process. Threads share one instance.
 #[derive(Debug)]
 pub struct WriteSequence {
     /// The process that coordinates the writes.
@@ -48,6 +48,14 @@ impl WriteSequence {
             numbers: Mutex::default(),
             committed: Condvar::new(),
         }
+    }
+
+    /// Creates the sequence for this node's next process id. A node can return to an earlier id when consensus is
+    /// suspended, so the numbers continue well above any that a write in progress can still take from this sequence.
+    pub(super) fn successor(&self, coordinator: ProcessId) -> WriteSequence {
+        let next = WriteSequence::new(coordinator);
+        next.numbers.lock().last = self.numbers.lock().last + (1 << 32);
+        next
     }
 
     /// Returns the process that coordinates the writes.
@@ -91,6 +99,21 @@ impl WriteSequence {
     /// committed.
     pub fn first_pending(&self) -> i64 {
         self.numbers.lock().first_pending()
+    }
+
+    /// Blocks until all writes that have begun are committed, and returns the [first pending](Self::first_pending)
+    /// number. Returns None if the deadline passes first.
+    pub(crate) fn finish_begun(&self, deadline: Instant) -> Option<i64> {
+        let last = self.numbers.lock().last;
+        loop {
+            let first = self.first_pending();
+            if first > last {
+                return Some(first);
+            }
+            if !self.wait_until_committed(first, deadline) {
+                return None;
+            }
+        }
     }
 
     /// Blocks until the write with this sequence number is committed or the deadline passes. Returns true if

@@ -6,13 +6,17 @@
 //! 3. The [`puller`] of each new replica copies keys from the [`source`] of each peer.
 //! 4. Once all nodes read by the new placement, the [`sweeper`] of each former replica drops the moved keys.
 //!
+//! The sweeper also drops tombstones, once the members have given their [`clearance`].
+//!
 //! A leaving node keeps serving until the other members have switched. That wait is its [`handoff`].
 //!
 //! This module depends on `replication` and on the layers below it.
 
+pub(super) mod clearance;
 pub(super) mod handoff;
 pub(super) mod members;
 pub(super) mod puller;
+pub(super) mod roster;
 pub(super) mod source;
 pub(super) mod status_exchange;
 pub(super) mod sweeper;

@@ -10,12 +10,14 @@ use std::time::Duration;
 use log::{debug, warn};
 
 use super::members::Members;
+use super::roster::Roster;
 use crate::base::error::Error;
 use crate::base::location::Location;
 use crate::base::parallel::parallel_map;
 use crate::base::plural::counted;
 use crate::base::retry::jittered;
 use crate::diststore::{self as wire, TStoreSyncClient};
+use crate::protocol::features::Feature;
 use crate::protocol::placement::ProcessId;
 use crate::protocol::wire::{invalid, refused};
 use crate::store::cluster::peers::Peers;
@@ -50,14 +52,21 @@ pub(crate) struct StatusExchange {
     view: Arc<View>,
     peers: Arc<Peers>,
     members: Arc<Members>,
+    roster: Arc<Roster>,
 }
 
 impl StatusExchange {
-    pub fn new(view: &Arc<View>, peers: &Arc<Peers>, members: &Arc<Members>) -> StatusExchange {
+    pub fn new(
+        view: &Arc<View>,
+        peers: &Arc<Peers>,
+        members: &Arc<Members>,
+        roster: &Arc<Roster>,
+    ) -> StatusExchange {
         StatusExchange {
             view: view.clone(),
             peers: peers.clone(),
             members: members.clone(),
+            roster: roster.clone(),
         }
     }
 
@@ -108,7 +117,7 @@ impl StatusExchange {
         status: wire::RebalanceStatus,
         wants_history: bool,
     ) -> thrift::Result<wire::StatusReply> {
-        let status = RebalanceStatus::try_from(status).map_err(invalid)?;
+        let status = self.receive(status).map_err(invalid)?;
         let sender = status.sender.clone();
         // The rebalance must first catch up with the latest membership changes. Otherwise the reply could
         // confirm a process that this node has already declared down.
@@ -133,7 +142,7 @@ impl StatusExchange {
             reply.seen_generation = None;
         }
         Ok(wire::StatusReply::new(
-            wire::RebalanceStatus::from(&reply),
+            self.encode(&reply),
             history.as_ref().map(Into::into),
         ))
     }
@@ -146,7 +155,7 @@ impl StatusExchange {
             (status, rebalance.wants_history(), rebalance.isolations())
         };
         let reply = self.peers.call(peer, |client| {
-            client.rebalance_status((&status).into(), wants_history)
+            client.rebalance_status(self.encode(&status), wants_history)
         });
         let reply = reply.map_err(|e| e.to_string());
         match reply.and_then(|reply| self.decode_reply(reply)) {
@@ -155,12 +164,31 @@ impl StatusExchange {
         }
     }
 
+    fn encode(&self, status: &RebalanceStatus) -> wire::RebalanceStatus {
+        wire::RebalanceStatus {
+            node_id: self.roster.own_id(),
+            ..status.into()
+        }
+    }
+
+    /// Decodes a peer's status, and adds the peer's data directory to the roster.
+    fn receive(&self, status: wire::RebalanceStatus) -> Result<RebalanceStatus, String> {
+        let node_id = status.node_id;
+        let status = RebalanceStatus::try_from(status)?;
+        if let Some(id) = node_id {
+            self.roster.add(id, &status.sender);
+        } else if !Feature::Reclaiming.is_in(status.feature_level) {
+            self.roster.add_unknown();
+        }
+        Ok(status)
+    }
+
     /// Decodes a peer's reply, and marks the placement history in it with the time of its arrival.
     fn decode_reply(
         &self,
         reply: wire::StatusReply,
     ) -> Result<(RebalanceStatus, Option<PlacementHistory>), String> {
-        let status = RebalanceStatus::try_from(reply.status.unwrap_or_default())?;
+        let status = self.receive(reply.status.unwrap_or_default())?;
         let history = reply.history.map(PlacementHistory::try_from);
         let heard_at = self.view.node.time();
         let mut history = history.transpose()?;

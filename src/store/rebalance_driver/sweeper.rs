@@ -5,19 +5,29 @@
 //! stripe's lock. The node must still be settled in the same placement, and no primary with a different
 //! placement may have replicated a write to it recently. A write from such a primary either arrives before
 //! the checks and stops the sweep, or is applied after the batch.
+//!
+//! | a tombstone is dropped | if |
+//! |---|---|
+//! | within a minute | The members have given their [`clearance`](super::clearance). |
+//! | within seconds | The same, and the tombstones are filling their share of the memory. |
+//! | after an hour | There is no clearance, for example because a data directory is missing. |
+//! | not at all | A member may return after an absence of any length. |
 
-use std::cell::RefCell;
 use std::sync::Arc;
 use std::time::Duration;
 
 use log::{debug, info};
 
+use super::clearance::Clearance;
+use super::roster::LONG_RETENTION;
 use crate::base::plural::counted;
+use crate::protocol::features::Feature;
 use crate::protocol::placement::Key;
 use crate::protocol::stripes::STRIPES;
 use crate::store::cluster::view::View;
 use crate::store::durable::row::RowWrite;
 use crate::store::legacy::LegacyNodes;
+use crate::store::rebalance::Routing;
 use crate::store::replica_reads::Lookup;
 use crate::store::replication::receiver::ReplicaReceiver;
 use crate::store::storage::Storage;
@@ -28,17 +38,34 @@ use crate::sys::Instant;
 /// That placement may make this node a replica of more keys.
 const QUIET_BEFORE_SWEEP: Duration = Duration::from_secs(10);
 
-/// The interval between sweeps while the placement stays the same.
-const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
+/// How often a table with tombstones is swept, and at which age a cleared tombstone is dropped. Safety needs no
+/// minimum age, but only its tombstone tells a Redis transaction that a watched key was created and deleted again.
+struct Pace {
+    interval: Duration,
+    age: Duration,
+}
 
-/// The age at which a tombstone is dropped.
-const TOMBSTONE_AGE: Duration = Duration::from_secs(3_600);
+const NORMAL: Pace = Pace {
+    interval: Duration::from_secs(15),
+    age: Duration::from_secs(45),
+};
+
+const HURRIED: Pace = Pace {
+    interval: Duration::from_secs(1),
+    age: Duration::from_secs(2),
+};
+
+/// The interval between sweeps while there is no clearance.
+const SLOW_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The state that the mover thread keeps between sweeps.
 #[derive(Default)]
 pub(crate) struct LastSweep {
-    /// The placement id and the time of the last sweep.
-    swept: Option<(u64, Instant)>,
+    /// When this node was first settled.
+    first: Option<Instant>,
+    /// When it last asked for a clearance.
+    asked: Option<Instant>,
+    swept: Option<Instant>,
 }
 
 /// Drops entries that this node does not need from the table. Only the mover thread uses it.
@@ -48,6 +75,7 @@ pub(crate) struct Sweeper {
     legacy: Arc<LegacyNodes>,
     lookup: Arc<Lookup>,
     receiver: Arc<ReplicaReceiver>,
+    clearance: Arc<Clearance>,
 }
 
 impl Sweeper {
@@ -57,6 +85,7 @@ impl Sweeper {
         legacy: &Arc<LegacyNodes>,
         lookup: &Arc<Lookup>,
         receiver: &Arc<ReplicaReceiver>,
+        clearance: &Arc<Clearance>,
     ) -> Sweeper {
         Sweeper {
             view: view.clone(),
@@ -64,94 +93,120 @@ impl Sweeper {
             legacy: legacy.clone(),
             lookup: lookup.clone(),
             receiver: receiver.clone(),
+            clearance: clearance.clone(),
         }
     }
 
-    /// Sweeps the table if the placement has changed or the sweep interval has passed. Returns true if it
-    /// swept.
-    pub fn sweep_if_due(&self, last: &mut LastSweep) -> bool {
-        let placement_id = self.view.routing().current().id();
-        let is_due = last
-            .swept
-            .is_none_or(|(id, when)| id != placement_id || when.elapsed() > SWEEP_INTERVAL);
-        if !is_due || !self.is_quiet() {
-            return false;
-        }
-        let now = Instant::now();
-        last.swept = Some((placement_id, now));
-        self.sweep(now);
-        true
-    }
-
-    /// Drops old tombstones and the keys of which this node is not a replica.
-    fn sweep(&self, began: Instant) {
+    /// Sweeps the table if it may have anything to drop. Call this at least every few seconds while the node is
+    /// settled. Returns the time after which the next call is due.
+    pub fn sweep_if_due(&self, last: &mut LastSweep) -> Duration {
+        let is_hurried = self
+            .storage
+            .memory
+            .has_many_tombstones(self.storage.table.usage());
+        let pace = if is_hurried { HURRIED } else { NORMAL };
+        // The causes are read before the routing, so that a rebalance in between leads to another sweep.
+        let (began, causes) = (Instant::now(), self.clearance.leftover_causes());
         let routing = self.view.routing().clone();
-        let (current, me) = (routing.current(), routing.me());
-        let Some(replicas) = routing.replicas() else {
-            return;
-        };
         // A leaving node is not a replica of any key, but it must keep its keys for the handoff.
-        if !current.contains(me) {
-            return;
+        if !routing.is_settled() || !routing.current().contains(routing.me()) {
+            return pace.interval;
         }
-        self.resolve_pending_writes(|key| !current.owns(me, key, replicas));
+        if self.view.require(Feature::Reclaiming).is_err() {
+            self.clearance.roster.add_unknown();
+        }
+        self.clearance.roster.update(routing.current(), began);
+        let settled_for = began - *last.first.get_or_insert(began);
+        if !self.is_quiet() {
+            return pace.interval;
+        }
+
+        let is_due =
+            |at: Option<Instant>, interval: Duration| at.is_none_or(|at| began - at >= interval);
+        let mut cleared_before = None;
+        if self.storage.table.tombstones() > 0 && is_due(last.asked, pace.interval) {
+            last.asked = Some(began);
+            cleared_before = self.clearance.request();
+        }
+        if cleared_before.is_none()
+            && !self.clearance.may_have_leftovers()
+            && !is_due(last.swept, SLOW_INTERVAL)
+        {
+            return pace.interval;
+        }
+        last.swept = Some(began);
+
+        // The hour starts again with a restore, because a missing directory may then offer all its keys.
+        let may_expire = settled_for >= LONG_RETENTION && !self.clearance.awaits_member(&routing);
         // A legacy node that has missed a deletion still holds the old value, so the tombstone must stay.
         let oldest_missed = self.legacy.doubts.lock().oldest().unwrap_or(i64::MAX);
-        // An unreachable or awaited member may return with an older value, which only the tombstone can
-        // override. If the rebalance lags behind the membership, such a member may just have returned.
-        let may_return = !self.view.node.out_of_reach().is_empty()
-            || routing.gap_members().next().is_some()
-            || !self.view.knows_members();
-        // The table calls `keep` under a stripe's lock. The removals are collected here and written to disk
-        // after the lock is released.
-        let removed = RefCell::new(Vec::new());
-        let keep = |key: Key<'_>, tombstone: Option<Tombstone>| {
-            let is_expired = tombstone.is_some_and(|tombstone| {
-                !may_return
-                    && tombstone.age >= TOMBSTONE_AGE
-                    && tombstone.deleted_at < oldest_missed
-            });
-            let is_kept = !is_expired && current.owns(me, key, replicas);
-            if !is_kept && self.storage.disk().is_durable() {
-                removed.borrow_mut().push(RowWrite::remove(key));
-            }
-            is_kept
+        let is_obsolete = |Tombstone { age, deleted_at }: Tombstone| {
+            let is_cleared = cleared_before.is_some_and(|time| deleted_at < time);
+            let is_old_enough =
+                (is_cleared && age >= pace.age) || (may_expire && age >= LONG_RETENTION);
+            is_old_enough && deleted_at < oldest_missed
         };
+        let are_resolved = self.resolve_pending_writes(|key| !routing.is_current_replica(key));
+        if self.sweep(&routing, began, is_obsolete) && are_resolved {
+            self.clearance.on_swept(causes);
+        }
+        pace.interval
+    }
+
+    /// Drops the obsolete tombstones, and the keys of which this node is not a replica. Returns false if it has
+    /// stopped early.
+    fn sweep(
+        &self,
+        routing: &Routing,
+        began: Instant,
+        is_obsolete: impl Fn(Tombstone) -> bool,
+    ) -> bool {
         let may_drop = || {
             let latest = self.view.routing();
-            latest.is_settled() && latest.current().id() == current.id() && self.is_quiet()
+            latest.is_settled()
+                && latest.current().id() == routing.current().id()
+                && self.is_quiet()
         };
         let mut dropped = 0;
         for stripe in 0..STRIPES {
-            let swept = self.storage.table.sweep(stripe, began, may_drop, keep);
-            self.storage.disk().append(removed.take());
-            match swept {
-                Some(count) => dropped += count,
-                None => {
-                    return debug!(
-                        "stopped sweeping old keys, because the placement may be changing"
-                    );
+            // The table calls `keep` under the stripe's lock, so the removals are written to disk afterwards.
+            let mut removed = Vec::new();
+            let keep = |key: Key<'_>, tombstone: Option<Tombstone>| {
+                let is_kept =
+                    !tombstone.is_some_and(&is_obsolete) && routing.is_current_replica(key);
+                if !is_kept && self.storage.disk().is_durable() {
+                    removed.push(RowWrite::remove(key));
                 }
-            }
+                is_kept
+            };
+            let swept = self.storage.table.sweep(stripe, began, may_drop, keep);
+            self.storage.disk().append(removed);
+            let Some(count) = swept else {
+                debug!("stopped sweeping old keys, because the placement may be changing");
+                return false;
+            };
+            dropped += count;
         }
         if dropped > 0 {
             info!("dropped {}", counted(dropped, "key"));
         }
+        true
     }
 
     /// Asks the coordinators for the results of the pending writes whose keys have moved away from this
     /// node. A coordinator normally reports results along with later writes, but it sends this node no more
-    /// writes of those keys. The method stops at the first write that is still pending.
-    fn resolve_pending_writes(&self, has_moved_away: impl Fn(Key<'_>) -> bool) {
+    /// writes of those keys. Returns false at the first write that is still pending.
+    fn resolve_pending_writes(&self, has_moved_away: impl Fn(Key<'_>) -> bool) -> bool {
         for coordinator in self.storage.pending.coordinators() {
             let writes = self.storage.pending.of(&coordinator).all();
             for (_, write) in writes {
                 let key = write.key();
                 if has_moved_away(key) && !self.lookup.wait_for_write(key, write.version) {
-                    return;
+                    return false;
                 }
             }
         }
+        true
     }
 
     /// Returns true if no primary with a different placement has replicated a write to this node recently.

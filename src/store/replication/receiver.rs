@@ -5,6 +5,7 @@
 //! the coordinator has committed, and the receiver then marks those writes as committed.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
 
 use crate::base::refusal::{RefusalKind, StoreError};
@@ -35,6 +36,7 @@ pub(crate) struct ReplicaReceiver {
     /// The last time that a write arrived from a coordinator with a different placement. The lock is held
     /// only to read or set the time.
     stale_write_at: Mutex<Option<Instant>>,
+    leftovers: AtomicU64,
 }
 
 impl ReplicaReceiver {
@@ -50,6 +52,7 @@ impl ReplicaReceiver {
             losses: losses.clone(),
             dedup: dedup.clone(),
             stale_write_at: Mutex::default(),
+            leftovers: AtomicU64::default(),
         })
     }
 
@@ -117,25 +120,48 @@ impl ReplicaReceiver {
                 });
             }
         }
-        for committed in pending.commit_before(committed_before) {
-            self.storage
-                .table
-                .mark_committed(committed.key(), committed.version);
-        }
+        self.commit_before(&mut pending, committed_before);
+        // The rows are queued under the lock, so that they cannot reach the disk after `close_before` has returned.
+        let receipt = self.storage.disk().append(row_writes);
         // `forget` locks the list of every coordinator in turn, so this list must be unlocked first.
         drop(pending);
         self.dedup.forget(&skipped);
 
         // The reply lets the coordinator commit, so the writes must be on disk before it is sent. If the
         // disk has failed, the reply says "fenced", which does not count as an acknowledgement.
-        let is_durable = self
-            .storage
-            .disk()
-            .wait(self.storage.disk().append(row_writes));
+        let is_durable = self.storage.disk().wait(receipt);
         // The placement is read again, so that the coordinator learns of a placement that was installed
         // while the writes were being stored, and sends the writes to the new replicas too.
         let current = self.view.routing().current().id();
         ReplicateResult::new(current as i64, rejections, !is_durable)
+    }
+
+    /// Marks the writes of each coordinator as committed up to the given sequence number, exclusive. Delayed copies
+    /// of those writes are rejected from then on.
+    pub fn close_before<'a>(&self, finished: impl Iterator<Item = (&'a ProcessId, i64)>) {
+        let mut others = self.storage.pending.coordinators();
+        for (coordinator, sequence) in finished {
+            let mut pending = self.storage.pending.of(coordinator);
+            self.commit_before(&mut pending, sequence);
+            pending.closed_before = pending.closed_before.max(Some(sequence));
+            others.retain(|other| other != coordinator);
+        }
+        for other in &others {
+            self.storage.pending.of(other).closed_before = None;
+        }
+    }
+
+    fn commit_before(&self, pending: &mut PendingGuard, sequence: i64) {
+        for committed in pending.commit_before(sequence) {
+            self.storage
+                .table
+                .mark_committed(committed.key(), committed.version);
+        }
+    }
+
+    /// Returns how many writes this node has stored although it is not their replica in its current placement.
+    pub fn leftovers(&self) -> u64 {
+        self.leftovers.load(SeqCst)
     }
 
     /// Stores one write as pending, and adds its row to `row_writes`. If the write skips older pending
@@ -149,6 +175,12 @@ impl ReplicaReceiver {
     ) -> Result<(), Box<Rejection>> {
         let (key, write) = decode_replicated(encoded)
             .map_err(|reason| rejected(RefusalKind::Invalid.because(reason)))?;
+        // Only a delayed message can have such a write, so nobody waits for the reply.
+        if Some(write.sequence) < pending.closed_before {
+            return Err(rejected(
+                RefusalKind::Invalid.because("the write has already been committed"),
+            ));
+        }
         let (key, version) = (Key::new(&key), write.entry.version);
         let cache_results = || {
             for id in ids_of(write.id, &write.sums) {
@@ -223,6 +255,9 @@ impl ReplicaReceiver {
             }
             // During a rebalance, this node may serve the key's reads while another node is its primary.
             self.storage.hints.on_stored(key.bytes);
+        }
+        if !self.view.routing().is_current_replica(key) {
+            self.leftovers.fetch_add(1, SeqCst);
         }
         // This node may have begun its own write of the key since the first check, too early to see the entry
         // that was just stored. Checking again ensures that at least one of the two writes notices the other.

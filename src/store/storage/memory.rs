@@ -1,6 +1,6 @@
 //! `MemoryBudget`: decides which writes fit under `--max-memory`, and when the memory counts as full.
 //!
-//! A deletion replaces a value by a tombstone, which must stay for an hour (see `rebalance_driver::sweeper`). If
+//! A deletion replaces a value by a tombstone, which must stay for a while (see `rebalance_driver::sweeper`). If
 //! tombstones counted like values, deleting small values would free almost nothing. If they did not count at
 //! all, a client that creates and deletes keys could exhaust the host's memory. Tombstones therefore have an
 //! allowance of their own, and only the bytes beyond that allowance count towards the limit.
@@ -90,16 +90,24 @@ impl MemoryBudget {
         match self.beyond_allowance(usage.tombstones) {
             0 => Err(refusal),
             bytes => Err(RefusalKind::OutOfSpace.because(format!(
-                "{}; the tombstones of deleted keys take {bytes} of these bytes, and each is dropped an \
-                 hour after its deletion",
+                "{}; the tombstones of deleted keys take {bytes} of these bytes, because they must be \
+                 kept while a member is missing or runs an older release",
                 refusal.reason()
             ))),
         }
     }
 
+    /// Returns true if the tombstones should be dropped as soon as possible, to keep them within their allowance.
+    pub fn has_many_tombstones(&self, usage: Usage) -> bool {
+        usage.tombstones > self.allowance() / 2
+    }
+
     fn beyond_allowance(&self, tombstones: usize) -> usize {
-        let allowance = (self.limits.memory / ALLOWANCE_DIVISOR).max(MIN_ALLOWANCE);
-        tombstones.saturating_sub(allowance)
+        tombstones.saturating_sub(self.allowance())
+    }
+
+    fn allowance(&self) -> usize {
+        (self.limits.memory / ALLOWANCE_DIVISOR).max(MIN_ALLOWANCE)
     }
 }
 

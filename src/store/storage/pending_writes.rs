@@ -87,6 +87,9 @@ pub struct PendingFromPrimary {
     by_sequence: BTreeMap<i64, PendingEntry>,
     /// All writes of the coordinator with smaller sequence numbers are committed.
     committed_before: i64,
+    /// The writes with smaller sequence numbers must not be stored again, because the tombstones that have replaced
+    /// them may have been dropped (`rebalance_driver::clearance`).
+    pub closed_before: Option<i64>,
 }
 
 impl PendingWrites {
@@ -152,10 +155,11 @@ impl PendingWrites {
         self.by_coordinator.lock().keys().cloned().collect()
     }
 
-    /// Forgets a coordinator that is gone, unless some of its writes are still pending.
+    /// Forgets a coordinator that is gone, unless some of its writes are still pending or closed.
     pub fn forget(&self, coordinator: &ProcessId) {
         let writes = self.of(coordinator);
-        if writes.by_sequence.is_empty() {
+        // A false alarm can be withdrawn, and the coordinator's delayed messages are then accepted again.
+        if writes.by_sequence.is_empty() && writes.closed_before.is_none() {
             self.by_coordinator.lock().remove(coordinator);
         }
     }
@@ -287,6 +291,14 @@ mod tests {
         let coordinator = |version| pending.coordinator(b"b", version, |_| false);
         assert_eq!(coordinator(20), None);
         assert_eq!(coordinator(21), Some((node(1), 2)));
+    }
+
+    #[test]
+    fn closed_writes_stay_closed_when_their_coordinator_is_gone() {
+        let pending = PendingWrites::default();
+        pending.of(&node(1)).closed_before = Some(5);
+        pending.forget(&node(1));
+        assert_eq!(pending.of(&node(1)).closed_before, Some(5));
     }
 
     #[test]

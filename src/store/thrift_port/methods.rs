@@ -369,6 +369,14 @@ impl StoreSyncHandler for StoreHandler {
         Ok(self.bus.receive(generation, link, first, &messages))
     }
 
+    fn handle_finish_writes(&self, placement_id: i64) -> thrift::Result<wire::FinishedWrites> {
+        self.clearance.finish_writes(placement_id)
+    }
+
+    fn handle_clear_tombstones(&self, placement_id: i64, finished: Vec<i64>) -> thrift::Result<()> {
+        self.clearance.clear_tombstones(placement_id, &finished)
+    }
+
     fn handle_confirm(&self, member: wire::NodeId, placement_id: i64) -> thrift::Result<bool> {
         let member = ProcessId::try_from(member).map_err(invalid)?;
         Ok(self.confirmations.confirm(&member, placement_id as u64))

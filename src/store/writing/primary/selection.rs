@@ -193,9 +193,12 @@ fn shares_round(first: &WriteRequest, request: &WriteRequest) -> bool {
 }
 
 /// Returns true if a request that cannot be applied now may be applicable to a later entry. A key never returns
-/// to an earlier version, but it can lose its value or get another number.
+/// to an earlier version, but it can lose its value or its tombstone, or get another number.
 fn may_succeed_later(request: &WriteRequest) -> bool {
-    request.condition == Some(Condition::Version(0)) || request.amount().is_some()
+    matches!(
+        request.condition,
+        Some(Condition::Version(0) | Condition::NoEntry)
+    ) || request.amount().is_some()
 }
 
 /// Checks that `request` can be applied to the entry `before` at the cluster time `now`, and returns its sum if

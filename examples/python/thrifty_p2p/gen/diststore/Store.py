@@ -500,6 +500,29 @@ class Iface(thrifty_p2p.gen.locator.Locator.Iface):
         """
         pass
 
+    def finish_writes(self, placement_id):
+        """
+        Waits until the writes that this node has begun are committed. The node refuses unless it is settled in this
+        placement and knows of no missing member.
+
+        Parameters:
+         - placement_id
+
+        """
+        pass
+
+    def clear_tombstones(self, placement_id, finished):
+        """
+        Promises that this node will never need the tombstones that are older than the caller's `finish_writes` calls.
+        `finished` has the number from each member's reply, in the order of the placement.
+
+        Parameters:
+         - placement_id
+         - finished
+
+        """
+        pass
+
 
 class Client(thrifty_p2p.gen.locator.Locator.Client, Iface):
     def __init__(self, iprot, oprot=None):
@@ -2011,6 +2034,80 @@ class Client(thrifty_p2p.gen.locator.Locator.Client, Iface):
             return result.success
         raise TApplicationException(TApplicationException.MISSING_RESULT, "deliver failed: unknown result")
 
+    def finish_writes(self, placement_id):
+        """
+        Waits until the writes that this node has begun are committed. The node refuses unless it is settled in this
+        placement and knows of no missing member.
+
+        Parameters:
+         - placement_id
+
+        """
+        self.send_finish_writes(placement_id)
+        return self.recv_finish_writes()
+
+    def send_finish_writes(self, placement_id):
+        self._oprot.writeMessageBegin('finish_writes', TMessageType.CALL, self._seqid)
+        args = finish_writes_args()
+        args.placement_id = placement_id
+        args.write(self._oprot)
+        self._oprot.writeMessageEnd()
+        self._oprot.trans.flush()
+
+    def recv_finish_writes(self):
+        iprot = self._iprot
+        (fname, mtype, rseqid) = iprot.readMessageBegin()
+        if mtype == TMessageType.EXCEPTION:
+            x = TApplicationException()
+            x.read(iprot)
+            iprot.readMessageEnd()
+            raise x
+        result = finish_writes_result()
+        result.read(iprot)
+        iprot.readMessageEnd()
+        if result.success is not None:
+            return result.success
+        if result.refused is not None:
+            raise result.refused
+        raise TApplicationException(TApplicationException.MISSING_RESULT, "finish_writes failed: unknown result")
+
+    def clear_tombstones(self, placement_id, finished):
+        """
+        Promises that this node will never need the tombstones that are older than the caller's `finish_writes` calls.
+        `finished` has the number from each member's reply, in the order of the placement.
+
+        Parameters:
+         - placement_id
+         - finished
+
+        """
+        self.send_clear_tombstones(placement_id, finished)
+        self.recv_clear_tombstones()
+
+    def send_clear_tombstones(self, placement_id, finished):
+        self._oprot.writeMessageBegin('clear_tombstones', TMessageType.CALL, self._seqid)
+        args = clear_tombstones_args()
+        args.placement_id = placement_id
+        args.finished = finished
+        args.write(self._oprot)
+        self._oprot.writeMessageEnd()
+        self._oprot.trans.flush()
+
+    def recv_clear_tombstones(self):
+        iprot = self._iprot
+        (fname, mtype, rseqid) = iprot.readMessageBegin()
+        if mtype == TMessageType.EXCEPTION:
+            x = TApplicationException()
+            x.read(iprot)
+            iprot.readMessageEnd()
+            raise x
+        result = clear_tombstones_result()
+        result.read(iprot)
+        iprot.readMessageEnd()
+        if result.refused is not None:
+            raise result.refused
+        return
+
 
 class Processor(thrifty_p2p.gen.locator.Locator.Processor, Iface, TProcessor):
     def __init__(self, handler):
@@ -2054,6 +2151,8 @@ class Processor(thrifty_p2p.gen.locator.Locator.Processor, Iface, TProcessor):
         self._processMap["take_turn"] = Processor.process_take_turn
         self._processMap["end_turn"] = Processor.process_end_turn
         self._processMap["deliver"] = Processor.process_deliver
+        self._processMap["finish_writes"] = Processor.process_finish_writes
+        self._processMap["clear_tombstones"] = Processor.process_clear_tombstones
         self._on_message_begin = None
 
     def on_message_begin(self, func):
@@ -3053,6 +3152,58 @@ class Processor(thrifty_p2p.gen.locator.Locator.Processor, Iface, TProcessor):
             msg_type = TMessageType.EXCEPTION
             result = TApplicationException(TApplicationException.INTERNAL_ERROR, 'Internal error')
         oprot.writeMessageBegin("deliver", msg_type, seqid)
+        result.write(oprot)
+        oprot.writeMessageEnd()
+        oprot.trans.flush()
+
+    def process_finish_writes(self, seqid, iprot, oprot):
+        args = finish_writes_args()
+        args.read(iprot)
+        iprot.readMessageEnd()
+        result = finish_writes_result()
+        try:
+            result.success = self._handler.finish_writes(args.placement_id)
+            msg_type = TMessageType.REPLY
+        except TTransport.TTransportException:
+            raise
+        except Refused as refused:
+            msg_type = TMessageType.REPLY
+            result.refused = refused
+        except TApplicationException as ex:
+            logging.exception('TApplication exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = ex
+        except Exception:
+            logging.exception('Unexpected exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = TApplicationException(TApplicationException.INTERNAL_ERROR, 'Internal error')
+        oprot.writeMessageBegin("finish_writes", msg_type, seqid)
+        result.write(oprot)
+        oprot.writeMessageEnd()
+        oprot.trans.flush()
+
+    def process_clear_tombstones(self, seqid, iprot, oprot):
+        args = clear_tombstones_args()
+        args.read(iprot)
+        iprot.readMessageEnd()
+        result = clear_tombstones_result()
+        try:
+            self._handler.clear_tombstones(args.placement_id, args.finished)
+            msg_type = TMessageType.REPLY
+        except TTransport.TTransportException:
+            raise
+        except Refused as refused:
+            msg_type = TMessageType.REPLY
+            result.refused = refused
+        except TApplicationException as ex:
+            logging.exception('TApplication exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = ex
+        except Exception:
+            logging.exception('Unexpected exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = TApplicationException(TApplicationException.INTERNAL_ERROR, 'Internal error')
+        oprot.writeMessageBegin("clear_tombstones", msg_type, seqid)
         result.write(oprot)
         oprot.writeMessageEnd()
         oprot.trans.flush()
@@ -4927,6 +5078,97 @@ class deliver_result(TBase):
 all_structs.append(deliver_result)
 deliver_result.thrift_spec = (
     (0, TType.LIST, 'success', (TType.STRUCT, [BusAnswer, None], False), None, ),  # 0
+)
+
+
+class finish_writes_args(TBase):
+    """
+    Attributes:
+     - placement_id
+
+    """
+
+    __slots__ = (
+        'placement_id',
+    )
+
+
+    def __init__(self, placement_id=None,):
+        self.placement_id = placement_id
+all_structs.append(finish_writes_args)
+finish_writes_args.thrift_spec = (
+    None,  # 0
+    (1, TType.I64, 'placement_id', None, None, ),  # 1
+)
+
+
+class finish_writes_result(TBase):
+    """
+    Attributes:
+     - success
+     - refused
+
+    """
+
+    __slots__ = (
+        'success',
+        'refused',
+    )
+
+
+    def __init__(self, success=None, refused=None,):
+        self.success = success
+        self.refused = refused
+all_structs.append(finish_writes_result)
+finish_writes_result.thrift_spec = (
+    (0, TType.STRUCT, 'success', [FinishedWrites, None], None, ),  # 0
+    (1, TType.STRUCT, 'refused', [Refused, None], None, ),  # 1
+)
+
+
+class clear_tombstones_args(TBase):
+    """
+    Attributes:
+     - placement_id
+     - finished
+
+    """
+
+    __slots__ = (
+        'placement_id',
+        'finished',
+    )
+
+
+    def __init__(self, placement_id=None, finished=None,):
+        self.placement_id = placement_id
+        self.finished = finished
+all_structs.append(clear_tombstones_args)
+clear_tombstones_args.thrift_spec = (
+    None,  # 0
+    (1, TType.I64, 'placement_id', None, None, ),  # 1
+    (2, TType.LIST, 'finished', (TType.I64, None, False), None, ),  # 2
+)
+
+
+class clear_tombstones_result(TBase):
+    """
+    Attributes:
+     - refused
+
+    """
+
+    __slots__ = (
+        'refused',
+    )
+
+
+    def __init__(self, refused=None,):
+        self.refused = refused
+all_structs.append(clear_tombstones_result)
+clear_tombstones_result.thrift_spec = (
+    None,  # 0
+    (1, TType.STRUCT, 'refused', [Refused, None], None, ),  # 1
 )
 fix_spec(all_structs)
 del all_structs

@@ -1045,11 +1045,12 @@ class RebalanceStatus(TBase):
      - saved_in_join: Sent instead of `saved` if the directory has no placement yet. It is a separate field because
     an older node could mistake such a state for the newest one.
      - feature_level: Says which operations the sender supports. It is 0 if it is absent. Level 1 adds updates and watches.
-    Level 2 adds databases, turns and `deliver`.
+    Level 2 adds databases, turns, `deliver`, the clearance of tombstones and eviction.
      - holds_store: False if the sender has no keys yet, or has missed writes while it was out of service. It counts as
     true if it is absent.
      - brings_writes: True if the sender may have writes from another side of a network partition that are not merged yet.
      - synced_as: The latest processes whose keys the sender holds. They include the sender once it is synced.
+     - node_id: The id in the sender's data directory, as in `NodeStats.node_id`. Nodes below level 2 do not send it.
 
     """
 
@@ -1073,10 +1074,11 @@ class RebalanceStatus(TBase):
         'holds_store',
         'brings_writes',
         'synced_as',
+        'node_id',
     )
 
 
-    def __init__(self, sender=None, placement_id=None, phase=None, admitted=None, read_placement_id=None, placement_ids=None, seen_generation=None, replicas=None, sequence=None, gave_up=None, stops_on_split=None, settlement=None, saved=None, is_forced=None, saved_in_join=None, feature_level=None, holds_store=None, brings_writes=None, synced_as=None,):
+    def __init__(self, sender=None, placement_id=None, phase=None, admitted=None, read_placement_id=None, placement_ids=None, seen_generation=None, replicas=None, sequence=None, gave_up=None, stops_on_split=None, settlement=None, saved=None, is_forced=None, saved_in_join=None, feature_level=None, holds_store=None, brings_writes=None, synced_as=None, node_id=None,):
         self.sender = sender
         self.placement_id = placement_id
         self.phase = phase
@@ -1096,6 +1098,28 @@ class RebalanceStatus(TBase):
         self.holds_store = holds_store
         self.brings_writes = brings_writes
         self.synced_as = synced_as
+        self.node_id = node_id
+
+
+class FinishedWrites(TBase):
+    """
+    How far a node has finished the writes that it coordinates.
+
+    Attributes:
+     - finished: All writes with smaller sequence numbers are committed.
+     - time: The node's cluster time. Its later writes get versions of at least this time.
+
+    """
+
+    __slots__ = (
+        'finished',
+        'time',
+    )
+
+
+    def __init__(self, finished=None, time=None,):
+        self.finished = finished
+        self.time = time
 
 
 class Gap(TBase):
@@ -1934,6 +1958,13 @@ RebalanceStatus.thrift_spec = (
     (17, TType.BOOL, 'holds_store', None, None, ),  # 17
     (18, TType.BOOL, 'brings_writes', None, None, ),  # 18
     (19, TType.LIST, 'synced_as', (TType.STRUCT, [NodeId, None], False), None, ),  # 19
+    (20, TType.I64, 'node_id', None, None, ),  # 20
+)
+all_structs.append(FinishedWrites)
+FinishedWrites.thrift_spec = (
+    None,  # 0
+    (1, TType.I64, 'finished', None, None, ),  # 1
+    (2, TType.I64, 'time', None, None, ),  # 2
 )
 all_structs.append(Gap)
 Gap.thrift_spec = (

@@ -1,0 +1,240 @@
+//! `Clearance`: how a node finds out that nobody can need its tombstones any more.
+//!
+//! A tombstone is needed for as long as an older entry of its key exists anywhere. To rule that out, a node makes
+//! two calls to every member, including itself:
+//!
+//! ```text
+//! node                                        each member
+//!   |---------- finish_writes ------------------>|  waits until the writes that it has begun are committed
+//!   |<--------- sequence number, time -----------|
+//!   |---------- clear_tombstones(all numbers) -->|  rejects those writes from now on, and syncs its disk
+//!   |<--------- yes -----------------------------|
+//! ```
+//!
+//! If all members agree, the tombstones that the node held before the first call are *cleared*. It may drop them at
+//! any later time, whatever happens to the cluster meanwhile.
+//!
+//! # Why that is safe
+//!
+//! | an older entry could be | but |
+//! |---|---|
+//! | in the table of a replica | The deletion is committed and all members are settled, so every replica has had it. |
+//! | on the disk of a replica | Every member has synced its disk since. |
+//! | at a former replica | A member agrees only if it has swept out all keys of which it is not a replica. |
+//! | in a delayed message | Every member rejects the writes below the numbers, and writes from former members. |
+//! | about to be replayed | A member agrees only if it has no pending write of a former member. |
+//! | in a process that hangs or is cut off | A member agrees only if every process that may be running is present. |
+//! | in the directory of a former member | A member agrees only if its [`roster`](super::roster) is complete. |
+//! | at a legacy node or an older release | Such a node counts as a missing directory. |
+//!
+//! A tombstone also makes the key's next version higher than its last one. It is therefore cleared only if the clocks
+//! of all members have passed its version.
+//!
+//! No step relies on how long a message or a thread can be delayed.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use log::debug;
+
+use super::roster::Roster;
+use crate::base::parallel::parallel_map;
+use crate::diststore::{FinishedWrites, TStoreSyncClient};
+use crate::protocol::features::Feature;
+use crate::protocol::placement::{Placement, ProcessId};
+use crate::protocol::types::Client;
+use crate::protocol::wire::{invalid, refused};
+use crate::store::cluster::peers::Peers;
+use crate::store::cluster::view::View;
+use crate::store::rebalance::{AttemptId, Routing};
+use crate::store::replication::receiver::ReplicaReceiver;
+use crate::store::storage::Storage;
+use crate::sys::{Instant, Mutex};
+
+/// How long a member waits for its writes. It is well below the caller's timeout.
+const FINISH_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// The maximum number of members that are called at the same time.
+const PARALLEL: usize = 8;
+
+/// Counts the events that can leave this node with keys of which it is not a replica.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct LeftoverCauses {
+    rebalances: AttemptId,
+    writes: u64,
+}
+
+/// Both sides of the two calls. Threads share one instance.
+pub(crate) struct Clearance {
+    view: Arc<View>,
+    peers: Arc<Peers>,
+    storage: Arc<Storage>,
+    receiver: Arc<ReplicaReceiver>,
+    pub roster: Arc<Roster>,
+    /// The causes from before the last sweep that removed all leftover keys. The lock is held only briefly.
+    swept: Mutex<Option<LeftoverCauses>>,
+}
+
+impl Clearance {
+    pub fn new(
+        view: &Arc<View>,
+        peers: &Arc<Peers>,
+        storage: &Arc<Storage>,
+        receiver: &Arc<ReplicaReceiver>,
+    ) -> Arc<Clearance> {
+        Arc::new(Clearance {
+            view: view.clone(),
+            peers: peers.clone(),
+            storage: storage.clone(),
+            receiver: receiver.clone(),
+            roster: Arc::default(),
+            swept: Mutex::default(),
+        })
+    }
+
+    /// Asks all members to clear this node's tombstones. If they do, it returns the earliest of their cluster times.
+    pub(super) fn request(&self) -> Option<i64> {
+        let id = self.view.routing().current().id() as i64;
+        let routing = self.check_members(id).ok()?;
+        let replies = self.ask_all(
+            &routing,
+            || self.finish_writes(id),
+            |member| member.finish_writes(id),
+        )?;
+        let finished: Vec<i64> = replies
+            .iter()
+            .map(|reply| reply.finished.unwrap_or(0))
+            .collect();
+        self.ask_all(
+            &routing,
+            || self.clear_tombstones(id, &finished),
+            |member| member.clear_tombstones(id, finished.clone()),
+        )?;
+        replies.iter().map(|reply| reply.time.unwrap_or(0)).min()
+    }
+
+    /// Returns the replies of all members in the order of the placement, or None if one of them is missing.
+    fn ask_all<T: Send>(
+        &self,
+        routing: &Routing,
+        own: impl Fn() -> thrift::Result<T> + Sync,
+        call: impl Fn(&mut Client) -> thrift::Result<T> + Sync,
+    ) -> Option<Vec<T>> {
+        let members: Vec<(usize, &ProcessId)> = routing.current().members().enumerate().collect();
+        let replies = parallel_map(&members, PARALLEL, |(index, member)| {
+            let reply = if *member == routing.me() {
+                own().map_err(|e| e.to_string())
+            } else {
+                self.peers
+                    .ask(&member.location, &call)
+                    .map_err(|e| e.to_string())
+            };
+            let reply =
+                reply.inspect_err(|e| debug!("{} does not clear tombstones: {e}", member.location));
+            (*index, reply.ok())
+        });
+        let mut ordered: Vec<Option<T>> = members.iter().map(|_| None).collect();
+        for (index, reply) in replies {
+            ordered[index] = reply;
+        }
+        ordered.into_iter().collect()
+    }
+
+    /// Answers the first call.
+    pub fn finish_writes(&self, placement_id: i64) -> thrift::Result<FinishedWrites> {
+        let routing = self.check_members(placement_id)?;
+        // A replay leaves its write on the pending list until it has ended.
+        let mut coordinators = self.storage.pending.coordinators().into_iter();
+        if coordinators
+            .any(|it| routing.is_gone(&it) && !self.storage.pending.of(&it).all().is_empty())
+        {
+            return Err(refused(
+                "this node is completing the writes of a former member",
+            ));
+        }
+        let time = self.view.node.time();
+        match routing
+            .sequence()
+            .finish_begun(Instant::now() + FINISH_TIMEOUT)
+        {
+            Some(finished) => Ok(FinishedWrites::new(finished, time)),
+            None => Err(refused("a write of this node is still pending")),
+        }
+    }
+
+    /// Answers the second call.
+    pub fn clear_tombstones(&self, placement_id: i64, finished: &[i64]) -> thrift::Result<()> {
+        let routing = self.check_members(placement_id)?;
+        let members = routing.current().members();
+        if finished.len() != members.len() {
+            return Err(invalid(
+                "`finished` must have one number for each member".into(),
+            ));
+        }
+        self.receiver
+            .close_before(members.zip(finished.iter().copied()));
+        if self.may_have_leftovers() {
+            return Err(refused(
+                "this node has yet to drop the keys that have moved away",
+            ));
+        }
+        if !self.storage.disk().sync() {
+            return Err(refused("the disk of this node has failed"));
+        }
+        Ok(())
+    }
+
+    /// Returns the routing if this node is settled in the given placement, and nobody else can have keys.
+    fn check_members(&self, placement_id: i64) -> thrift::Result<Arc<Routing>> {
+        let routing = self.view.routing().clone();
+        let current = routing.current();
+        if !routing.is_settled()
+            || current.id() != placement_id as u64
+            || !current.contains(routing.me())
+        {
+            return Err(refused("this node is not settled in that placement"));
+        }
+        if self.awaits_member(&routing)
+            || !self.has_all_processes(current)
+            || !self.roster.is_complete(current)
+        {
+            return Err(refused("a member is missing or runs an older release"));
+        }
+        Ok(routing)
+    }
+
+    /// Returns true if a member may return with older entries after an absence of any length. If the rebalance lags
+    /// behind the membership, such a member may just have returned.
+    pub(super) fn awaits_member(&self, routing: &Routing) -> bool {
+        !self.view.node.out_of_reach().is_empty()
+            || routing.gap_members().next().is_some()
+            || !self.view.knows_members()
+    }
+
+    /// Returns true if every running node takes part in the clearance. Consensus can leave a running node out.
+    fn has_all_processes(&self, placement: &Placement) -> bool {
+        let running = self.view.node.expected_members(false);
+        running
+            .iter()
+            .all(|node| placement.member_at(node).is_some())
+            && self.view.require(Feature::Reclaiming).is_ok()
+    }
+
+    pub(super) fn leftover_causes(&self) -> LeftoverCauses {
+        LeftoverCauses {
+            rebalances: self.view.rebalance().attempt_id(),
+            writes: self.receiver.leftovers(),
+        }
+    }
+
+    /// Records that a sweep has removed all leftover keys of these causes.
+    pub(super) fn on_swept(&self, causes: LeftoverCauses) {
+        *self.swept.lock() = Some(causes);
+    }
+
+    /// Returns true if this node may hold keys of which it is not a replica.
+    pub(super) fn may_have_leftovers(&self) -> bool {
+        let causes = self.leftover_causes();
+        *self.swept.lock() != Some(causes)
+    }
+}

@@ -1,0 +1,242 @@
+//! `Roster`: the data directories of the present and the recent members.
+//!
+//! The directory of a missing member may have keys that were deleted since, and it can offer them to the cluster for
+//! up to 50 minutes (`rebalance::restore`). The membership does not show who is missing: a restart of the whole
+//! cluster forgets the former members, and a directory can change its address. So each node lists the directories by
+//! their ids, and saves a new id before it lets the directory's node take part in a rebalance.
+//!
+//! The file `roster` has the JSON `{"format":1,"directories":[ID,…]}`. It is safe to lose: a node that cannot read
+//! the file assumes that some directory is missing.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
+use std::time::Duration;
+
+use log::debug;
+use serde_json::{Value, json};
+
+use crate::protocol::placement::{Placement, ProcessId};
+use crate::sys::{Instant, Mutex, sync_all, sync_directory};
+
+/// How long the cluster remembers deletions for a directory that is missing.
+pub(super) const LONG_RETENTION: Duration = Duration::from_secs(3_600);
+
+/// Stands for all directories whose ids this node does not know. It always counts as missing.
+const UNKNOWN: i64 = 0;
+
+/// Further directories are listed as [`UNKNOWN`].
+const MAX_LISTED: usize = 10_000;
+
+/// The processes that are remembered for each directory. One is too few, because statuses can arrive out of order.
+const MAX_PROCESSES: usize = 8;
+
+const FILE: &str = "roster";
+const NEW_FILE: &str = "roster.new";
+const FORMAT: u64 = 1;
+
+/// The directories that this node knows of. Threads share one instance.
+#[derive(Default)]
+pub(crate) struct Roster {
+    /// The id and the path of this node's own directory, if it has one.
+    own: OnceLock<(i64, PathBuf)>,
+    /// The lock is also held while the file is saved. No request takes it.
+    list: Mutex<List>,
+}
+
+#[derive(Default)]
+struct List {
+    by_id: BTreeMap<i64, Listed>,
+    /// True if the file has exactly these ids.
+    is_saved: bool,
+}
+
+#[derive(Default)]
+struct Listed {
+    /// The processes that have most recently reported the directory, the latest first.
+    processes: Vec<ProcessId>,
+    /// When this node was first settled without any of those processes.
+    missing_since: Option<Instant>,
+}
+
+impl Roster {
+    /// Keeps the roster in this node's directory, which has the given id and path.
+    pub fn use_directory(&self, id: i64, path: &Path) {
+        self.own.get_or_init(|| (id, path.to_owned()));
+    }
+
+    /// Reads the roster from a directory that has been in a cluster before.
+    pub fn load(&self, path: &Path) {
+        let (ids, mut list) = (read_ids(path), self.list.lock());
+        list.is_saved = ids.is_some();
+        for id in ids.unwrap_or(vec![UNKNOWN]) {
+            list.by_id.entry(id).or_default();
+        }
+    }
+
+    pub fn own_id(&self) -> Option<i64> {
+        self.own.get().map(|(id, _)| *id)
+    }
+
+    /// Records that `process` uses the directory `id`. If the id is new, this blocks while the file is saved.
+    pub fn add(&self, id: i64, process: &ProcessId) {
+        let mut list = self.list.lock();
+        if id == UNKNOWN || list.by_id.len() >= MAX_LISTED {
+            self.mark_seen(&mut list, UNKNOWN);
+            return;
+        }
+        let processes = &mut self.mark_seen(&mut list, id).processes;
+        processes.retain(|known| known != process);
+        processes.insert(0, process.clone());
+        processes.truncate(MAX_PROCESSES);
+    }
+
+    /// Records that a member does not say where it keeps its keys, because it runs an older release.
+    pub fn add_unknown(&self) {
+        self.mark_seen(&mut self.list.lock(), UNKNOWN);
+    }
+
+    fn mark_seen<'a>(&self, list: &'a mut List, id: i64) -> &'a mut Listed {
+        if !list.by_id.contains_key(&id) {
+            list.by_id.entry(id).or_default();
+            self.save(list);
+        }
+        let listed = list.by_id.entry(id).or_default();
+        listed.missing_since = None;
+        listed
+    }
+
+    /// Forgets the directories that have been missing for too long to offer their keys. Call this regularly while
+    /// this node is settled in `placement`.
+    pub fn update(&self, placement: &Placement, now: Instant) {
+        let mut list = self.list.lock();
+        let before = list.by_id.len();
+        list.by_id.retain(|_, listed| {
+            if listed.is_in(placement) {
+                listed.missing_since = None;
+                return true;
+            }
+            now - *listed.missing_since.get_or_insert(now) < LONG_RETENTION
+        });
+        if !list.is_saved || list.by_id.len() < before {
+            self.save(&mut list);
+        }
+    }
+
+    /// Returns true if the members of `placement` use all listed directories.
+    pub fn is_complete(&self, placement: &Placement) -> bool {
+        self.list
+            .lock()
+            .by_id
+            .values()
+            .all(|listed| listed.is_in(placement))
+    }
+
+    fn save(&self, list: &mut List) {
+        let Some((_, path)) = self.own.get() else {
+            return;
+        };
+        let saved = write_ids(path, list.by_id.keys().copied().collect());
+        list.is_saved = saved.is_ok();
+        if let Err(e) = saved {
+            debug!("cannot save the roster in {}: {e}", path.display());
+            // An outdated file would hide a directory. Removing it works even on a full disk.
+            let _ = fs::remove_file(path.join(FILE)).and_then(|()| sync_directory(path));
+        }
+    }
+}
+
+impl Listed {
+    fn is_in(&self, placement: &Placement) -> bool {
+        self.processes
+            .iter()
+            .any(|process| placement.contains(process))
+    }
+}
+
+fn read_ids(directory: &Path) -> Option<Vec<i64>> {
+    let roster: Value = serde_json::from_slice(&fs::read(directory.join(FILE)).ok()?).ok()?;
+    if roster["format"] != FORMAT {
+        return None;
+    }
+    roster["directories"]
+        .as_array()?
+        .iter()
+        .map(Value::as_i64)
+        .collect()
+}
+
+fn write_ids(directory: &Path, ids: Vec<i64>) -> io::Result<()> {
+    let mut file = File::create(directory.join(NEW_FILE))?;
+    file.write_all(
+        json!({"format": FORMAT, "directories": ids})
+            .to_string()
+            .as_bytes(),
+    )?;
+    sync_all(&file)?;
+    fs::rename(directory.join(NEW_FILE), directory.join(FILE))?;
+    sync_directory(directory)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn process(port: u16, generation: i64) -> ProcessId {
+        ProcessId::new(format!("127.0.0.1:{port}").parse().unwrap(), generation)
+    }
+
+    fn reopened(path: &Path) -> Roster {
+        let roster = Roster::default();
+        roster.use_directory(1, path);
+        roster.load(path);
+        roster
+    }
+
+    #[test]
+    fn a_directory_is_recognized_by_its_id_and_not_by_its_address() {
+        let directory = tempfile::tempdir().unwrap();
+        fs::write(
+            directory.path().join(FILE),
+            r#"{"format":1,"directories":[-7]}"#,
+        )
+        .unwrap();
+        let roster = reopened(directory.path());
+        let (first, moved, replaced) = (process(1, 1), process(2, 2), process(2, 3));
+        let is_complete_with =
+            |member: &ProcessId| roster.is_complete(&Placement::new([member.clone()]));
+        assert!(!is_complete_with(&moved));
+        roster.add(-7, &moved);
+        roster.add(-7, &first);
+        assert!(is_complete_with(&moved));
+        roster.add(8, &replaced);
+        assert!(!is_complete_with(&replaced));
+        assert_eq!(read_ids(directory.path()), Some(vec![-7, 8]));
+    }
+
+    #[test]
+    fn without_a_readable_file_a_directory_counts_as_missing_for_an_hour() {
+        for content in [
+            None,
+            Some("{\"form"),
+            Some(r#"{"format":2,"directories":[]}"#),
+        ] {
+            let directory = tempfile::tempdir().unwrap();
+            if let Some(content) = content {
+                fs::write(directory.path().join(FILE), content).unwrap();
+            }
+            let (roster, placement) = (reopened(directory.path()), Placement::new([process(1, 1)]));
+            let began = Instant::now();
+            for (minutes, is_complete) in [(0, false), (59, false), (60, true)] {
+                roster.update(&placement, began + Duration::from_secs(60 * minutes));
+                assert_eq!(roster.is_complete(&placement), is_complete);
+                assert_eq!(
+                    reopened(directory.path()).is_complete(&placement),
+                    is_complete
+                );
+            }
+        }
+    }
+}
