@@ -433,6 +433,10 @@ struct NodeStats {
     40: optional i64 side_keys,
     /** True if the node refuses the keys that only `silent` members may hold. */
     41: optional bool lacks_keys,
+    /** The number of keys that this process has evicted as their primary. It is absent if no cache is declared. */
+    42: optional i64 evicted_keys,
+    /** As in `ReplicateResult`. */
+    43: optional bool is_making_room,
 }
 
 /** What one node holds for a key. */
@@ -514,6 +518,8 @@ struct ReplicateResult {
     2: list<Rejection> rejections,
     /** True if the replica kept nothing, because it does not know the sender or considers it gone. */
     3: bool is_fenced,
+    /** True if the replica is above its memory limit and is making room. Writes that need memory should wait. */
+    4: optional bool is_making_room,
 }
 
 /** What a node has saved about itself in its data directory. */
@@ -1006,4 +1012,9 @@ service Store extends locator.Locator {
      * `finished` has the number from each member's reply, in the order of the placement.
      */
     void clear_tombstones(1: i64 placement_id, 2: list<i64> finished) throws (1: Refused refused),
+    /**
+     * Evicts about so many bytes of the cache keys that have this node as their primary and `replica` as a replica.
+     * Returns the number of evicted keys, or -1 if there are no such keys.
+     */
+    i32 evict(1: NodeId replica, 2: i64 bytes),
 }

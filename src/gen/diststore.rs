@@ -2678,6 +2678,10 @@ pub struct NodeStats {
   pub side_keys: Option<i64>,
   /// True if the node refuses the keys that only `silent` members may hold.
   pub lacks_keys: Option<bool>,
+  /// The number of keys that this process has evicted as their primary. It is absent if no cache is declared.
+  pub evicted_keys: Option<i64>,
+  /// As in `ReplicateResult`.
+  pub is_making_room: Option<bool>,
 }
 
 impl NodeStats {
@@ -2712,6 +2716,8 @@ impl NodeStats {
       outdated: None,
       side_keys: None,
       lacks_keys: None,
+      evicted_keys: None,
+      is_making_room: None,
     }
   }
 }
@@ -2748,6 +2754,8 @@ impl TSerializable for NodeStats {
     let mut f_39: Option<String> = None;
     let mut f_40: Option<i64> = None;
     let mut f_41: Option<bool> = None;
+    let mut f_42: Option<i64> = None;
+    let mut f_43: Option<bool> = None;
     loop {
       let field_ident = i_prot.read_field_begin()?;
       if field_ident.field_type == TType::Stop {
@@ -2908,6 +2916,14 @@ impl TSerializable for NodeStats {
           let val = i_prot.read_bool()?;
           f_41 = Some(val);
         },
+        42 => {
+          let val = i_prot.read_i64()?;
+          f_42 = Some(val);
+        },
+        43 => {
+          let val = i_prot.read_bool()?;
+          f_43 = Some(val);
+        },
         _ => {
           i_prot.skip(field_ident.field_type)?;
         },
@@ -2945,6 +2961,8 @@ impl TSerializable for NodeStats {
       outdated: f_39,
       side_keys: f_40,
       lacks_keys: f_41,
+      evicted_keys: f_42,
+      is_making_room: f_43,
     };
     Ok(ret)
   }
@@ -3121,6 +3139,16 @@ impl TSerializable for NodeStats {
       o_prot.write_bool(fld_var)?;
       o_prot.write_field_end()?
     }
+    if let Some(fld_var) = self.evicted_keys {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 42))?;
+      o_prot.write_i64(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.is_making_room {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 43))?;
+      o_prot.write_bool(fld_var)?;
+      o_prot.write_field_end()?
+    }
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
   }
@@ -3158,6 +3186,8 @@ impl Default for NodeStats {
       outdated: Some("".to_owned()),
       side_keys: Some(0),
       lacks_keys: Some(false),
+      evicted_keys: Some(0),
+      is_making_room: Some(false),
     }
   }
 }
@@ -3737,6 +3767,8 @@ pub struct ReplicateResult {
   pub rejections: Option<Vec<Rejection>>,
   /// True if the replica kept nothing, because it does not know the sender or considers it gone.
   pub is_fenced: Option<bool>,
+  /// True if the replica is above its memory limit and is making room. Writes that need memory should wait.
+  pub is_making_room: Option<bool>,
 }
 
 impl ReplicateResult {
@@ -3745,6 +3777,7 @@ impl ReplicateResult {
       placement_id: placement_id.into(),
       rejections: rejections.into(),
       is_fenced: is_fenced.into(),
+      is_making_room: None,
     }
   }
 }
@@ -3755,6 +3788,7 @@ impl TSerializable for ReplicateResult {
     let mut f_1: Option<i64> = Some(0);
     let mut f_2: Option<Vec<Rejection>> = Some(Vec::new());
     let mut f_3: Option<bool> = Some(false);
+    let mut f_4: Option<bool> = None;
     loop {
       let field_ident = i_prot.read_field_begin()?;
       if field_ident.field_type == TType::Stop {
@@ -3780,6 +3814,10 @@ impl TSerializable for ReplicateResult {
           let val = i_prot.read_bool()?;
           f_3 = Some(val);
         },
+        4 => {
+          let val = i_prot.read_bool()?;
+          f_4 = Some(val);
+        },
         _ => {
           i_prot.skip(field_ident.field_type)?;
         },
@@ -3791,6 +3829,7 @@ impl TSerializable for ReplicateResult {
       placement_id: f_1,
       rejections: f_2,
       is_fenced: f_3,
+      is_making_room: f_4,
     };
     Ok(ret)
   }
@@ -3816,6 +3855,11 @@ impl TSerializable for ReplicateResult {
       o_prot.write_bool(fld_var)?;
       o_prot.write_field_end()?
     }
+    if let Some(fld_var) = self.is_making_room {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 4))?;
+      o_prot.write_bool(fld_var)?;
+      o_prot.write_field_end()?
+    }
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
   }
@@ -3827,6 +3871,7 @@ impl Default for ReplicateResult {
       placement_id: Some(0),
       rejections: Some(Vec::new()),
       is_fenced: Some(false),
+      is_making_room: Some(false),
     }
   }
 }
@@ -7100,6 +7145,12 @@ pub trait TStoreSyncClient : locator::TLocatorSyncClient {
   fn clear_tombstones(&mut self, placement_id: i64, finished: Vec<i64>) -> thrift::Result<()> {
     Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method clear_tombstones"))
   }
+  /// Evicts about so many bytes of the cache keys that have this node as their primary and `replica` as a replica.
+  /// Returns the number of evicted keys, or -1 if there are no such keys.
+  #[allow(unused_variables)]
+  fn evict(&mut self, replica: NodeId, bytes: i64) -> thrift::Result<i32> {
+    Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method evict"))
+  }
 }
 
 pub trait TStoreSyncClientMarker {}
@@ -8222,6 +8273,33 @@ impl <C: TThriftClient + TStoreSyncClientMarker + locator::TLocatorSyncClientMar
       result.ok_or()
     }
   }
+  fn evict(&mut self, replica: NodeId, bytes: i64) -> thrift::Result<i32> {
+    (
+      {
+        self.increment_sequence_number();
+        let message_ident = TMessageIdentifier::new("evict", TMessageType::Call, self.sequence_number());
+        let call_args = StoreEvictArgs { replica, bytes };
+        self.o_prot_mut().write_message_begin(&message_ident)?;
+        call_args.write_to_out_protocol(self.o_prot_mut())?;
+        self.o_prot_mut().write_message_end()?;
+        self.o_prot_mut().flush()
+      }
+    )?;
+    {
+      let message_ident = self.i_prot_mut().read_message_begin()?;
+      verify_expected_sequence_number(self.sequence_number(), message_ident.sequence_number)?;
+      verify_expected_service_call("evict", &message_ident.name)?;
+      if message_ident.message_type == TMessageType::Exception {
+        let remote_error = thrift::Error::read_application_error_from_in_protocol(self.i_prot_mut())?;
+        self.i_prot_mut().read_message_end()?;
+        return Err(thrift::Error::Application(remote_error))
+      }
+      verify_expected_message_type(TMessageType::Reply, message_ident.message_type)?;
+      let result = StoreEvictResult::read_from_in_protocol(self.i_prot_mut())?;
+      self.i_prot_mut().read_message_end()?;
+      result.ok_or()
+    }
+  }
 }
 
 //
@@ -8410,6 +8488,12 @@ pub trait StoreSyncHandler : locator::LocatorSyncHandler {
   fn handle_clear_tombstones(&self, placement_id: i64, finished: Vec<i64>) -> thrift::Result<()> {
     Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method clear_tombstones"))
   }
+  /// Evicts about so many bytes of the cache keys that have this node as their primary and `replica` as a replica.
+  /// Returns the number of evicted keys, or -1 if there are no such keys.
+  #[allow(unused_variables)]
+  fn handle_evict(&self, replica: NodeId, bytes: i64) -> thrift::Result<i32> {
+    Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method evict"))
+  }
 }
 
 pub struct StoreSyncProcessor<H: StoreSyncHandler> {
@@ -8544,6 +8628,9 @@ impl <H: StoreSyncHandler> StoreSyncProcessor<H> {
   }
   fn process_clear_tombstones(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     TStoreProcessFunctions::process_clear_tombstones(&self.handler, incoming_sequence_number, i_prot, o_prot)
+  }
+  fn process_evict(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    TStoreProcessFunctions::process_evict(&self.handler, incoming_sequence_number, i_prot, o_prot)
   }
   fn process_join(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     locator::TLocatorProcessFunctions::process_join(&self.handler, incoming_sequence_number, i_prot, o_prot)
@@ -10896,6 +10983,43 @@ impl TStoreProcessFunctions {
       },
     }
   }
+  pub fn process_evict<H: StoreSyncHandler>(handler: &H, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let args = StoreEvictArgs::read_from_in_protocol(i_prot)?;
+    match handler.handle_evict(args.replica, args.bytes) {
+      Ok(handler_return) => {
+        let message_ident = TMessageIdentifier::new("evict", TMessageType::Reply, incoming_sequence_number);
+        o_prot.write_message_begin(&message_ident)?;
+        let ret = StoreEvictResult { result_value: Some(handler_return) };
+        ret.write_to_out_protocol(o_prot)?;
+        o_prot.write_message_end()?;
+        o_prot.flush()
+      },
+      Err(e) => {
+        match e {
+          thrift::Error::Application(app_err) => {
+            let message_ident = TMessageIdentifier::new("evict", TMessageType::Exception, incoming_sequence_number);
+            o_prot.write_message_begin(&message_ident)?;
+            thrift::Error::write_application_error_to_out_protocol(&app_err, o_prot)?;
+            o_prot.write_message_end()?;
+            o_prot.flush()
+          },
+          _ => {
+            let ret_err = {
+              ApplicationError::new(
+                ApplicationErrorKind::Unknown,
+                e.to_string()
+              )
+            };
+            let message_ident = TMessageIdentifier::new("evict", TMessageType::Exception, incoming_sequence_number);
+            o_prot.write_message_begin(&message_ident)?;
+            thrift::Error::write_application_error_to_out_protocol(&ret_err, o_prot)?;
+            o_prot.write_message_end()?;
+            o_prot.flush()
+          },
+        }
+      },
+    }
+  }
 }
 
 impl <H: StoreSyncHandler> TProcessor for StoreSyncProcessor<H> {
@@ -11024,6 +11148,9 @@ impl <H: StoreSyncHandler> TProcessor for StoreSyncProcessor<H> {
       },
       "clear_tombstones" => {
         self.process_clear_tombstones(message_ident.sequence_number, i_prot, o_prot)
+      },
+      "evict" => {
+        self.process_evict(message_ident.sequence_number, i_prot, o_prot)
       },
       "join" => {
         self.process_join(message_ident.sequence_number, i_prot, o_prot)
@@ -16687,6 +16814,128 @@ impl StoreClearTombstonesResult {
     if let Some(ref fld_var) = self.refused {
       o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
       fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
+// StoreEvictArgs
+//
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+struct StoreEvictArgs {
+  replica: NodeId,
+  bytes: i64,
+}
+
+impl StoreEvictArgs {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<StoreEvictArgs> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<NodeId> = None;
+    let mut f_2: Option<i64> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let val = NodeId::read_from_in_protocol(i_prot)?;
+          f_1 = Some(val);
+        },
+        2 => {
+          let val = i_prot.read_i64()?;
+          f_2 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    verify_required_field_exists("StoreEvictArgs.replica", &f_1)?;
+    verify_required_field_exists("StoreEvictArgs.bytes", &f_2)?;
+    let ret = StoreEvictArgs {
+      replica: f_1.expect("auto-generated code should have checked for presence of required fields"),
+      bytes: f_2.expect("auto-generated code should have checked for presence of required fields"),
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
+    self.replica.write_to_out_protocol(o_prot)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 2))?;
+    o_prot.write_i64(self.bytes)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
+// StoreEvictResult
+//
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+struct StoreEvictResult {
+  result_value: Option<i32>,
+}
+
+impl StoreEvictResult {
+  fn ok_or(self) -> thrift::Result<i32> {
+    if self.result_value.is_some() {
+      Ok(self.result_value.unwrap())
+    } else {
+      Err(
+        thrift::Error::Application(
+          ApplicationError::new(
+            ApplicationErrorKind::MissingResult,
+            "no result received for StoreEvict"
+          )
+        )
+      )
+    }
+  }
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<StoreEvictResult> {
+    i_prot.read_struct_begin()?;
+    let mut f_0: Option<i32> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        0 => {
+          let val = i_prot.read_i32()?;
+          f_0 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = StoreEvictResult {
+      result_value: f_0,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    if let Some(fld_var) = self.result_value {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I32, 0))?;
+      o_prot.write_i32(fld_var)?;
       o_prot.write_field_end()?
     }
     o_prot.write_field_stop()?;

@@ -8,13 +8,15 @@ use crate::diststore::StoreSyncProcessor;
 use crate::node::Node;
 use crate::programs::cli::{self, NodeOptions, RedisOptions};
 use crate::protocol::SERVICE;
+use crate::protocol::databases::DATABASES;
 use crate::protocol::limits::{MAX_KEY, MAX_VALUE, StoreLimits};
 use crate::service::handler::serve;
+use crate::store::CacheKeys;
 use crate::store::durable::directory::Directory;
 use crate::store::durable::engine::SyncMode;
 use crate::store::store::Store;
 use crate::store::thrift_port::StoreHandler;
-use clap::Parser;
+use clap::{ArgGroup, Parser};
 use log::{info, warn};
 
 /// The number of ports that the node tries, from 9900 upward. The legacy `storeserver` tries as many.
@@ -26,6 +28,7 @@ const PORTS: u16 = 25;
 /// fails, it exits with status 4.
 #[derive(Parser)]
 #[command(name = "storeserver", version, disable_help_flag = true, after_help = cli::STORE_STATUSES)]
+#[command(group = ArgGroup::new("cache").multiple(true))]
 struct Options {
     /// Number of replicas of each key [default: the cluster's setting, or 3 for a new cluster]
     ///
@@ -98,12 +101,34 @@ struct Options {
     #[arg(long, value_name = "BYTES", default_value_t = MAX_VALUE, help_heading = "Limits")]
     max_value: usize,
 
-    /// Refuse writes once the keys and values on this node use more memory than this [default: no limit]
+    /// Maximum memory for the keys and values on this node [default: no limit]
     ///
-    /// Deleting keys makes room at once. A deleted key leaves a tombstone in memory for an hour. Tombstones may
-    /// take another quarter of this limit, or 64 MiB if that is more, before they count towards the limit.
+    /// At the limit, the node evicts the keys that --evict-prefix and --evict-db name. If there are none, it refuses
+    /// writes until keys are deleted or expire.
     #[arg(long, value_name = "BYTES", help_heading = "Limits")]
     max_memory: Option<usize>,
+
+    /// Treat the keys that start with this prefix as a cache, and evict the least recently used ones
+    ///
+    /// When a replica nears its --max-memory, such keys are deleted on all replicas. The prefix applies to the keys of
+    /// Thrift clients and of the Redis database 0. You can repeat this option. Use the same values on all nodes.
+    #[arg(long, value_name = "PREFIX", requires = "max_memory", group = "cache", help_heading = "Limits",
+        value_parser = cache_prefix)]
+    evict_prefix: Vec<String>,
+
+    /// Treat all keys of this Redis database as a cache
+    ///
+    /// This works like --evict-prefix. Database 0 also has the keys of Thrift clients.
+    #[arg(long, value_name = "N", requires = "max_memory", group = "cache", help_heading = "Limits",
+        value_parser = clap::value_parser!(u8).range(0..DATABASES as i64))]
+    evict_db: Vec<u8>,
+
+    /// Never evict the keys that start with this prefix, in any database
+    ///
+    /// Use this option if a Redis client keeps locks or sessions among the keys of its cache. The locks of storelock
+    /// and of the Rust and Python clients are never evicted anyway. You can repeat this option.
+    #[arg(long, value_name = "PREFIX", requires = "cache", help_heading = "Limits", value_parser = cache_prefix)]
+    never_evict: Vec<String>,
 
     /// Delay before each page of keys is copied to another node (for tests)
     #[cfg(feature = "testing")]
@@ -115,6 +140,32 @@ struct Options {
 
     #[command(flatten, next_help_heading = None)]
     node: NodeOptions,
+}
+
+impl Options {
+    fn cache_keys(&self) -> Result<CacheKeys, Error> {
+        let mut keys = CacheKeys::default();
+        for prefix in &self.evict_prefix {
+            keys.add_prefix(prefix.as_bytes());
+        }
+        for number in &self.evict_db {
+            keys.add_database(*number)?;
+        }
+        for prefix in &self.never_evict {
+            keys.exclude(prefix.as_bytes());
+        }
+        Ok(keys)
+    }
+}
+
+/// Refuses an empty prefix, which is what a shell makes of a variable that is not set.
+fn cache_prefix(text: &str) -> Result<String, &'static str> {
+    if text.is_empty() {
+        return Err(
+            "an empty prefix would cover all keys; to evict from all keys, use --evict-db 0",
+        );
+    }
+    Ok(text.to_owned())
 }
 
 /// Runs the command and returns its exit status.
@@ -198,6 +249,7 @@ fn run(
     };
     let limits = limits.within(options.node.limits.max_message());
     let mut store = Store::new(node.clone(), options.replicas.map(usize::from), limits);
+    store.declare_cache(options.cache_keys()?);
     if let Some(choice) = &options.on_split {
         store.require_stop_on_split(choice == "stop");
     }

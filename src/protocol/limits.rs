@@ -2,7 +2,7 @@
 
 use crate::base::refusal::{RefusalKind, StoreError};
 
-/// The limits of one store node. A write that exceeds them is refused, and no existing data is evicted.
+/// The limits of one store node. A write that exceeds them is refused, unless the node can evict from a cache.
 #[derive(Debug, Clone)]
 pub struct StoreLimits {
     /// The maximum key length, in bytes.

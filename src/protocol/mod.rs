@@ -15,6 +15,7 @@ pub mod features;
 pub(crate) mod forwarder;
 pub mod lifetime;
 pub mod limits;
+pub(crate) mod lock_holder;
 pub mod placement;
 pub mod primary_clocks;
 pub mod request;

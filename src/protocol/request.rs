@@ -294,7 +294,9 @@ impl WriteRequest {
         match self.condition {
             // This is how an expired value is deleted, which must keep working when a legacy node joins.
             Some(Condition::Version(0)) if self.value.is_none() => None,
-            Some(Condition::Version(_) | Condition::NoEntry) => Some(NO_VERSIONS),
+            Some(Condition::Version(_) | Condition::NoEntry | Condition::Evictable(_)) => {
+                Some(NO_VERSIONS)
+            }
             Some(Condition::Unchanged(_)) | None => None,
         }
     }
@@ -312,6 +314,8 @@ pub enum Condition {
     /// The key must not have been written since it had this version. A node uses this condition when it copies
     /// a value from a legacy node.
     Unchanged(i64),
+    /// The key must still have this version, which its primary has chosen to evict.
+    Evictable(i64),
 }
 
 impl Condition {
@@ -328,7 +332,9 @@ impl Condition {
         let is_met = match self {
             Condition::Version(0) => !existed || has_expired,
             Condition::NoEntry => held.is_none(),
-            Condition::Version(wanted) | Condition::Unchanged(wanted) => wanted == version,
+            Condition::Version(wanted)
+            | Condition::Unchanged(wanted)
+            | Condition::Evictable(wanted) => wanted == version,
         };
         if is_met {
             return None;

@@ -91,7 +91,7 @@ fn memory(service: &Service) -> String {
         ("used_memory", &used),
         ("number_of_cached_scripts", &service.scripts.len()),
         ("maxmemory", &limit.unwrap_or(0)),
-        ("maxmemory_policy", &"noeviction"),
+        ("maxmemory_policy", &eviction_policy(service)),
     ])
 }
 
@@ -123,7 +123,10 @@ fn stats(service: &Service) -> String {
             &statistics.bytes_sent.load(Relaxed),
         ),
         ("expired_keys", &service.store.expired_values()),
-        ("evicted_keys", &0),
+        (
+            "evicted_keys",
+            &service.store.evictor.evicted().unwrap_or(0),
+        ),
         ("keyspace_hits", &statistics.hits.load(Relaxed)),
         ("keyspace_misses", &statistics.misses.load(Relaxed)),
         ("pubsub_channels", &subscribed(Kind::Channel)),
@@ -200,7 +203,7 @@ pub(super) fn config(service: &Service, arguments: &[&[u8]]) -> Outcome {
             service.server.limits().max_connections.to_string(),
         ),
         ("maxmemory", store.memory().1.unwrap_or(0).to_string()),
-        ("maxmemory-policy", "noeviction".into()),
+        ("maxmemory-policy", eviction_policy(service).into()),
         ("port", service.port.to_string()),
         ("proto-max-bulk-len", store.max_value().to_string()),
         ("save", String::new()),
@@ -251,5 +254,13 @@ pub(super) fn wait(service: &Service, arguments: &[&[u8]]) -> Outcome {
             let besides_primary = service.store.live_replicas().saturating_sub(1);
             Ok(Reply::Integer(besides_primary as i64))
         }
+    }
+}
+
+/// Returns the policy of Redis that comes closest to what this node does.
+fn eviction_policy(service: &Service) -> &'static str {
+    match service.store.evictor.evicted() {
+        Some(_) => "allkeys-lru",
+        None => "noeviction",
     }
 }

@@ -31,6 +31,7 @@
 //! | `watching` | Keeps calls waiting until a key, or any key with a prefix, has changed. |
 //! | `client_reads`, `rebalance_driver`, `restart` | Answer reads and listings, move keys, and restart from disk. |
 //! | `directory_claim` | Refuses a second process of one node, and a copied directory that would join by accident. |
+//! | `eviction` | Deletes the least recently used keys of a cache. |
 //! | `writing` | Sends a write to its primary, assigns its version there, and deletes expired values. |
 //! | `replication` | Sends a write to all replicas, and completes it if its primary dies. |
 //! | `dedup` | Recognizes a retried write, so that it is not executed twice. |
@@ -69,6 +70,7 @@ pub mod dedup;
 mod directory_claim;
 #[doc(hidden)]
 pub mod durable;
+mod eviction;
 mod legacy;
 #[doc(hidden)]
 pub mod partitions;
@@ -105,6 +107,7 @@ pub use {
     crate::protocol::types::{Mutation, Refusal},
     crate::protocol::versions::{Entry, Value},
     durable::{directory::Directory, engine::SyncMode},
+    eviction::CacheKeys,
 };
 
 /// Serves a store over Thrift.

@@ -13,6 +13,7 @@ use super::cluster::view::View;
 use super::consensus::Consensus;
 use super::dedup::deduplicator::Deduplicator;
 use super::durable::directory::Directory;
+use super::eviction::{CacheKeys, Evictor};
 use super::legacy::LegacyNodes;
 use super::partitions::confirmations::Confirmations;
 use super::partitions::guard::PartitionGuard;
@@ -64,6 +65,7 @@ pub struct Store {
     pub(super) inbox: Arc<Inbox>,
     pub(super) writer: Arc<Writer>,
     pub(super) expiry: Arc<Expiry>,
+    pub(crate) evictor: Evictor,
     pub(super) oneway: OnewayPuts,
     pub(super) fetcher: Arc<Fetcher>,
     pub(super) scanner: Scanner,
@@ -114,6 +116,7 @@ impl Store {
         let consensus = Consensus::new(node, view.agreement.clone(), members.clone(), stopped);
         let clearance = Clearance::new(&view, &peers, &storage, &receiver);
         Store {
+            evictor: Evictor::new(&view, &peers, &storage, &dedup, &primary),
             oneway: OnewayPuts::new(&view, &storage, &legacy, &lookup, &primary, &writer),
             watches: Watches::new(&view, &peers, &storage, &guard, &fetcher),
             scanner: Scanner::new(&view, &storage, &throttle, &guard, &lookup, &expiry),
@@ -151,6 +154,12 @@ impl Store {
     /// majority stop serving during a network partition. Call this before the node joins.
     pub fn require_stop_on_split(&self, stops: bool) {
         self.view.rebalance().require_stop_on_split(stops);
+    }
+
+    /// Lets the store evict the least recently used of these keys when a replica nears its memory limit. Declare the
+    /// same keys on all nodes, before they join.
+    pub fn declare_cache(&mut self, keys: CacheKeys) {
+        self.evictor.declare(keys);
     }
 
     /// Makes the store persist its entries in `directory`, and recovers the entries that are already there.

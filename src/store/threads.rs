@@ -12,24 +12,31 @@ use super::rebalance_driver::sweeper::LastSweep;
 use super::replication::stalled_writes::resend_stalled_writes;
 use super::storage::memory::MemoryLog;
 use super::store::Store;
+use super::writing::expiry::ExpiryScan;
 use crate::base::error::Error;
 use crate::protocol::placement::ProcessId;
-use crate::protocol::stripes::Cursor;
-use crate::sys::{Mutex, thread};
+use crate::sys::{Instant, Mutex, thread};
 
 /// How long the mover thread waits for a change when the cluster is settled.
 const IDLE_INTERVAL: Duration = Duration::from_secs(2);
 
+/// How often the eviction thread checks this node's memory, and asks full replicas whether they have room again.
+const ROOM_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The same while writes wait for a replica that is making room.
+const BUSY_ROOM_INTERVAL: Duration = Duration::from_millis(20);
+
 /// The main function of a background thread. It returns when the store stops.
 type Run = fn(&Store);
 
-const THREADS: [(&str, Run); 9] = [
+const THREADS: [(&str, Run); 10] = [
     ("status", |store| store.exchange.run()),
     ("mover", move_keys),
     ("stalled writes", |store| {
         resend_stalled_writes(&store.view, &store.storage, &store.coordinator)
     }),
     ("expiry", expire_values),
+    ("eviction", make_room),
     ("legacy", keep_legacy_nodes_in_step),
     ("watchdog", |store| {
         watch_calls(&store.view, &store.peers, &store.storage)
@@ -109,18 +116,39 @@ fn move_keys(store: &Store) {
     }
 }
 
-/// Runs the expiry thread, which deletes expired values even if no client reads them. It also checks whether
-/// nodes with a full disk have free space again, logs when this node's memory is full, and frees the numbers of
-/// old increments.
+/// Runs the expiry thread, which deletes expired values even if no client reads them. It also frees the results of
+/// old writes.
 fn expire_values(store: &Store) {
-    let (mut cursor, mut memory_log) = (Cursor::default(), MemoryLog::default());
+    let mut scan = ExpiryScan::default();
     while store.view.wait_until_in_service() {
-        let pause = store.expiry.expire_page(&mut cursor);
+        let pause = store.expiry.expire_page(&mut scan);
         store.dedup.recent.drop_expired(store.view.clock_ms());
-        store.coordinator.full_replicas.refresh(&store.peers);
-        memory_log.update(store.storage.full_memory());
         store.dedup.sums.drop_old(store.view.clock_ms());
         store.view.rest(pause);
+    }
+}
+
+/// Runs the eviction thread. It also checks whether full replicas have room again, and logs when this node's memory
+/// is full.
+fn make_room(store: &Store) {
+    let full_replicas = &store.coordinator.full_replicas;
+    let (mut memory_log, mut refreshed) = (MemoryLog::default(), Instant::now());
+    while store.view.wait_until_in_service() {
+        let changes = store.view.changes();
+        let pause = store.evictor.make_room();
+        memory_log.update(store.storage.full_memory());
+        let interval = if full_replicas.is_any_making_room() {
+            BUSY_ROOM_INTERVAL
+        } else {
+            ROOM_INTERVAL
+        };
+        if refreshed.elapsed() >= interval {
+            full_replicas.refresh(&store.peers);
+            refreshed = Instant::now();
+        }
+        store
+            .view
+            .wait_for_change(changes, pause.unwrap_or(interval));
     }
 }
 

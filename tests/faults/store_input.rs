@@ -398,6 +398,7 @@ fn a_call_without_its_arguments_fails_and_harms_no_other_call() {
         "take_turn",
         "end_turn",
         "deliver",
+        "evict",
         "finish_writes",
         "clear_tombstones",
         "list_keys",

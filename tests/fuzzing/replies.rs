@@ -147,6 +147,7 @@ impl Replies {
             "end_turn" => client.end_turn(Vec::new(), WriteId::new(1, 2, None)),
             "finish_writes" => client.finish_writes(0).map(drop),
             "clear_tombstones" => client.clear_tombstones(0, Vec::new()),
+            "evict" => client.evict(Default::default(), 0).map(drop),
             "deliver" => client.deliver(0, 0, 0, Vec::new()).map(drop),
             "wait_for_commits" => client.wait_for_commits(Vec::new(), 0, 0).map(drop),
             "list_keys" => client.list_keys(Vec::new(), Vec::new(), 1).map(drop),

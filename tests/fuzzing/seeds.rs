@@ -366,6 +366,7 @@ fn requests() -> Vec<Seed> {
         request("end_turn", |c| c.end_turn(key(), WriteId::new(1, 2, None))),
         request("finish_writes", |c| c.finish_writes(7)),
         request("clear_tombstones", |c| c.clear_tombstones(7, vec![1])),
+        request("evict", |c| c.evict(Default::default(), 7)),
         request("deliver", |c| {
             c.deliver(
                 OWN_GENERATION,
@@ -539,6 +540,7 @@ fn replies() -> Vec<Seed> {
     vec![
         empty_reply("ping"),
         empty_reply("end_turn"),
+        reply("evict", TType::I32, &|o| o.write_i32(7)),
         empty_reply("clear_tombstones"),
         reply("finish_writes", TType::Struct, &|o| {
             FinishedWrites::new(7, 7).write_to_out_protocol(o)

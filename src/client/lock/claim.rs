@@ -13,6 +13,7 @@ use crate::base::error::Error;
 use crate::base::refusal::RefusalKind;
 use crate::base::retry::jittered;
 use crate::client::{Conditional, RingClient};
+use crate::protocol::lock_holder::holder;
 use crate::protocol::placement::Key;
 use crate::protocol::types::MAX_WAIT;
 use crate::sys::{self, Instant, process, random_bits, thread};
@@ -60,7 +61,7 @@ impl Claim {
         Claim {
             store,
             name: name.to_vec(),
-            value: format!("process {process} on {host} ({id:016x})").into_bytes(),
+            value: holder(process, &host, id),
             ttl,
         }
     }

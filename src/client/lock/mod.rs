@@ -1,4 +1,4 @@
-//! Locks, which are built from conditional writes, expiry and watches. The nodes know nothing of them.
+//! Locks, which are built from conditional writes, expiry and watches. The nodes only know not to evict them.
 //!
 //! A lock is a key with an expiry, whose value names its holder. [`claim`] has the calls that take, renew and
 //! delete that key. [`lease`] tracks for how long the holder may rely on it, and runs the renewals. The Python

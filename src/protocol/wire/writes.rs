@@ -104,7 +104,7 @@ pub fn from_request(request: &WriteRequest, (started, deadline): (i64, i64)) -> 
         if_version: match request.condition {
             Some(Condition::Version(version)) => Some(version),
             Some(Condition::NoEntry) => Some(0),
-            Some(Condition::Unchanged(_)) | None => None,
+            Some(Condition::Unchanged(_) | Condition::Evictable(_)) | None => None,
         },
         ttl: request.lifetime.map(Lifetime::remaining),
     }

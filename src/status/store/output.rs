@@ -50,12 +50,25 @@ impl StoreStatus {
         let faults: String = faults
             .map(|(member, fault)| format!("{member} is out of service: {fault}\n"))
             .collect();
-        let notes = special
+        let notes = self.evictions()
+            + &special
             + &faults
             + &self
                 .unevenness()
                 .map_or_else(String::new, |note| note + "\n");
         table + &network + &mode.unwrap_or_default() + &notes + &self.verdict() + "\n"
+    }
+
+    /// Returns a line with the number of keys that the running nodes have evicted, if there are any.
+    fn evictions(&self) -> String {
+        let counts = self
+            .nodes
+            .iter()
+            .filter_map(|node| node.stat(|stats| stats.evicted_keys));
+        match counts.fold(0, i64::saturating_add) {
+            ..=0 => String::new(),
+            count => format!("evicted {} from the cache\n", counted(count, "key")),
+        }
     }
 
     /// Describes the node that is the primary of far more keys than its share of the ring explains, if there is one.
@@ -278,6 +291,7 @@ impl NodeStatus {
             "out_of_reach": self.silent(),
             "full_disk": self.full_disk(),
             "full_memory": self.full_memory(),
+            "evicted_keys": self.stat(|stats| stats.evicted_keys),
             "fault": self.fault(),
             "stalled_by": self.names(|stats| &stats.stalled_by),
             "certificate_expires_at": self.stat(|stats| stats.certificate_expires_at),

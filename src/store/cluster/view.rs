@@ -283,6 +283,13 @@ impl View {
         self.changes.notify();
     }
 
+    /// Wakes the eviction thread if the writes that were just stored have made the memory tight.
+    pub fn notify_if_memory_is_tight(&self) {
+        if self.storage.memory.take_alarm(self.storage.table.usage()) {
+            self.notify();
+        }
+    }
+
     /// Sleeps for `time`, or until the store stops.
     pub fn rest(&self, time: Duration) {
         self.stopped.wait_for(time);

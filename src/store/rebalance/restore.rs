@@ -30,7 +30,7 @@
 //! the returning node's keys from other replicas. There is one exception. If all replicas that the node
 //! knew for a key are gone, it gives the cluster its own copy of the key, provided that the cluster has been
 //! waiting for it or that it was away for less than 50 minutes. The cluster remembers deletions while it waits,
-//! and otherwise for an hour, so this cannot bring a deleted key back.
+//! and for an hour while a directory is missing, so this cannot bring a deleted key back.
 
 use std::sync::Arc;
 

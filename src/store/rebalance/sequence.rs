@@ -131,6 +131,18 @@ impl WriteSequence {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_begun_writes_are_finished_only_when_the_first_is_committed_too() {
+        let process = ProcessId::new("127.0.0.1:1".parse().unwrap(), 1);
+        let sequence = WriteSequence::new(process.clone());
+        let (first, second) = (sequence.begin(), sequence.begin());
+        sequence.commit(second);
+        assert_eq!(sequence.finish_begun(Instant::now()), None);
+        sequence.commit(first);
+        assert_eq!(sequence.finish_begun(Instant::now()), Some(second + 1));
+        assert!(sequence.successor(process).begin() > sequence.begin());
+    }
     use std::thread;
     use std::time::Duration;
 

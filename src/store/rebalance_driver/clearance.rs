@@ -113,6 +113,11 @@ impl Clearance {
         replies.iter().map(|reply| reply.time.unwrap_or(0)).min()
     }
 
+    /// Returns true if this node knows of nothing that would prevent a clearance.
+    pub(super) fn is_likely(&self, routing: &Routing) -> bool {
+        self.check_members(routing.current().id() as i64).is_ok()
+    }
+
     /// Returns the replies of all members in the order of the placement, or None if one of them is missing.
     fn ask_all<T: Send>(
         &self,

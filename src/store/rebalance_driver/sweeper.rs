@@ -31,6 +31,7 @@ use crate::store::rebalance::Routing;
 use crate::store::replica_reads::Lookup;
 use crate::store::replication::receiver::ReplicaReceiver;
 use crate::store::storage::Storage;
+use crate::store::storage::memory::Relief;
 use crate::store::table::Tombstone;
 use crate::sys::Instant;
 
@@ -54,6 +55,9 @@ const HURRIED: Pace = Pace {
     interval: Duration::from_secs(1),
     age: Duration::from_secs(2),
 };
+
+/// For how long after a clearance the node counts on the next one, and lets writes wait for it.
+const PROMISE: Duration = Duration::from_secs(35);
 
 /// The interval between sweeps while there is no clearance.
 const SLOW_INTERVAL: Duration = Duration::from_secs(60);
@@ -117,6 +121,10 @@ impl Sweeper {
         }
         self.clearance.roster.update(routing.current(), began);
         let settled_for = began - *last.first.get_or_insert(began);
+        let has_tombstones = self.storage.table.tombstones() > 0;
+        if !has_tombstones && self.clearance.is_likely(&routing) {
+            self.storage.memory.promise(Relief::Sweep, PROMISE);
+        }
         if !self.is_quiet() {
             return pace.interval;
         }
@@ -124,9 +132,12 @@ impl Sweeper {
         let is_due =
             |at: Option<Instant>, interval: Duration| at.is_none_or(|at| began - at >= interval);
         let mut cleared_before = None;
-        if self.storage.table.tombstones() > 0 && is_due(last.asked, pace.interval) {
+        if has_tombstones && is_due(last.asked, pace.interval) {
             last.asked = Some(began);
             cleared_before = self.clearance.request();
+        }
+        if cleared_before.is_some() {
+            self.storage.memory.promise(Relief::Sweep, PROMISE);
         }
         if cleared_before.is_none()
             && !self.clearance.may_have_leftovers()
@@ -170,17 +181,17 @@ impl Sweeper {
         let mut dropped = 0;
         for stripe in 0..STRIPES {
             // The table calls `keep` under the stripe's lock, so the removals are written to disk afterwards.
-            let mut removed = Vec::new();
+            let mut removals = Vec::new();
             let keep = |key: Key<'_>, tombstone: Option<Tombstone>| {
                 let is_kept =
                     !tombstone.is_some_and(&is_obsolete) && routing.is_current_replica(key);
                 if !is_kept && self.storage.disk().is_durable() {
-                    removed.push(RowWrite::remove(key));
+                    removals.push(RowWrite::remove(key));
                 }
                 is_kept
             };
             let swept = self.storage.table.sweep(stripe, began, may_drop, keep);
-            self.storage.disk().append(removed);
+            self.storage.disk().append(removals);
             let Some(count) = swept else {
                 debug!("stopped sweeping old keys, because the placement may be changing");
                 return false;

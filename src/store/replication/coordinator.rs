@@ -17,6 +17,7 @@ use super::key_writes::KeyWrites;
 use super::replay::{end_replay, on_superseded};
 use super::sender::{ReplicaResult, send_writes};
 use super::stragglers::{Audience, Stragglers};
+use crate::diststore::ReplicateResult;
 use crate::protocol::placement::ProcessId;
 use crate::protocol::request::WriteReply;
 use crate::store::cluster::peers::Peers;
@@ -139,8 +140,20 @@ impl Coordinator {
             }
         }
         let audience = audience_of(waiting, executions, &targets);
-        let mut results =
-            send_writes(&self.peers, &self.stragglers, audience, &routing, &outgoing).into_iter();
+        let on_reply = |replica: &ProcessId, reply: &ReplicateResult| {
+            if self.full_replicas.on_reply(replica, reply) {
+                self.view.notify();
+            }
+        };
+        let mut results = send_writes(
+            &self.peers,
+            &self.stragglers,
+            audience,
+            &routing,
+            &outgoing,
+            on_reply,
+        )
+        .into_iter();
         // The coordinator is a replica too. If it committed before its own disk had the write, a power cut
         // could leave an acknowledged write on fewer disks than promised.
         let mut may_retry_soon = self.storage.disk().wait(receipt);

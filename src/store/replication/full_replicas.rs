@@ -11,18 +11,20 @@ use arc_swap::ArcSwap;
 
 use super::key_writes::KeyWrites;
 use crate::base::refusal::{RefusalKind, StoreError};
-use crate::diststore::TStoreSyncClient;
-use crate::protocol::placement::ProcessId;
+use crate::diststore::{ReplicateResult, TStoreSyncClient};
+use crate::protocol::placement::{Key, ProcessId};
 use crate::store::cluster::peers::Peers;
 use crate::store::rebalance::Routing;
 
 /// What a replica lacks, with the reason that it reported.
-#[derive(Clone)]
+#[derive(Clone, PartialEq)]
 enum Shortage {
     /// Every value needs room on the disk.
     Disk(String),
     /// Only a value that is new or longer than before needs memory.
     Memory(String),
+    /// The replica is above its memory limit, but is making room.
+    Brief,
 }
 
 /// Requests read the map without taking a lock.
@@ -41,13 +43,39 @@ impl FullReplicas {
         }
     }
 
+    /// Records whether a replica is making room. Returns true if it has just begun to.
+    pub fn on_reply(&self, replica: &ProcessId, reply: &ReplicateResult) -> bool {
+        let is_making_room = reply.is_making_room == Some(true);
+        match self.0.load().get(replica) {
+            None if is_making_room => self.set(replica, Some(Shortage::Brief)),
+            Some(Shortage::Brief) if !is_making_room => self.set(replica, None),
+            _ => return false,
+        }
+        is_making_room
+    }
+
+    /// Returns true if any other node is making room.
+    pub fn is_any_making_room(&self) -> bool {
+        self.0
+            .load()
+            .values()
+            .any(|shortage| *shortage == Shortage::Brief)
+    }
+
+    /// Returns true if another replica of `key` is making room.
+    pub fn is_making_room_for(&self, key: Key<'_>, routing: &Routing) -> bool {
+        let full = self.0.load();
+        full.iter()
+            .any(|(node, shortage)| *shortage == Shortage::Brief && routing.is_owner(node, key))
+    }
+
     /// Fails with `OutOfSpace` if another replica is known to have no room for the values of `writes`.
     pub fn check(&self, writes: &KeyWrites, routing: &Routing) -> Result<(), StoreError> {
         for (node, shortage) in self.0.load().iter() {
             let reason = match shortage {
                 Shortage::Disk(reason) => reason,
                 Shortage::Memory(reason) if writes.need_memory() => reason,
-                Shortage::Memory(_) => continue,
+                Shortage::Memory(_) | Shortage::Brief => continue,
             };
             if routing.is_owner(node, writes.key()) {
                 return Err(RefusalKind::OutOfSpace.because(format!("{}: {reason}", node.location)));
@@ -63,7 +91,8 @@ impl FullReplicas {
             let stats = peers.ask(&node.location, |client| client.stats(false));
             let shortage = stats.ok().and_then(|stats| {
                 let disk = stats.full_disk.map(Shortage::Disk);
-                disk.or(stats.full_memory.map(Shortage::Memory))
+                let brief = (stats.is_making_room == Some(true)).then_some(Shortage::Brief);
+                disk.or(stats.full_memory.map(Shortage::Memory)).or(brief)
             });
             self.set(node, shortage);
         }

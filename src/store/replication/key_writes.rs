@@ -258,7 +258,7 @@ impl KeyWrites {
     }
 
     /// Returns true if one of these new writes has a value that is new or longer than the previous value.
-    pub(super) fn need_memory(&self) -> bool {
+    pub(crate) fn need_memory(&self) -> bool {
         let State::Writing { before, .. } = &self.state else {
             return false;
         };

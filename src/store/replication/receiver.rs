@@ -126,6 +126,7 @@ impl ReplicaReceiver {
         // `forget` locks the list of every coordinator in turn, so this list must be unlocked first.
         drop(pending);
         self.dedup.forget(&skipped);
+        self.view.notify_if_memory_is_tight();
 
         // The reply lets the coordinator commit, so the writes must be on disk before it is sent. If the
         // disk has failed, the reply says "fenced", which does not count as an acknowledgement.
@@ -133,7 +134,10 @@ impl ReplicaReceiver {
         // The placement is read again, so that the coordinator learns of a placement that was installed
         // while the writes were being stored, and sends the writes to the new replicas too.
         let current = self.view.routing().current().id();
-        ReplicateResult::new(current as i64, rejections, !is_durable)
+        ReplicateResult {
+            is_making_room: self.storage.is_making_room().then_some(true),
+            ..ReplicateResult::new(current as i64, rejections, !is_durable)
+        }
     }
 
     /// Marks the writes of each coordinator as committed up to the given sequence number, exclusive. Delayed copies

@@ -62,6 +62,7 @@ pub(super) fn send_writes(
     audience: Audience,
     routing: &Routing,
     outgoing: &[Outgoing<'_>],
+    on_reply: impl Fn(&ProcessId, &wire::ReplicateResult) + Sync,
 ) -> Vec<ReplicaResult> {
     let items = outgoing
         .iter()
@@ -109,6 +110,7 @@ pub(super) fn send_writes(
             match reply {
                 Ok(reply) => {
                     stragglers.on_answer(replica, sent.elapsed());
+                    on_reply(replica, &reply);
                     for (index, result) in indexes.iter().zip(decode_results(reply, indexes.len()))
                     {
                         results[*index] = result;

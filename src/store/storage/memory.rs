@@ -4,8 +4,12 @@
 //! tombstones counted like values, deleting small values would free almost nothing. If they did not count at
 //! all, a client that creates and deletes keys could exhaust the host's memory. Tombstones therefore have an
 //! allowance of their own, and only the bytes beyond that allowance count towards the limit.
+//!
+//! Background threads free memory, and a fast writer can outrun them. While one of them promises [`Relief`], the
+//! node refuses nothing. It accepts the writes that take it over the limit, and then says that it is *making room*.
+//! The primaries hold further writes back until it is below the limit again.
 
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use log::warn;
@@ -13,7 +17,7 @@ use log::warn;
 use crate::base::refusal::{RefusalKind, StoreError};
 use crate::protocol::limits::StoreLimits;
 use crate::store::table::Usage;
-use crate::sys::Instant;
+use crate::sys::{Instant, Mutex};
 
 /// The allowance for tombstones is the memory limit divided by this number.
 const ALLOWANCE_DIVISOR: usize = 4;
@@ -25,18 +29,36 @@ const MIN_ALLOWANCE: usize = 64 << 20;
 /// full again after every deletion.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
+/// Eviction keeps the memory limit divided by this number free, so that writes seldom have to wait.
+const HEADROOM_DIVISOR: usize = 16;
+
+/// The ways in which memory becomes free without a client's help.
+#[derive(Clone, Copy)]
+pub(crate) enum Relief {
+    Eviction,
+    Expiry,
+    /// Tombstones are being dropped.
+    Sweep,
+}
+
 /// Applies the memory limit of one node. It is shared between threads.
 #[derive(Default)]
 pub(crate) struct MemoryBudget {
     limits: StoreLimits,
     /// The bytes that the last refused write needed, or 0 if a write has been given memory since then.
     refused: AtomicUsize,
+    /// For each kind of relief, until when it is promised. The lock is held only to read or set a time.
+    reliefs: Mutex<[Option<Instant>; 3]>,
+    /// True if the eviction thread wants to be woken when the memory becomes tight.
+    has_alarm: AtomicBool,
 }
 
 impl MemoryBudget {
     pub fn new(limits: StoreLimits) -> MemoryBudget {
-        let refused = AtomicUsize::new(0);
-        MemoryBudget { limits, refused }
+        MemoryBudget {
+            limits,
+            ..MemoryBudget::default()
+        }
     }
 
     /// Returns the limit in bytes, or `None` if there is no limit.
@@ -49,11 +71,55 @@ impl MemoryBudget {
         usage.values + self.beyond_allowance(usage.tombstones)
     }
 
+    /// Promises that memory will be freed in the given way during the next `time`, if that is needed.
+    pub fn promise(&self, relief: Relief, time: Duration) {
+        self.reliefs.lock()[relief as usize] = Some(Instant::now() + time);
+    }
+
+    pub fn is_promised(&self, relief: Relief) -> bool {
+        self.reliefs.lock()[relief as usize].is_some_and(|until| Instant::now() < until)
+    }
+
+    /// Returns true if the limit is exceeded, but not for long.
+    pub fn is_making_room(&self, usage: Usage) -> bool {
+        self.counted(usage) > self.limits.memory && self.expects_room(usage)
+    }
+
+    fn expects_room(&self, usage: Usage) -> bool {
+        self.is_promised(Relief::Eviction)
+            || self.is_promised(Relief::Expiry)
+            || self.awaits_sweep(usage)
+    }
+
+    fn awaits_sweep(&self, usage: Usage) -> bool {
+        self.beyond_allowance(usage.tombstones) > 0 && self.is_promised(Relief::Sweep)
+    }
+
+    /// Returns true if the node is so close to its limit that values should be evicted or expired in a hurry.
+    pub fn is_tight(&self, usage: Usage) -> bool {
+        // No value should have to make room for tombstones that are about to go.
+        let lasting = if self.awaits_sweep(usage) {
+            usage.values
+        } else {
+            self.counted(usage)
+        };
+        lasting > self.limits.memory - self.limits.memory / HEADROOM_DIVISOR
+    }
+
+    /// Makes [`take_alarm`](MemoryBudget::take_alarm) return true once, when the memory is tight.
+    pub fn set_alarm(&self) {
+        self.has_alarm.store(true, Relaxed);
+    }
+
+    pub fn take_alarm(&self, usage: Usage) -> bool {
+        self.has_alarm.load(Relaxed) && self.is_tight(usage) && self.has_alarm.swap(false, Relaxed)
+    }
+
     /// Checks that an entry of the size `new` may replace an entry of the size `old` while `usage` is taken, and
     /// adds the growth to `usage`. The deletion of a value is always accepted.
     ///
     /// # Errors
-    /// Fails if the write would raise the counted bytes above the limit.
+    /// Fails if the write would raise the counted bytes above the limit, and no relief is promised.
     pub fn admit(&self, usage: &mut Usage, old: Usage, new: Usage) -> Result<(), StoreError> {
         let tombstones = (usage.tombstones + new.tombstones).saturating_sub(old.tombstones);
         let before = old.values + self.beyond_allowance(usage.tombstones);
@@ -87,6 +153,10 @@ impl MemoryBudget {
         let Err(refusal) = self.limits.check_memory(growth, self.counted(usage)) else {
             return Ok(());
         };
+        // A huge value is not worth most of the cache.
+        if growth <= self.limits.memory / 2 && self.expects_room(usage) {
+            return Ok(());
+        }
         match self.beyond_allowance(usage.tombstones) {
             0 => Err(refusal),
             bytes => Err(RefusalKind::OutOfSpace.because(format!(
@@ -172,6 +242,24 @@ mod tests {
             // A deleted key can be written again, because its tombstone goes.
             admit(held, usage(0, ROW), usage(ROW, 0)).unwrap();
         }
+    }
+
+    #[test]
+    fn a_node_that_expects_relief_goes_over_its_limit_and_is_not_full() {
+        let (budget, mut held) = (budget(1_000), usage(900, 0));
+        budget.promise(Relief::Sweep, Duration::from_secs(3_600));
+        assert!(
+            budget.admit(&mut held, NOTHING, usage(200, 0)).is_err(),
+            "there are no tombstones to drop"
+        );
+        assert!(budget.is_making_room(usage(900, 2 * MIN_ALLOWANCE)));
+        assert!(!budget.is_tight(usage(900, 2 * MIN_ALLOWANCE)));
+        budget.promise(Relief::Eviction, Duration::from_secs(3_600));
+        assert!(budget.admit(&mut held, NOTHING, usage(501, 0)).is_err());
+        budget.admit(&mut held, NOTHING, usage(200, 0)).unwrap();
+        assert!(budget.is_making_room(held) && budget.full(held).is_none());
+        budget.promise(Relief::Eviction, Duration::ZERO);
+        assert!(!budget.is_making_room(held) && budget.full(held).is_some());
     }
 
     #[test]

@@ -175,6 +175,11 @@ impl Storage {
         self.memory.full(self.table.usage())
     }
 
+    /// Returns true if this node is above its memory limit, but not for long.
+    pub fn is_making_room(&self) -> bool {
+        self.memory.is_making_room(self.table.usage())
+    }
+
     /// Returns true if the disk has room for a page of keys that a rebalance has copied. Only the entries that
     /// are newer than this node's own entries need room.
     pub fn has_room_for(&self, page: &Page) -> bool {

@@ -28,27 +28,25 @@ impl Table {
         self.tracks_reads.store(true, Relaxed);
     }
 
-    /// Visits the values of one stripe whose keys start with `prefix`, each with the time since its last use.
-    /// `visit` must be quick, because it runs while the stripe is locked.
-    pub(crate) fn each_value(
+    /// Visits the values of one stripe in the order of their keys, from `first` on, each with the time since its last
+    /// use. If `visit` returns false, this stops and returns the key. `visit` must be quick, because it runs while
+    /// the stripe is locked. Committed tombstones cost no time.
+    pub(crate) fn visit_values(
         &self,
         stripe: usize,
-        prefix: &[u8],
-        mut visit: impl FnMut(&Row<'_>, Duration),
-    ) {
-        let mut next = Some(KeyBytes::from_slice(prefix));
-        while let Some(first) = next {
-            let (stripe, now) = (self.stripe(stripe), self.stamp());
-            let rows = stripe.by_key_from(&first);
-            let mut rows = rows
-                .take_while(|row| row.key().bytes.starts_with(prefix))
-                .fuse();
+        first: &[u8],
+        mut visit: impl FnMut(&Row<'_>, Duration) -> bool,
+    ) -> Option<KeyBytes> {
+        let mut next = KeyBytes::from_slice(first);
+        loop {
+            let (stripe, now, first) = (self.stripe(stripe), self.stamp(), next);
+            let mut rows = stripe.by_key_from(&first).fuse();
             for row in rows.by_ref().take(LOCKED_SCAN) {
-                if !row.is_tombstone {
-                    visit(&row, time_between(row.stamp, now));
+                if !row.is_tombstone && !visit(&row, time_between(row.stamp, now)) {
+                    return Some(row.key().bytes.into());
                 }
             }
-            next = rows.next().map(|row| KeyBytes::from_slice(row.key().bytes));
+            next = rows.next()?.key().bytes.into();
         }
     }
 }

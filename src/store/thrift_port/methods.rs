@@ -377,6 +377,14 @@ impl StoreSyncHandler for StoreHandler {
         self.clearance.clear_tombstones(placement_id, &finished)
     }
 
+    fn handle_evict(&self, replica: wire::NodeId, bytes: i64) -> thrift::Result<i32> {
+        let replica = ProcessId::try_from(replica).map_err(invalid)?;
+        let count = self
+            .evictor
+            .evict(&replica, usize::try_from(bytes).unwrap_or(0));
+        Ok(count.map_or(-1, |count| count as i32))
+    }
+
     fn handle_confirm(&self, member: wire::NodeId, placement_id: i64) -> thrift::Result<bool> {
         let member = ProcessId::try_from(member).map_err(invalid)?;
         Ok(self.confirmations.confirm(&member, placement_id as u64))

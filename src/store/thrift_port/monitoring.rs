@@ -81,6 +81,9 @@ impl Source for VisibleStore {
             metrics.add("store_memory_limit_bytes", limit);
             metrics.add("store_memory_used_bytes", memory.counted(table.usage()));
         }
+        if let Some(count) = store.evictor.evicted() {
+            metrics.add("store_evicted_keys", count);
+        }
         metrics.add("store_replicas", routing.replicas().unwrap_or(0));
         metrics.add("store_settled", u8::from(routing.is_settled()));
         metrics.add("store_rebalance_phase", routing.phase() as u8);
@@ -151,6 +154,8 @@ pub(super) fn node_stats(store: &Store, count_primary: bool) -> wire::NodeStats 
         stops_on_split: routing.replicas().map(|_| routing.stops_on_split()),
         full_disk: store.storage.disk().full().map(String::from),
         full_memory: store.storage.full_memory().map(String::from),
+        is_making_room: Some(store.storage.is_making_room()),
+        evicted_keys: store.evictor.evicted().map(|count| count as i64),
         out_of_service: Some(
             faults
                 .into_iter()

@@ -21,15 +21,17 @@ use log::debug;
 
 use super::writer::Writer;
 use crate::base::refusal::{RefusalKind, StoreError};
-use crate::protocol::placement::Key;
+use crate::protocol::features::Feature;
+use crate::protocol::placement::{Key, KeyBytes};
 use crate::protocol::request::{Condition, WriteRequest};
 use crate::protocol::scan::pages::PAGE;
-use crate::protocol::stripes::{Cursor, STRIPES};
+use crate::protocol::stripes::STRIPES;
 use crate::protocol::types::call_deadline;
 use crate::store::cluster::view::View;
 use crate::store::rebalance::ReadRoute;
 use crate::store::storage::Storage;
-use crate::store::table::Row;
+use crate::store::storage::memory::Relief;
+use crate::store::table::Table;
 use crate::sys::Instant;
 
 /// The pause between two pages of the scan, unless many values have expired.
@@ -37,6 +39,58 @@ const PAUSE: Duration = Duration::from_millis(500);
 
 /// The number of expired values that the scan deletes together. Clients' writes wait for at most one such batch.
 const BATCH: usize = 1_024;
+
+/// The scan is behind if the expired values take more than the memory of all values divided by this number.
+const BEHIND_DIVISOR: usize = 10;
+
+/// The maximum number of values in one page of the scan.
+const PAGE_VALUES: usize = 50_000;
+
+/// The position of the scan in the table.
+#[derive(Default)]
+pub(crate) struct ExpiryScan {
+    stripe: usize,
+    next_key: KeyBytes,
+}
+
+#[derive(Default)]
+struct Page {
+    /// The keys of the expired values.
+    keys: Vec<Vec<u8>>,
+    key_bytes: usize,
+    expired_bytes: usize,
+    values: usize,
+    value_bytes: usize,
+}
+
+impl ExpiryScan {
+    /// Scans the next page for the values that have expired at the cluster time `now`.
+    fn next_page(&mut self, table: &Table, now: i64) -> Page {
+        let mut page = Page::default();
+        for _ in 0..STRIPES {
+            let stopped_at = table.visit_values(self.stripe, &self.next_key, |row, _| {
+                if page.values == PAGE_VALUES || page.key_bytes >= PAGE {
+                    return false;
+                }
+                page.values += 1;
+                page.value_bytes += row.size();
+                if row.expires_at().is_some_and(|time| time <= now) {
+                    page.keys.push(row.key().bytes.to_vec());
+                    page.key_bytes += row.key().bytes.len();
+                    page.expired_bytes += row.size();
+                }
+                true
+            });
+            if let Some(key) = stopped_at {
+                self.next_key = key;
+                break;
+            }
+            self.stripe = (self.stripe + 1) % STRIPES;
+            self.next_key.clear();
+        }
+        page
+    }
+}
 
 /// Deletes expired values. It is shared between threads.
 pub(crate) struct Expiry {
@@ -54,34 +108,40 @@ impl Expiry {
         })
     }
 
-    /// Deletes the expired values in the page of the table at `cursor`, and moves `cursor` to the next page. Returns
-    /// how long to pause before that page.
-    pub fn expire_page(&self, cursor: &mut Cursor) -> Duration {
+    /// Deletes the expired values in the next page of the scan. Returns how long to pause before the page after that.
+    pub fn expire_page(&self, scan: &mut ExpiryScan) -> Duration {
         if !self.storage.table.has_expiring() {
             return PAUSE;
         }
         let (table, now, began) = (&self.storage.table, self.view.node.time(), Instant::now());
-        // Only the keys are used, so an expired row counts as zero bytes towards the page's size limit.
-        let select = |row: &Row<'_>| row.expires_at().filter(|time| *time <= now).map(|_| 0);
-        let page = table.page_by(cursor, PAGE, STRIPES, |_| true, select);
         // The scan goes on even if a deletion fails. Otherwise one key could keep all later keys from expiring.
-        *cursor = page.next.unwrap_or_default();
+        let page = scan.next_page(table, now);
+        let is_behind = page.expired_bytes > page.value_bytes / BEHIND_DIVISOR;
+        if is_behind && self.view.require(Feature::Reclaiming).is_ok() {
+            self.storage.memory.promise(Relief::Expiry, 4 * PAUSE);
+        }
         // Every replica finds the same expired values. To avoid duplicate deletions, only the replica that
         // answers the reads of a key requests its deletion.
         let is_local = |key: &&[u8]| self.view.read_route(Key::new(key)) == ReadRoute::Local;
-        let expired = page.entries.iter().map(|(key, _)| key.as_slice());
-        let expired: Vec<&[u8]> = expired.filter(is_local).collect();
+        let expired: Vec<&[u8]> = page
+            .keys
+            .iter()
+            .map(Vec::as_slice)
+            .filter(is_local)
+            .collect();
         for batch in expired.chunks(BATCH) {
             if let Err(why) = self.expire(batch.iter().copied(), call_deadline()) {
                 debug!("could not delete expired values: {why}");
                 return PAUSE;
             }
         }
-        // While many values have expired, the scan takes up to half of a processor.
-        if expired.len() < BATCH {
-            PAUSE
-        } else {
+        if is_behind && !expired.is_empty() && self.storage.memory.is_tight(table.usage()) {
+            Duration::ZERO
+        } else if expired.len() >= BATCH || page.key_bytes >= PAGE {
+            // While many values have expired, the scan takes up to half of a processor.
             PAUSE.min(began.elapsed())
+        } else {
+            PAUSE
         }
     }
 

@@ -3,12 +3,13 @@
 use smallvec::smallvec;
 
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use super::Primary;
 use super::batch::{LockedKey, WriteBatch};
 use super::selection::{Selection, Unmet};
-use crate::base::refusal::StoreError;
-use crate::protocol::request::{WriteOutcome, WriteRequest};
+use crate::base::refusal::{RefusalKind, StoreError};
+use crate::protocol::request::{Condition, WriteOutcome, WriteRequest};
 use crate::protocol::updates::Update;
 use crate::protocol::versions::{Entry, Value, just_above};
 use crate::store::rebalance::WriteTicket;
@@ -16,6 +17,13 @@ use crate::store::replicated_write::{PendingWrite, Sum};
 use crate::store::replication::execution::{Appended, Execution};
 use crate::store::replication::key_writes::KeyWrites;
 use crate::store::table::Usage;
+use crate::sys::Instant;
+
+/// A write stops waiting for room this long before its deadline, so that its client learns the reason.
+const REFUSAL_MARGIN: Duration = Duration::from_millis(500);
+
+const NO_ROOM_IN_TIME: &str = "the memory for keys and values is full, and no room could be made in time; try again \
+                               later, add nodes or raise --max-memory";
 
 impl Primary {
     /// Turns the requests for one key into an execution. `before` is the key's latest committed entry.
@@ -68,6 +76,22 @@ impl Primary {
                 self.view.return_ticket(writes.finish());
                 return None;
             }
+        }
+
+        // Even a deletion needs memory if the key has no entry.
+        if (read_version == 0 || writes.need_memory())
+            && self.is_room_being_made(&writes, batch.used_bytes)
+        {
+            for index in locked.indexes {
+                if requests[index].deadline < Instant::now() + REFUSAL_MARGIN {
+                    let error = RefusalKind::OutOfSpace.because(NO_ROOM_IN_TIME);
+                    batch.replies[index] = self.refuse(locked.key, &requests[index], error);
+                }
+            }
+            // The other requests are left for a retry.
+            self.coordinator.abandon(&writes);
+            self.view.return_ticket(writes.finish());
+            return None;
         }
 
         // No replica has seen the writes yet, so they can be refused without a rollback.
@@ -127,7 +151,9 @@ impl Primary {
         if before.is_some() && unexpired.is_none() {
             self.storage.expired.fetch_add(1, Relaxed);
         }
-        let mut existed = current.is_some();
+        // An eviction treats the value as if it had expired.
+        let is_eviction = matches!(first.condition, Some(Condition::Evictable(_)));
+        let mut existed = current.is_some() && !is_eviction;
         let ranks_low = !existed && self.only_confirms_absence(first);
 
         let mut own_ttl = None;
@@ -168,7 +194,7 @@ impl Primary {
     }
 
     /// Returns true if the tombstone that `request` leaves in a key without a value must rank just above the key's
-    /// entry. This is how expired values are deleted. No client has asked to remove a value, so the tombstone
+    /// entry. This is how values expire and are evicted. No client has asked to remove a value, so the tombstone
     /// must not beat what a client has written on the other side of a network partition.
     fn only_confirms_absence(&self, request: &WriteRequest) -> bool {
         // With `--on-split stop` there is no other side. A version from the clock is then better, because it
@@ -198,6 +224,13 @@ impl Primary {
         let number = sums.last().map(|sum| sum.number.to_string().into_bytes());
         let given = number.as_deref().or(request.value.as_deref());
         update.apply(&request.key, current, given.unwrap_or_default(), expires_at)
+    }
+
+    /// Returns true if this node or another replica of the writes is above its memory limit, but not for long.
+    fn is_room_being_made(&self, writes: &KeyWrites, used_bytes: Usage) -> bool {
+        let others = &self.coordinator.full_replicas;
+        self.storage.memory.is_making_room(used_bytes)
+            || others.is_making_room_for(writes.key(), &self.view.routing())
     }
 
     /// Checks that this node has room for the writes, and that no other replica is known to be full.

@@ -523,6 +523,18 @@ class Iface(thrifty_p2p.gen.locator.Locator.Iface):
         """
         pass
 
+    def evict(self, replica, bytes):
+        """
+        Evicts about so many bytes of the cache keys that have this node as their primary and `replica` as a replica.
+        Returns the number of evicted keys, or -1 if there are no such keys.
+
+        Parameters:
+         - replica
+         - bytes
+
+        """
+        pass
+
 
 class Client(thrifty_p2p.gen.locator.Locator.Client, Iface):
     def __init__(self, iprot, oprot=None):
@@ -2108,6 +2120,43 @@ class Client(thrifty_p2p.gen.locator.Locator.Client, Iface):
             raise result.refused
         return
 
+    def evict(self, replica, bytes):
+        """
+        Evicts about so many bytes of the cache keys that have this node as their primary and `replica` as a replica.
+        Returns the number of evicted keys, or -1 if there are no such keys.
+
+        Parameters:
+         - replica
+         - bytes
+
+        """
+        self.send_evict(replica, bytes)
+        return self.recv_evict()
+
+    def send_evict(self, replica, bytes):
+        self._oprot.writeMessageBegin('evict', TMessageType.CALL, self._seqid)
+        args = evict_args()
+        args.replica = replica
+        args.bytes = bytes
+        args.write(self._oprot)
+        self._oprot.writeMessageEnd()
+        self._oprot.trans.flush()
+
+    def recv_evict(self):
+        iprot = self._iprot
+        (fname, mtype, rseqid) = iprot.readMessageBegin()
+        if mtype == TMessageType.EXCEPTION:
+            x = TApplicationException()
+            x.read(iprot)
+            iprot.readMessageEnd()
+            raise x
+        result = evict_result()
+        result.read(iprot)
+        iprot.readMessageEnd()
+        if result.success is not None:
+            return result.success
+        raise TApplicationException(TApplicationException.MISSING_RESULT, "evict failed: unknown result")
+
 
 class Processor(thrifty_p2p.gen.locator.Locator.Processor, Iface, TProcessor):
     def __init__(self, handler):
@@ -2153,6 +2202,7 @@ class Processor(thrifty_p2p.gen.locator.Locator.Processor, Iface, TProcessor):
         self._processMap["deliver"] = Processor.process_deliver
         self._processMap["finish_writes"] = Processor.process_finish_writes
         self._processMap["clear_tombstones"] = Processor.process_clear_tombstones
+        self._processMap["evict"] = Processor.process_evict
         self._on_message_begin = None
 
     def on_message_begin(self, func):
@@ -3204,6 +3254,29 @@ class Processor(thrifty_p2p.gen.locator.Locator.Processor, Iface, TProcessor):
             msg_type = TMessageType.EXCEPTION
             result = TApplicationException(TApplicationException.INTERNAL_ERROR, 'Internal error')
         oprot.writeMessageBegin("clear_tombstones", msg_type, seqid)
+        result.write(oprot)
+        oprot.writeMessageEnd()
+        oprot.trans.flush()
+
+    def process_evict(self, seqid, iprot, oprot):
+        args = evict_args()
+        args.read(iprot)
+        iprot.readMessageEnd()
+        result = evict_result()
+        try:
+            result.success = self._handler.evict(args.replica, args.bytes)
+            msg_type = TMessageType.REPLY
+        except TTransport.TTransportException:
+            raise
+        except TApplicationException as ex:
+            logging.exception('TApplication exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = ex
+        except Exception:
+            logging.exception('Unexpected exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = TApplicationException(TApplicationException.INTERNAL_ERROR, 'Internal error')
+        oprot.writeMessageBegin("evict", msg_type, seqid)
         result.write(oprot)
         oprot.writeMessageEnd()
         oprot.trans.flush()
@@ -5169,6 +5242,51 @@ all_structs.append(clear_tombstones_result)
 clear_tombstones_result.thrift_spec = (
     None,  # 0
     (1, TType.STRUCT, 'refused', [Refused, None], None, ),  # 1
+)
+
+
+class evict_args(TBase):
+    """
+    Attributes:
+     - replica
+     - bytes
+
+    """
+
+    __slots__ = (
+        'replica',
+        'bytes',
+    )
+
+
+    def __init__(self, replica=None, bytes=None,):
+        self.replica = replica
+        self.bytes = bytes
+all_structs.append(evict_args)
+evict_args.thrift_spec = (
+    None,  # 0
+    (1, TType.STRUCT, 'replica', [NodeId, None], None, ),  # 1
+    (2, TType.I64, 'bytes', None, None, ),  # 2
+)
+
+
+class evict_result(TBase):
+    """
+    Attributes:
+     - success
+
+    """
+
+    __slots__ = (
+        'success',
+    )
+
+
+    def __init__(self, success=None,):
+        self.success = success
+all_structs.append(evict_result)
+evict_result.thrift_spec = (
+    (0, TType.I32, 'success', None, None, ),  # 0
 )
 fix_spec(all_structs)
 del all_structs

@@ -774,6 +774,8 @@ class NodeStats(TBase):
      - side_keys: Like `primary_keys`, but also counts the keys whose earlier replicas are all `silent`, so that the sum over
     one side of a network partition counts each of its keys once. It is absent if no member is `silent`.
      - lacks_keys: True if the node refuses the keys that only `silent` members may hold.
+     - evicted_keys: The number of keys that this process has evicted as their primary. It is absent if no cache is declared.
+     - is_making_room: As in `ReplicateResult`.
 
     """
 
@@ -807,10 +809,12 @@ class NodeStats(TBase):
         'outdated',
         'side_keys',
         'lacks_keys',
+        'evicted_keys',
+        'is_making_room',
     )
 
 
-    def __init__(self, keys=None, primary_keys=None, bytes=None, replicas=None, phase=None, serving=None, keys_received=None, placement_id=None, server=None, silent=None, silent_for=None, superseded=None, cut_links=None, is_stopped=None, stops_on_split=None, program=None, missing=None, full_disk=None, out_of_service=None, fault=None, stalled_by=None, certificate_expires_at=None, tls_warnings=None, full_memory=None, node_id=None, node_age=None, outdated=None, side_keys=None, lacks_keys=None,):
+    def __init__(self, keys=None, primary_keys=None, bytes=None, replicas=None, phase=None, serving=None, keys_received=None, placement_id=None, server=None, silent=None, silent_for=None, superseded=None, cut_links=None, is_stopped=None, stops_on_split=None, program=None, missing=None, full_disk=None, out_of_service=None, fault=None, stalled_by=None, certificate_expires_at=None, tls_warnings=None, full_memory=None, node_id=None, node_age=None, outdated=None, side_keys=None, lacks_keys=None, evicted_keys=None, is_making_room=None,):
         self.keys = keys
         self.primary_keys = primary_keys
         self.bytes = bytes
@@ -840,6 +844,8 @@ class NodeStats(TBase):
         self.outdated = outdated
         self.side_keys = side_keys
         self.lacks_keys = lacks_keys
+        self.evicted_keys = evicted_keys
+        self.is_making_room = is_making_room
 
 
 class HeldCopy(TBase):
@@ -983,6 +989,7 @@ class ReplicateResult(TBase):
      - placement_id: The id of the replica's current placement.
      - rejections: The writes that the replica did not keep.
      - is_fenced: True if the replica kept nothing, because it does not know the sender or considers it gone.
+     - is_making_room: True if the replica is above its memory limit and is making room. Writes that need memory should wait.
 
     """
 
@@ -990,13 +997,15 @@ class ReplicateResult(TBase):
         'placement_id',
         'rejections',
         'is_fenced',
+        'is_making_room',
     )
 
 
-    def __init__(self, placement_id=None, rejections=None, is_fenced=None,):
+    def __init__(self, placement_id=None, rejections=None, is_fenced=None, is_making_room=None,):
         self.placement_id = placement_id
         self.rejections = rejections
         self.is_fenced = is_fenced
+        self.is_making_room = is_making_room
 
 
 class Saved(TBase):
@@ -1882,6 +1891,8 @@ NodeStats.thrift_spec = (
     (39, TType.STRING, 'outdated', 'UTF8', None, ),  # 39
     (40, TType.I64, 'side_keys', None, None, ),  # 40
     (41, TType.BOOL, 'lacks_keys', None, None, ),  # 41
+    (42, TType.I64, 'evicted_keys', None, None, ),  # 42
+    (43, TType.BOOL, 'is_making_room', None, None, ),  # 43
 )
 all_structs.append(HeldCopy)
 HeldCopy.thrift_spec = (
@@ -1928,6 +1939,7 @@ ReplicateResult.thrift_spec = (
     (1, TType.I64, 'placement_id', None, None, ),  # 1
     (2, TType.LIST, 'rejections', (TType.STRUCT, [Rejection, None], False), None, ),  # 2
     (3, TType.BOOL, 'is_fenced', None, None, ),  # 3
+    (4, TType.BOOL, 'is_making_room', None, None, ),  # 4
 )
 all_structs.append(Saved)
 Saved.thrift_spec = (

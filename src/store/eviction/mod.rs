@@ -1,0 +1,240 @@
+//! Eviction: deletes the least recently used keys of a cache when a replica nears its memory limit.
+//!
+//! The replica knows that it needs room, but only a key's primary sees the reads of the key. So the replica asks the
+//! primaries of its cache keys to evict, each in proportion to its share of them. It does so in small rounds, because
+//! the other replicas of those keys are usually doing the same.
+//!
+//! A primary samples a few stripes of its table, and takes the stripes in turn. It evicts the `victims` with ordinary
+//! replicated deletions, on the condition that their versions have not changed. Like an expiry, an eviction ranks
+//! just above the value that it removes, so it never beats what a client writes later on any side of a partition.
+//!
+//! This module calls `writing` and the parts below it.
+
+mod cache_keys;
+mod victims;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::time::Duration;
+
+use log::debug;
+
+pub use self::cache_keys::CacheKeys;
+use self::victims::{MAX_VICTIMS, Victims};
+use super::cluster::peers::Peers;
+use super::cluster::view::View;
+use super::dedup::deduplicator::Deduplicator;
+use super::dedup::result_cache::WriteStatus;
+use super::rebalance::Routing;
+use super::storage::Storage;
+use super::storage::memory::Relief;
+use super::writing::primary::Primary;
+use crate::base::parallel::parallel_map;
+use crate::diststore::TStoreSyncClient;
+use crate::protocol::features::Feature;
+use crate::protocol::placement::ProcessId;
+use crate::protocol::request::{Condition, WriteIds, WriteRequest};
+use crate::protocol::stripes::STRIPES;
+use crate::protocol::types::CALL_TIMEOUT;
+use crate::sys::Mutex;
+
+/// One round evicts at most the memory limit divided by this number.
+const ROUND_DIVISOR: usize = 64;
+
+/// How long writes still wait for room after the last sign that there is something to evict. This outlasts a round in
+/// which a primary does not answer.
+const PATIENCE: Duration = Duration::from_secs(5);
+
+/// The pause after a round that has evicted nothing, while writes may be waiting.
+const RETRY_PAUSE: Duration = Duration::from_millis(20);
+
+/// The maximum number of primaries that are called at the same time.
+const PARALLEL: usize = 8;
+
+/// Both sides of the `evict` call. Threads share one instance.
+pub(crate) struct Evictor {
+    view: Arc<View>,
+    peers: Arc<Peers>,
+    storage: Arc<Storage>,
+    dedup: Arc<Deduplicator>,
+    primary: Arc<Primary>,
+    cache: CacheKeys,
+    /// The next stripe in which to measure the primaries' shares.
+    measured: AtomicUsize,
+    /// The next stripe in which to look for victims.
+    sampled: AtomicUsize,
+    /// The deletions that some replica has not acknowledged yet. The lock is never held during a call.
+    stalled: Mutex<Vec<WriteRequest>>,
+    evicted: AtomicU64,
+}
+
+impl Evictor {
+    pub fn new(
+        view: &Arc<View>,
+        peers: &Arc<Peers>,
+        storage: &Arc<Storage>,
+        dedup: &Arc<Deduplicator>,
+        primary: &Arc<Primary>,
+    ) -> Evictor {
+        Evictor {
+            view: view.clone(),
+            peers: peers.clone(),
+            storage: storage.clone(),
+            dedup: dedup.clone(),
+            primary: primary.clone(),
+            cache: CacheKeys::default(),
+            measured: AtomicUsize::default(),
+            sampled: AtomicUsize::default(),
+            stalled: Mutex::default(),
+            evicted: AtomicU64::default(),
+        }
+    }
+
+    pub fn declare(&mut self, cache: CacheKeys) {
+        if !cache.is_empty() {
+            self.storage.table.track_reads();
+        }
+        self.cache = cache;
+    }
+
+    /// Returns the number of keys that this node has evicted as their primary, or None if it has no cache.
+    pub fn evicted(&self) -> Option<u64> {
+        (!self.cache.is_empty()).then(|| self.evicted.load(Relaxed))
+    }
+
+    /// Runs a round if this node's memory is tight. Returns the pause before the next round, if one is needed soon.
+    pub fn make_room(&self) -> Option<Duration> {
+        let memory = &self.storage.memory;
+        let limit = memory.limit()?;
+        if self.cache.is_empty() || self.view.require(Feature::Reclaiming).is_err() {
+            return None;
+        }
+        self.remove_ended(&mut self.stalled.lock());
+        if !memory.is_tight(self.storage.table.usage()) {
+            memory.promise(Relief::Eviction, PATIENCE);
+            memory.set_alarm();
+            return None;
+        }
+        let routing = self.view.routing().clone();
+        let shares = self.shares(&routing, limit / ROUND_DIVISOR + 1);
+        let counts = parallel_map(&shares, PARALLEL, |(primary, bytes)| {
+            self.ask(primary, routing.me(), *bytes)
+        });
+        if counts.iter().any(Option::is_some) {
+            memory.promise(Relief::Eviction, PATIENCE);
+        }
+        if counts.iter().any(|count| *count > Some(0)) {
+            return Some(Duration::ZERO);
+        }
+        memory.is_promised(Relief::Eviction).then_some(RETRY_PAUSE)
+    }
+
+    /// Divides up to `bytes` among the primaries of a sample of this node's cache keys.
+    fn shares<'a>(&self, routing: &'a Routing, bytes: usize) -> Vec<(&'a ProcessId, usize)> {
+        let mut sizes: BTreeMap<&ProcessId, usize> = BTreeMap::new();
+        let (mut keys, mut total) = (0, 0);
+        for stripe in stripes_in_turn(&self.measured) {
+            self.cache.each_in(&self.storage.table, stripe, |row, _| {
+                if routing.is_current_replica(row.key())
+                    && let Some(primary) = routing.primary(row.key())
+                {
+                    *sizes.entry(primary).or_default() += row.size();
+                    (keys, total) = (keys + 1, total + row.size());
+                }
+            });
+            if total >= bytes || keys >= MAX_VICTIMS {
+                break;
+            }
+        }
+        let divisor = total.div_ceil(bytes).max(keys / MAX_VICTIMS);
+        sizes
+            .into_iter()
+            .map(|(primary, size)| (primary, size.div_ceil(divisor)))
+            .collect()
+    }
+
+    /// Lets `primary` [`evict`](Evictor::evict) for this node.
+    fn ask(&self, primary: &ProcessId, me: &ProcessId, bytes: usize) -> Option<usize> {
+        if primary == me {
+            return self.evict(me, bytes);
+        }
+        match self.peers.ask(&primary.location, |client| {
+            client.evict(me.into(), bytes as i64)
+        }) {
+            Ok(count) => usize::try_from(count).ok(),
+            Err(e) => {
+                debug!("could not ask a primary to evict: {e}");
+                Some(0)
+            }
+        }
+    }
+
+    /// Evicts about `bytes` of the cache keys that have this node as their primary and `replica` as a replica. Returns
+    /// the number of evicted keys, or None if there are no such keys.
+    pub fn evict(&self, replica: &ProcessId, bytes: usize) -> Option<usize> {
+        // Stalled deletions free nothing yet. If more were added in every round, they would empty the cache.
+        let mut stalled = self.stalled.lock();
+        self.remove_ended(&mut stalled);
+        if !stalled.is_empty() {
+            return Some(0);
+        }
+        drop(stalled);
+        let routing = self.view.routing().clone();
+        let (placement, replicas) = (routing.current(), routing.replicas()?);
+        let mut victims = Victims::new(bytes);
+        for stripe in stripes_in_turn(&self.sampled) {
+            self.cache
+                .each_in(&self.storage.table, stripe, |row, idle| {
+                    if placement.is_primary(routing.me(), row.key())
+                        && placement.owns(replica, row.key(), replicas)
+                    {
+                        victims.consider(row, idle);
+                    }
+                });
+            if victims.is_sample_complete() {
+                break;
+            }
+        }
+        let mut requests = Vec::new();
+        for (victim, id) in victims
+            .into_vec()
+            .into_iter()
+            .zip(WriteIds::default().several())
+        {
+            requests.push(WriteRequest {
+                condition: Some(Condition::Evictable(victim.version)),
+                ..WriteRequest::new((victim.key, None), id, CALL_TIMEOUT)
+            });
+        }
+        if requests.is_empty() {
+            return None;
+        }
+        // A deletion that was not executed is not retried. The next round chooses again.
+        self.primary.write_as_primary(routing.me(), &requests);
+        let count = self.remove_ended(&mut requests);
+        self.stalled.lock().append(&mut requests);
+        Some(count)
+    }
+
+    /// Removes the deletions that are not running any more, and returns how many of them have evicted their keys.
+    fn remove_ended(&self, deletions: &mut Vec<WriteRequest>) -> usize {
+        let mut count = 0;
+        deletions.retain(|deletion| {
+            let status = self.dedup.look_up(deletion);
+            count += usize::from(
+                matches!(status, WriteStatus::Known(it) if !it.is_unmet && !it.is_undone),
+            );
+            status == WriteStatus::Running
+        });
+        self.evicted.fetch_add(count as u64, Relaxed);
+        count
+    }
+}
+
+/// Returns every stripe once, beginning with `next`, which it advances as it goes.
+fn stripes_in_turn(next: &AtomicUsize) -> impl Iterator<Item = usize> {
+    let first = next.load(Relaxed);
+    let stripes = (first..STRIPES).chain(0..first);
+    stripes.inspect(move |stripe| next.store(stripe + 1, Relaxed))
+}
