@@ -1,5 +1,6 @@
 //! Tests that the Redis port behaves like Redis and keeps the store's guarantees.
 
+mod cache;
 #[macro_use]
 #[path = "../common/long.rs"]
 mod long;

@@ -7,6 +7,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::thread;
 
+use thrifty_p2p::diststore::{StoreSyncClient, TStoreSyncClient};
+use thrifty_p2p::rpc::dialer::call;
+
 use crate::commands::{B845DF0, released, start, today};
 use crate::common::network::free_high_port;
 use crate::common::stores::settle;
@@ -283,4 +286,25 @@ fn lock_holders_exclude_each_other_with_growing_tokens_where_splits_continue() {
 #[test]
 fn lock_holders_exclude_each_other_with_growing_tokens_where_splits_stop() {
     lock_holders_exclude_each_other_with_growing_tokens("stop");
+}
+
+#[test]
+fn no_tombstone_is_cleared_beside_an_older_node_nor_just_after_it_has_left() {
+    let Some(mut cluster) = MixedCluster::start("continue") else {
+        return;
+    };
+    let new_node = cluster.nodes[1].location.clone();
+    let assert_refuses = || {
+        let reply = call(StoreSyncClient::new, &new_node, |node| {
+            let placement_id = node.stats(false)?.placement_id.unwrap();
+            node.finish_writes(placement_id)
+        });
+        assert!(format!("{reply:?}").contains("older release"), "{reply:?}");
+    };
+    assert_refuses();
+    for index in [2, 0] {
+        assert!(cluster.nodes.remove(index).interrupt().success());
+        settle(&cluster.nodes);
+    }
+    assert_refuses();
 }

@@ -27,7 +27,7 @@ use crate::rows::Rows;
 /// A network must be settled so long after its last fault.
 const SETTLE_TIME: Duration = ms(30_000);
 /// After this time some owners may have dropped a tombstone.
-const TOMBSTONE_AGE: Duration = ms(3_600_000);
+const TOMBSTONE_AGE: Duration = ms(45_000);
 
 /// Replaces the option `--data` in a scenario that needs the real database instead of rows in memory.
 pub const DATABASE: &str = "--data=database";
@@ -367,12 +367,11 @@ impl Cluster {
             let Some(last) = committed.max_by_key(|held| held.version) else {
                 continue;
             };
-            if last.bytes.is_none() && kernel::now() > TOMBSTONE_AGE {
-                continue;
-            }
+            let may_be_dropped = last.bytes.is_none() && kernel::now() > TOMBSTONE_AGE;
             let last = last.version;
             let is_replicated = |all: &[Vec<HeldCopy>], nth: usize| {
-                let holders = all.iter().filter(|held| held[nth].version >= last);
+                let has_had = |version| version >= last || (may_be_dropped && version == Some(0));
+                let holders = all.iter().filter(|held| has_had(held[nth].version));
                 holders.count() >= replicas.min(running.len())
             };
             // It may have been written between the calls.

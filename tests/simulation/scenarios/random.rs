@@ -9,7 +9,8 @@
 
 use log::info;
 
-use crate::cluster::{Cluster, DATABASE, stats};
+use super::tombstones::A_MINUTE;
+use crate::cluster::{Cluster, DATABASE, client, stats};
 use crate::defect::Defect;
 use crate::kernel::{
     self, Health, Host, Link, any, below, ms, now, one_in, sleep, up_to, wait_for_call,
@@ -118,6 +119,40 @@ fn run_with_lasting_fault(seed: u64, options: &str, faults: &[Fault]) {
     // The final checks involve every running node.
     scenario.cluster.kill(victim);
     scenario.workload.finish(&scenario.cluster);
+}
+
+/// After the usual episodes, keys are deleted amid faults. The faults, or the calm after them, last long enough for
+/// tombstones to go. The last episode gives an older entry its chance to be read.
+fn run_with_deletions(seed: u64, options: &str, faults: &[Fault]) {
+    let mut scenario = run_episodes(seed.min(2), options, faults);
+    let workload = scenario.workload.clone();
+    let keys = Vec::from_iter((0..12).map(|number| format!("deleted{number}")));
+    for key in &keys {
+        _ = workload.judge().put(&client(any(&scenario.members)), key);
+    }
+    for some in keys.chunks(4) {
+        scenario.strike(any(faults));
+        for key in some.iter().cloned() {
+            let node = client(any(&scenario.members));
+            workload.spawn(any(&CLIENTS), move |it| _ = it.judge().delete(&node, &key));
+        }
+        sleep(up_to(any(&[30, 6_000])));
+    }
+    if one_in(2) {
+        sleep(A_MINUTE);
+    }
+    scenario.repair();
+    sleep(A_MINUTE);
+    scenario.strike(if scenario.cluster.has_disks() {
+        Blackout
+    } else {
+        Kill
+    });
+    scenario.repair();
+    for key in &keys {
+        _ = workload.judge().read(&client(any(&scenario.members)), key);
+    }
+    workload.finish(&scenario.cluster);
 }
 
 /// Cuts the clients off from `victim` if it stays out of reach. Its link is then so bad that it is a side of a
@@ -548,5 +583,18 @@ fn promises_hold_while_nodes_are_half_alive() {
 fn the_others_recover_although_one_node_is_never_repaired() {
     simulate_seeds(amount(2, 24), |seed| {
         run_with_lasting_fault(seed, MODES[seed as usize % 4], &ANYTHING)
+    });
+}
+
+#[test]
+fn no_deleted_key_comes_back_whatever_happens_around_its_deletion() {
+    simulate_seeds(amount(1, 8), |seed| {
+        let options = MODES[seed as usize % 4];
+        let mut faults = vec![
+            Kill, PowerOff, Hang, Sleep, Leave, Join, Restart, Slow, Break,
+        ];
+        faults.extend(options.contains("--data").then_some(Blackout));
+        faults.extend(options.contains("stop").then_some(Isolate));
+        run_with_deletions(seed, options, &faults)
     });
 }
