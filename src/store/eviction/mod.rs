@@ -29,11 +29,12 @@ use super::dedup::result_cache::WriteStatus;
 use super::rebalance::Routing;
 use super::storage::Storage;
 use super::storage::memory::Relief;
+use super::table::points_of;
 use super::writing::primary::Primary;
 use crate::base::parallel::parallel_map;
 use crate::diststore::TStoreSyncClient;
 use crate::protocol::features::Feature;
-use crate::protocol::placement::ProcessId;
+use crate::protocol::placement::{Key, ProcessId};
 use crate::protocol::request::{Condition, WriteIds, WriteRequest};
 use crate::protocol::stripes::STRIPES;
 use crate::protocol::types::CALL_TIMEOUT;
@@ -49,6 +50,10 @@ const PATIENCE: Duration = Duration::from_secs(5);
 /// The pause after a round that has evicted nothing, while writes may be waiting.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
+/// The distance between two stripes that are taken in turn. Neighbouring stripes have the same primary, which would
+/// lose all its keys while the other primaries lost none. This distance divides the ring in the golden ratio.
+const STRIDE: usize = 159;
+
 /// The maximum number of primaries that are called at the same time.
 const PARALLEL: usize = 8;
 
@@ -60,9 +65,9 @@ pub(crate) struct Evictor {
     dedup: Arc<Deduplicator>,
     primary: Arc<Primary>,
     cache: CacheKeys,
-    /// The next stripe in which to measure the primaries' shares.
+    /// The turn of the next stripe in which to measure the primaries' shares.
     measured: AtomicUsize,
-    /// The next stripe in which to look for victims.
+    /// The turn of the next stripe in which to look for victims.
     sampled: AtomicUsize,
     /// The deletions that some replica has not acknowledged yet. The lock is never held during a call.
     stalled: Mutex<Vec<WriteRequest>>,
@@ -183,12 +188,18 @@ impl Evictor {
         let routing = self.view.routing().clone();
         let (placement, replicas) = (routing.current(), routing.replicas()?);
         let mut victims = Victims::new(bytes);
+        let is_shared = |point: u32| {
+            let key = Key { point, bytes: b"" };
+            placement.is_primary(routing.me(), key) && placement.owns(replica, key, replicas)
+        };
         for stripe in stripes_in_turn(&self.sampled) {
+            let points = points_of(stripe);
+            if !is_shared(*points.start()) && !placement.arc_starts(points).any(is_shared) {
+                continue;
+            }
             self.cache
                 .each_in(&self.storage.table, stripe, |row, idle| {
-                    if placement.is_primary(routing.me(), row.key())
-                        && placement.owns(replica, row.key(), replicas)
-                    {
+                    if is_shared(row.key().point) {
                         victims.consider(row, idle);
                     }
                 });
@@ -232,9 +243,35 @@ impl Evictor {
     }
 }
 
-/// Returns every stripe once, beginning with `next`, which it advances as it goes.
-fn stripes_in_turn(next: &AtomicUsize) -> impl Iterator<Item = usize> {
-    let first = next.load(Relaxed);
-    let stripes = (first..STRIPES).chain(0..first);
-    stripes.inspect(move |stripe| next.store(stripe + 1, Relaxed))
+/// Returns every stripe once. It continues where the last caller has stopped, which `turn` records.
+fn stripes_in_turn(turn: &AtomicUsize) -> impl Iterator<Item = usize> {
+    let first = turn.load(Relaxed);
+    (first..STRIPES).chain(0..first).map(move |nth| {
+        turn.store(nth + 1, Relaxed);
+        nth * STRIDE % STRIPES
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_few_turns_reach_every_quarter_of_the_ring_and_all_turns_reach_every_stripe() {
+        let turn = AtomicUsize::default();
+        for _ in 0..100 {
+            let quarters = Vec::from_iter(
+                stripes_in_turn(&turn)
+                    .take(6)
+                    .map(|stripe| 4 * stripe / STRIPES),
+            );
+            assert!(
+                (0..4).all(|quarter| quarters.contains(&quarter)),
+                "{quarters:?}"
+            );
+            let mut all = Vec::from_iter(stripes_in_turn(&turn));
+            all.sort_unstable();
+            assert!(all.into_iter().eq(0..STRIPES));
+        }
+    }
 }

@@ -67,8 +67,7 @@ const SLOW_INTERVAL: Duration = Duration::from_secs(60);
 pub(crate) struct LastSweep {
     /// When this node was first settled.
     first: Option<Instant>,
-    /// When it last asked for a clearance.
-    asked: Option<Instant>,
+    cleared: Option<Instant>,
     swept: Option<Instant>,
 }
 
@@ -132,11 +131,11 @@ impl Sweeper {
         let is_due =
             |at: Option<Instant>, interval: Duration| at.is_none_or(|at| began - at >= interval);
         let mut cleared_before = None;
-        if has_tombstones && is_due(last.asked, pace.interval) {
-            last.asked = Some(began);
+        if has_tombstones && is_due(last.cleared, pace.interval) {
             cleared_before = self.clearance.request();
         }
         if cleared_before.is_some() {
+            last.cleared = Some(began);
             self.storage.memory.promise(Relief::Sweep, PROMISE);
         }
         if cleared_before.is_none()

@@ -377,7 +377,7 @@ fn rows_after<'a>(rows: &'a Stripe, key: Option<&'a [u8]>) -> impl Iterator<Item
 }
 
 /// Returns the range of points that a stripe covers.
-fn points_of(stripe: usize) -> RangeInclusive<u32> {
+pub(crate) fn points_of(stripe: usize) -> RangeInclusive<u32> {
     let first = (stripe as u32) << 24;
     first..=first | 0x00ff_ffff
 }
