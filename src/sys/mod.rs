@@ -10,9 +10,11 @@ mod buffer;
 mod clock;
 mod files;
 mod host;
+mod limits;
 mod net;
 mod poll;
 mod random;
+mod shares;
 #[cfg(feature = "testing")]
 #[doc(hidden)]
 pub mod simulated;
@@ -25,9 +27,12 @@ pub(crate) use clock::processor_time;
 pub use clock::{Instant, unix_time};
 pub(crate) use files::{free_bytes, is_out_of_space, sync_all, sync_data, sync_directory};
 pub(crate) use host::{host_name, processors};
+pub(crate) use limits::{ThreadLimit, memory_limit, raise_thread_limit};
 pub(crate) use parking_lot::{ArcMutexGuard, MutexGuard, RawMutex};
 pub(crate) use poll::Event;
 pub(crate) use random::random_bits;
+pub use shares::Shares;
+pub(crate) use shares::{Share, ThreadPermit, shares};
 pub(crate) use wait::wait_while;
 
 #[cfg(feature = "testing")]

@@ -6,6 +6,8 @@ use std::net::{IpAddr, Shutdown, SocketAddr};
 use std::sync::OnceLock;
 use std::time::Duration;
 
+use crate::sys::Shares;
+
 /// Identifies a simulated thread.
 pub type ThreadId = usize;
 /// Identifies a listener, or one end of a connection.
@@ -30,6 +32,10 @@ pub trait Kernel: Sync {
     /// Terminates the caller's process and all its threads.
     fn exit_process(&self, status: i32) -> !;
 
+    /// Returns how many threads the caller's process may have, if there is a limit.
+    fn thread_limit(&self) -> Option<usize>;
+    /// Returns the shares of the caller's process, which a real process keeps in a static variable.
+    fn shares(&self) -> &'static Shares;
     /// Adds a thread to the caller's process.
     fn add_thread(&self) -> ThreadId;
     /// Blocks until `thread` may run. A new thread must call this first.

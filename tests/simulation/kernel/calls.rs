@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use nix::errno::Errno;
+use thrifty_p2p::sys::Shares;
 use thrifty_p2p::sys::simulated::kernel::{Kernel, SocketId, ThreadId};
 
 use super::network::{Link, Network, address_of, host_of, method_of};
@@ -97,10 +98,31 @@ impl Kernel for SystemCalls {
         unreachable!("a process that has ended does not run");
     }
 
+    fn thread_limit(&self) -> Option<usize> {
+        let state = state();
+        state.thread_limits.get(&state.host()).copied()
+    }
+
+    fn shares(&self) -> &'static Shares {
+        state()
+            .caller()
+            .shares
+            .get_or_insert_with(|| Box::leak(Box::new(Shares::unlimited())))
+    }
+
     fn add_thread(&self) -> ThreadId {
         let mut state = state();
         let process = state.new_process.take().unwrap_or(state.process());
-        state.scheduler.add_thread(process)
+        let thread = state.scheduler.add_thread(process);
+        let process = &state.scheduler.processes[process];
+        let (host, threads) = (process.host, process.threads.len());
+        let limit = state.thread_limits.get(&host).copied();
+        drop(state);
+        assert!(
+            limit.is_none_or(|limit| threads <= limit),
+            "host {host} has run out of threads"
+        );
+        thread
     }
 
     fn enter(&self, thread: ThreadId) {

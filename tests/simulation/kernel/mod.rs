@@ -41,6 +41,7 @@ pub fn boot(seed: u64) {
         scheduler,
         network,
         clocks: Default::default(),
+        thread_limits: Default::default(),
         names: Default::default(),
         disks: Default::default(),
         watchers: Vec::new(),
@@ -134,6 +135,11 @@ pub fn suspend(process: ProcessId, time: Duration) {
 /// The threads of that host stand still at any lock, each by itself, for up to seconds.
 pub fn set_swapping(host: Option<Host>) {
     state().swapping = host;
+}
+
+/// Tells the nodes that start on that host how many threads they may have. One thread more fails the scenario.
+pub fn limit_threads(host: Host, threads: usize) {
+    state().thread_limits.insert(host, threads);
 }
 
 /// Runs `timed` while no packet is late by chance. Two late packets take longer than a short pause in a node.

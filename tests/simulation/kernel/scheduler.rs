@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use thrifty_p2p::membership::Rng;
+use thrifty_p2p::sys::Shares;
 use thrifty_p2p::sys::simulated::kernel::{SocketId, ThreadId};
 
 use super::processor::Processor;
@@ -72,7 +73,8 @@ pub struct Process {
     /// Takes the place of the kernel's random bits.
     pub random: Option<Rng>,
     pub has_lock_waiters: bool,
-    threads: Vec<ThreadId>,
+    pub shares: Option<&'static Shares>,
+    pub threads: Vec<ThreadId>,
     /// Threads that became ready while it was stopped.
     held: Vec<ThreadId>,
 }

@@ -20,6 +20,7 @@ pub struct State {
     pub network: Network,
     /// How far the wall clocks of hosts are ahead, in milliseconds.
     pub clocks: BTreeMap<Host, i64>,
+    pub thread_limits: BTreeMap<Host, usize>,
     pub names: BTreeMap<String, Vec<Host>>,
     pub disks: BTreeMap<Host, Arc<Disk>>,
     /// Threads that wait for a call of a method, with the hosts of the call when it was made.
