@@ -17,7 +17,8 @@
 //! the size and duration of messages, `stream` hides the difference between TCP and TLS, and `timed`
 //! adds deadlines to TCP. While the direct link to a peer is cut, pools reach the peer through another
 //! member (`tunnel`). With `watch`, a client can give up a blocked call before its timeout. `polled` is a
-//! stream that never blocks, for a port that serves many connections in one thread.
+//! stream that never blocks, for a port that serves many connections in one thread. On a host with few
+//! threads, new connections may have to wait in the `lobby`.
 //!
 //! [`discover`] finds peers on this host and behind a host name, and checks what they offer.
 
@@ -29,6 +30,7 @@ pub mod dispatch;
 #[doc(hidden)]
 pub mod fanout;
 pub mod limits;
+mod lobby;
 pub(crate) mod message;
 pub mod method_times;
 pub(crate) mod polled;

@@ -15,6 +15,11 @@
 //! because it has run out of file descriptors, it also evicts idle connections and tries again. If it
 //! cannot start a thread, it closes the new connection and waits a moment.
 //!
+//! An evicted connection keeps its thread until its call ends, so the connection limit alone does not limit the
+//! threads. In a command, the port therefore has a share of the host's threads, and clients may hold only a part of
+//! that share. If all of their threads are busy, a new client waits in the `lobby` or is disconnected, while other
+//! members still get through.
+//!
 //! With an [`Identity`], only peers with a certificate from the same CA can make calls. The TLS
 //! handshake runs on the connection's own thread. Without an identity, any peer can call every method
 //! except the local methods (see `dispatch`).
@@ -32,12 +37,13 @@ use thrift::server::TProcessor;
 use crate::diststore::ServerStats;
 use crate::rpc::dispatch::{Methods, Protocol, Thrift};
 use crate::rpc::limits::ServerLimits;
+use crate::rpc::lobby::Lobby;
 use crate::rpc::method_times::Times;
 use crate::rpc::server_state::{Closing, Connection, ServerState};
 use crate::rpc::stats::CloseReason;
 use crate::rpc::timed::linger;
 use crate::rpc::tls::identity::Identity;
-use crate::sys::{self, TcpListener, TcpStream, thread};
+use crate::sys::{self, Share, TcpListener, TcpStream, shares, thread};
 
 /// The stack size of a connection's thread in bytes. Only the pages that are used take memory.
 const STACK: usize = 1024 * 1024;
@@ -104,6 +110,11 @@ impl Server {
         self.handle.clone()
     }
 
+    /// Names the methods by which the server recognizes the connections of other members.
+    pub(crate) fn set_member_methods(&self, methods: Vec<String>) {
+        self.handle.state.member_methods.get_or_init(|| methods);
+    }
+
     /// Serves calls, and blocks until [`ServerHandle::stop`] is called. It then waits for calls in
     /// progress to finish, for at most [`ServerLimits::drain_timeout`].
     ///
@@ -111,17 +122,33 @@ impl Server {
     /// at a time.
     pub fn run(self, processor: impl TProcessor + Send + Sync + 'static, methods: Methods) {
         let processor = Box::new(processor);
-        self.run_protocol(Thrift { processor, methods });
+        let protocol = Arc::new(Thrift { processor, methods });
+        let start =
+            move |connection| start_connection(connection, protocol.clone(), &shares().thrift);
+        let state = self.handle.state.clone();
+        let Some(lobby) = Lobby::open(&state, start.clone()) else {
+            return self.accept_all(start);
+        };
+        self.accept_sockets(move |tcp, peer| {
+            if let Some(tcp) = lobby.receive(tcp, peer) {
+                start(state.insert(tcp, peer));
+            }
+        });
     }
 
-    /// Works like [`run`](Server::run), but for any protocol.
-    pub(crate) fn run_protocol(self, protocol: impl Protocol) {
+    /// Works like [`run`](Server::run), but for any protocol, and with threads from `share`.
+    pub(crate) fn run_protocol(self, protocol: impl Protocol, share: &'static Share) {
         let protocol = Arc::new(protocol);
-        self.accept_all(move |connection| start_connection(connection, protocol.clone()));
+        self.accept_all(move |connection| start_connection(connection, protocol.clone(), share));
     }
 
     /// Works like [`run`](Server::run), but only passes each new connection to `start`.
     pub(crate) fn accept_all(self, start: impl Fn(Connection) + Send + Sync + 'static) {
+        let state = self.handle.state.clone();
+        self.accept_sockets(move |tcp, peer| start(state.insert(tcp, peer)));
+    }
+
+    fn accept_sockets(self, start: impl Fn(TcpStream, SocketAddr) + Send + Sync + 'static) {
         let (state, start) = (self.handle.state, Arc::new(start));
         for listener in self.listeners {
             let (server, start) = (state.clone(), start.clone());
@@ -172,27 +199,34 @@ impl ServerHandle {
 fn accept_connections(
     listener: &TcpListener,
     server: &Arc<ServerState>,
-    start: &impl Fn(Connection),
+    start: &impl Fn(TcpStream, SocketAddr),
 ) {
     while !server.stopping.is_requested() {
         match listener.accept() {
-            Ok((tcp, peer)) => start(server.insert(tcp, peer)),
+            Ok((tcp, peer)) => start(tcp, peer),
             Err(e) => recover(&e, server),
         }
     }
 }
 
 /// Starts the thread of a connection.
-fn start_connection(connection: Connection, protocol: Arc<impl Protocol>) {
+fn start_connection(connection: Connection, protocol: Arc<impl Protocol>, share: &'static Share) {
     let (server, peer) = (connection.server.clone(), connection.peer);
+    let permit = match connection.wait_for_thread(share) {
+        Ok(permit) => permit,
+        Err(closing) => return server.report_closing(peer, &closing),
+    };
     let serve = move || match serve_connection(&connection, &*protocol) {
         Ok(()) => debug!("{peer} has closed its connection"),
         Err(closing) => {
             connection.server.report_closing(peer, &closing);
-            linger(&connection.tcp, LINGER);
+            // A client that was turned away has no reply to receive, and must free its thread.
+            if closing.reason != Some(CloseReason::NoThread) {
+                linger(&connection.tcp, LINGER);
+            }
         }
     };
-    if !spawn("connection", serve) {
+    if !spawn("connection", permit.during(serve)) {
         let closing = Closing::new(CloseReason::NoThread, "no thread could be started");
         server.report_closing(peer, &closing);
         // Free some threads, or idle connections would lock out the gossip of other nodes.

@@ -103,6 +103,13 @@ pub trait BaseHandler: Send + Sync {
         Vec::new()
     }
 
+    /// Returns the names of the service's methods that only other members call, and that never wait for long. A
+    /// connection that starts with such a call may use the threads that are kept from clients.
+    #[doc(hidden)]
+    fn member_methods(&self) -> Vec<String> {
+        Vec::new()
+    }
+
     /// Returns an optional handler that answers performance-critical calls of your own interface
     /// without the generated code. It must not handle oneway or local methods. Called once, before the
     /// server starts.

@@ -9,6 +9,10 @@
 //! others, and a gossip call has finished by then. A connection that has never made a call ages twice
 //! as fast, so unused connections are evicted before connections that clients keep open between calls.
 //!
+//! A host with few threads has a small table, in which clients that reconnect make every connection old within
+//! milliseconds. The connections of other members are therefore spared, and so are those with a call in progress, whose
+//! eviction would free no thread. Anyone can pose as either, so at most two thirds of the connections are spared.
+//!
 //! Finding the oldest connections requires a scan of all entries. A full table therefore evicts one
 //! percent of its limit at once, which keeps the cost per new connection low.
 //!
@@ -18,8 +22,14 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use crate::sys::Instant;
+
+/// How long a connection counts as a member's after a greeting, while its next call is on the way.
+const BENEFIT_OF_DOUBT: Duration = Duration::from_secs(1);
 
 /// Bits of an IPv6 address that name the host's network.
 const NETWORK_BITS: u32 = 64;
@@ -33,18 +43,71 @@ pub(crate) struct ConnectionTable<T> {
 
 struct Entry<T> {
     group: IpAddr,
-    /// The number of the server's newest connection at the time of this connection's last call, or 0 if
-    /// it has made no call. The connection's own thread writes it.
-    last_use: Arc<AtomicU64>,
+    usage: Arc<Usage>,
     connection: T,
 }
+
+/// How a connection is used. The threads that serve the connection write it.
+#[derive(Default)]
+pub(crate) struct Usage {
+    /// The number of the server's newest connection at the time of this connection's last call, or 0 if
+    /// it has made no call.
+    pub last_use: AtomicU64,
+    /// A call has arrived, and its handler has not returned.
+    pub is_busy: AtomicBool,
+    /// The handler has left the reply to another thread, which has not sent it yet.
+    pub awaits_reply: AtomicBool,
+    /// The time of the first call that members and clients make alike.
+    pub greeted: OnceLock<Instant>,
+    /// Set by the first other call, on the Thrift port only.
+    pub caller: OnceLock<Caller>,
+}
+
+/// Who has opened a connection, judging by the method that it calls.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Caller {
+    Member,
+    Client,
+}
+
+/// A connection's claim to be spared, from the weakest to the strongest.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Claim {
+    None,
+    Busy,
+    Member,
+}
+
+impl Usage {
+    fn claim(&self) -> Claim {
+        match self.caller.get() {
+            Some(Caller::Member) => Claim::Member,
+            None if self
+                .greeted
+                .get()
+                .is_some_and(|at| at.elapsed() < BENEFIT_OF_DOUBT) =>
+            {
+                Claim::Member
+            }
+            _ if self.is_in_call() => Claim::Busy,
+            _ => Claim::None,
+        }
+    }
+
+    fn is_in_call(&self) -> bool {
+        self.is_busy.load(Relaxed) || self.awaits_reply.load(Relaxed)
+    }
+}
+
+/// A connection that could be evicted: its claim, its age and its number.
+type Candidate = (Claim, Reverse<u64>, u64);
 
 impl<T> Entry<T> {
     /// Returns how many connections have arrived since this connection's last call. If it has made no
     /// call, returns twice the number that have arrived since it was opened. `number` is this
     /// connection's own number.
     fn age(&self, number: u64, newest: u64) -> u64 {
-        match self.last_use.load(Relaxed) {
+        match self.usage.last_use.load(Relaxed) {
             0 => newest.saturating_sub(number) * 2,
             last => newest.saturating_sub(last),
         }
@@ -77,17 +140,17 @@ impl<T> ConnectionTable<T> {
     }
 
     /// Adds a connection, whose `number` must be larger than all earlier numbers.
-    pub(crate) fn insert(&mut self, number: u64, address: IpAddr, connection: T) -> Arc<AtomicU64> {
+    pub(crate) fn insert(&mut self, number: u64, address: IpAddr, connection: T) -> Arc<Usage> {
         let group = address_group(address);
-        let last_use = Arc::new(AtomicU64::new(0));
+        let usage = Arc::new(Usage::default());
         *self.by_address.entry(group).or_default() += 1;
         let entry = Entry {
             group,
-            last_use: last_use.clone(),
+            usage: usage.clone(),
             connection,
         };
         self.entries.insert(number, entry);
-        last_use
+        usage
     }
 
     /// Removes a connection, if it is still there.
@@ -118,17 +181,49 @@ impl<T> ConnectionTable<T> {
         if open < max {
             return Vec::new();
         }
-        let entries = self.entries.iter();
-        let mut ages: Vec<(Reverse<u64>, u64)> = entries
-            .filter(|(_, entry)| group.is_none_or(|group| group == entry.group))
-            .map(|(of, entry)| (Reverse(entry.age(*of, number)), *of))
-            .collect();
-        let count = (max / 100 + 1).min(ages.len());
-        if count < ages.len() {
-            ages.select_nth_unstable(count);
+        let mut candidates = self.candidates(number, |entry| {
+            group.is_none_or(|group| group == entry.group)
+        });
+        let claims = candidates
+            .iter()
+            .filter(|(claim, ..)| *claim != Claim::None)
+            .count();
+        let exposed = open - claims.min(open * 2 / 3);
+        if exposed < open {
+            candidates.select_nth_unstable(exposed);
+            candidates.truncate(exposed);
         }
-        let oldest = ages.iter().take(count);
-        oldest.filter_map(|(_, of)| self.remove(*of)).collect()
+        self.remove_oldest(candidates, max / 100 + 1)
+    }
+
+    /// Removes and returns the oldest connections whose threads will end at once. If `caller` is given, only
+    /// connections of that kind are considered. Members are spared unless their pools fill over a third of the table.
+    pub(crate) fn evict_for_thread(&mut self, newest: u64, caller: Option<Caller>) -> Vec<T> {
+        let members = self
+            .entries
+            .values()
+            .filter(|entry| entry.usage.claim() == Claim::Member);
+        let spares_members = members.count() <= self.len().div_ceil(3);
+        let candidates = self.candidates(newest, |Entry { usage, .. }| {
+            let is_spared = usage.is_in_call() || spares_members && usage.claim() == Claim::Member;
+            !is_spared && caller.is_none_or(|caller| usage.caller.get() == Some(&caller))
+        });
+        self.remove_oldest(candidates, self.len() / 100 + 1)
+    }
+
+    fn candidates(&self, newest: u64, is_included: impl Fn(&Entry<T>) -> bool) -> Vec<Candidate> {
+        let included = self.entries.iter().filter(|(_, entry)| is_included(entry));
+        included
+            .map(|(of, entry)| (entry.usage.claim(), Reverse(entry.age(*of, newest)), *of))
+            .collect()
+    }
+
+    fn remove_oldest(&mut self, mut candidates: Vec<Candidate>, count: usize) -> Vec<T> {
+        if count < candidates.len() {
+            candidates.select_nth_unstable_by_key(count, |(_, age, of)| (*age, *of));
+        }
+        let oldest = candidates.iter().take(count);
+        oldest.filter_map(|(.., of)| self.remove(*of)).collect()
     }
 }
 
@@ -182,7 +277,7 @@ mod tests {
     #[test]
     fn a_used_connection_stays_until_twice_as_many_have_come() {
         let mut table = ConnectionTable::default();
-        table.insert(1, HERE, 1).store(1, Relaxed);
+        table.insert(1, HERE, 1).last_use.store(1, Relaxed);
         for number in 2..=10 {
             table.insert(number, HERE, number);
         }
@@ -205,7 +300,7 @@ mod tests {
             "10 connections twice are 20"
         );
         assert_eq!(table.evict_if_full(40, 8, None), [11]);
-        table.insert(19, HERE, 19).store(40, Relaxed);
+        table.insert(19, HERE, 19).last_use.store(40, Relaxed);
         (12..=18).for_each(|number| assert!(table.remove(number).is_some()));
         assert_eq!(
             table.evict_if_full(41, 2, None),
@@ -229,6 +324,45 @@ mod tests {
             survived += 1;
         }
         assert!(survived > 190, "evicted after {survived} others");
+    }
+
+    /// Connections from 1 on: `m` is a member, `c` an idle client, `b` a busy client, and `-` has made no call.
+    fn table_with(kinds: &str) -> ConnectionTable<u64> {
+        let mut table = ConnectionTable::default();
+        for (number, kind) in (1..).zip(kinds.chars()) {
+            let usage = table.insert(number, HERE, number);
+            usage.is_busy.store(kind == 'b', Relaxed);
+            if kind != '-' {
+                usage.caller.get_or_init(|| {
+                    if kind == 'm' {
+                        Caller::Member
+                    } else {
+                        Caller::Client
+                    }
+                });
+            }
+        }
+        table
+    }
+
+    #[test]
+    fn members_and_then_busy_clients_are_spared_unless_they_fill_the_table() {
+        for (kinds, evicted) in [("mbmbc-", 5), ("mbmbb-", 2), ("mmmmm-", 1)] {
+            assert_eq!(
+                table_with(kinds).evict_if_full(7, 6, None),
+                [evicted],
+                "{kinds}"
+            );
+        }
+    }
+
+    #[test]
+    fn only_idle_clients_and_surplus_members_are_evicted_for_their_threads() {
+        assert_eq!(table_with("bmmm").evict_for_thread(5, None), [2]);
+        let mut table = table_with("mb-c");
+        assert_eq!(table.evict_for_thread(5, Some(Caller::Client)), [4]);
+        assert_eq!(table.evict_for_thread(5, None), [3]);
+        assert!(table.evict_for_thread(5, None).is_empty());
     }
 
     #[test]

@@ -5,22 +5,43 @@ mod eviction;
 use std::fmt;
 use std::io;
 use std::net::{IpAddr, Shutdown as Direction, SocketAddr};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use log::{debug, warn};
 
 use self::eviction::ConnectionTable;
+pub(crate) use self::eviction::{Caller, Usage};
 use crate::base::log_limit::LogLimiter;
 use crate::base::plural::counted;
 use crate::base::shutdown::Shutdown;
 use crate::rpc::limits::ServerLimits;
-use crate::rpc::method_times::MethodTimes;
+use crate::rpc::method_times::{MethodTimes, split_string};
 use crate::rpc::stats::{CloseReason, Counters};
 use crate::rpc::stream::Stream;
 use crate::rpc::tls::identity::Identity;
 use crate::rpc::tunnel::Tunnels;
-use crate::sys::{Condvar, Mutex, TcpStream};
+use crate::sys::{Condvar, Instant, Mutex, Share, TcpStream, ThreadPermit, shares, thread};
+
+/// Quick methods with which both members and clients begin. A health probe, for example, begins with `ping`.
+const GREETINGS: &[&str] = &[
+    "ping",
+    "service_type",
+    "members",
+    "get_all",
+    "network_time",
+    "stats",
+];
+
+/// How long a client's first call waits for room among the clients. It occupies a thread of the members meanwhile.
+const CLIENT_PATIENCE: Duration = Duration::from_millis(50);
+
+/// How long a new connection waits for a thread. It may come from a member, so it must outlast the waiting clients.
+const NEWCOMER_PATIENCE: Duration = Duration::from_secs(1);
+
+/// The time that the threads of evicted connections get to end, before more connections are evicted.
+const EVICTION_PAUSE: Duration = Duration::from_millis(5);
 
 /// The limits, the open connections, the counters and the stop switch of one server.
 #[derive(Default)]
@@ -35,6 +56,8 @@ pub(crate) struct ServerState {
     pub methods: MethodTimes,
     pub log_limiter: LogLimiter,
     pub tunnels: Tunnels,
+    /// The methods by which the connections of other members are recognized.
+    pub member_methods: OnceLock<Vec<String>>,
 }
 
 /// Why the server closes a connection.
@@ -64,7 +87,8 @@ pub(crate) struct Connection {
     pub tcp: Arc<TcpStream>,
     pub peer: SocketAddr,
     pub server: Arc<ServerState>,
-    last_use: Arc<AtomicU64>,
+    pub usage: Arc<Usage>,
+    client_permit: OnceLock<ThreadPermit>,
     number: u64,
 }
 
@@ -89,9 +113,71 @@ impl Connection {
         Ok(Some(Stream::new(tcp, tls)))
     }
 
+    /// Returns a permit from `share` for this connection's thread. Blocks for a moment if the share is used up.
+    pub fn wait_for_thread(&self, share: &'static Share) -> Result<ThreadPermit, Closing> {
+        // Otherwise the connection could evict itself.
+        let was_busy = self.usage.is_busy.swap(true, Relaxed);
+        let permit = self.take_permit(share, NEWCOMER_PATIENCE);
+        self.usage.is_busy.store(was_busy, Relaxed);
+        permit
+    }
+
+    /// Records that a call has arrived, so that evicting the connection would free no thread.
+    pub fn mark_busy(&self) {
+        self.usage.is_busy.store(true, Relaxed);
+    }
+
+    /// Records that the Thrift call which starts with these bytes has arrived. Fails if it is the first call of a
+    /// client, and other clients keep all their threads busy.
+    pub fn begin_call(&self, call: &[u8]) -> Result<(), Closing> {
+        self.mark_busy();
+        if self.usage.caller.get().is_some() {
+            return Ok(());
+        }
+        let Some(caller) = self.server.caller_of(call) else {
+            self.usage.greeted.get_or_init(Instant::now);
+            return Ok(());
+        };
+        if *self.usage.caller.get_or_init(|| caller) == Caller::Client {
+            let permit = self.take_permit(&shares().thrift_clients, CLIENT_PATIENCE)?;
+            self.client_permit.get_or_init(|| permit);
+        }
+        Ok(())
+    }
+
+    /// Takes a permit, and evicts idle connections for as long as there is none.
+    fn take_permit(
+        &self,
+        share: &'static Share,
+        patience: Duration,
+    ) -> Result<ThreadPermit, Closing> {
+        let (server, began) = (&self.server, Instant::now());
+        let mut has_evicted = false;
+        loop {
+            if let Some(permit) = share.take() {
+                return Ok(permit);
+            }
+            let why = format!(
+                "all {} threads for such connections are in use",
+                share.limit()
+            );
+            if began.elapsed() >= patience {
+                return Err(Closing::new(CloseReason::NoThread, why));
+            }
+            let caller = self.usage.caller.get().copied();
+            has_evicted |= server.evict_for_thread(caller, &why);
+            // Clients that waited in vain would hold up the connections behind them, which may come from members.
+            if caller == Some(Caller::Client) && !has_evicted {
+                return Err(Closing::new(CloseReason::NoThread, why));
+            }
+            thread::sleep(EVICTION_PAUSE);
+        }
+    }
+
     /// Records that a call was served, which resets the connection's age for eviction.
     pub fn record_use(&self) {
-        self.last_use.store(self.server.newest(), Relaxed);
+        self.usage.last_use.store(self.server.newest(), Relaxed);
+        self.usage.is_busy.store(false, Relaxed);
     }
 }
 
@@ -121,6 +207,35 @@ impl ServerState {
         self.counters.opened.load(Relaxed)
     }
 
+    /// Returns true if one more Thrift client can be served without an eviction, and some room remains for the
+    /// short connections of members.
+    pub fn has_room_for_client(&self) -> bool {
+        let clients = &shares().thrift_clients;
+        let max = self.limits.max_connections;
+        self.open_connections() < max - (max / 8).min(64) && clients.used() < clients.limit()
+    }
+
+    /// Evicts a few idle connections, only of `caller` if that is given. Returns false if there are none.
+    pub fn evict_for_thread(&self, caller: Option<Caller>, why: &str) -> bool {
+        let evicted = self.open.lock().evict_for_thread(self.newest(), caller);
+        let has_evicted = !evicted.is_empty();
+        self.close_evicted(evicted, CloseReason::Evicted, format_args!("{why}"));
+        has_evicted
+    }
+
+    /// Returns who makes the Thrift call that starts with these bytes, or None for one of the [`GREETINGS`].
+    pub fn caller_of(&self, call: &[u8]) -> Option<Caller> {
+        let (name, _) = call.get(4..).and_then(split_string).unwrap_or_default();
+        let mut methods = self.member_methods.get().into_iter().flatten();
+        if methods.any(|method| method.as_bytes() == name) {
+            Some(Caller::Member)
+        } else if GREETINGS.iter().any(|method| method.as_bytes() == name) {
+            None
+        } else {
+            Some(Caller::Client)
+        }
+    }
+
     /// Adds a connection, and evicts idle ones if the limits require it.
     pub fn insert(self: &Arc<Self>, tcp: TcpStream, peer: SocketAddr) -> Connection {
         let number = self.counters.opened.fetch_add(1, Relaxed) + 1;
@@ -136,10 +251,11 @@ impl ServerState {
         );
         let tcp = Arc::new(tcp);
         Connection {
-            last_use: self.open.lock().insert(number, peer.ip(), tcp.clone()),
+            usage: self.open.lock().insert(number, peer.ip(), tcp.clone()),
             tcp,
             peer,
             server: self.clone(),
+            client_permit: OnceLock::new(),
             number,
         }
     }
@@ -153,12 +269,21 @@ impl ServerState {
     /// that have been idle longest. Their next reads find the end of the stream.
     fn make_room(&self, max: usize, from: Option<IpAddr>, why: fmt::Arguments<'_>) {
         let evicted = self.open.lock().evict_if_full(self.newest(), max, from);
+        let reason = from.map_or(CloseReason::Evicted, |_| CloseReason::EvictedByAddress);
+        self.close_evicted(evicted, reason, why);
+    }
+
+    fn close_evicted(
+        &self,
+        evicted: Vec<Arc<TcpStream>>,
+        reason: CloseReason,
+        why: fmt::Arguments<'_>,
+    ) {
         let Some(first) = evicted.first() else {
             return;
         };
         let (count, peer) = (evicted.len(), first.peer_addr());
         let peer = peer.map_or_else(|_| "an unknown address".into(), |peer| peer.to_string());
-        let reason = from.map_or(CloseReason::Evicted, |_| CloseReason::EvictedByAddress);
         self.counters.close(reason, count);
         self.log_limiter.warn(format_args!(
             "closed {count} idle connections, including one from {peer}: {why}"

@@ -14,7 +14,20 @@ use crate::node::endpoint::Endpoint;
 use crate::rpc::dispatch::Methods;
 use crate::rpc::server::ServerHandle;
 use crate::service::http::HttpService;
-use crate::sys::thread;
+use crate::sys::{shares, thread};
+
+/// The methods with which members keep track of each other.
+const MEMBER_METHODS: &[&str] = &[
+    "exchange",
+    "ping_req",
+    "tunnel",
+    "health_probe",
+    "health_examine",
+    "health_verdict",
+    "join",
+    "add",
+    "remove",
+];
 
 /// Runs a service whose interface extends `locator.Base`. Blocks until its
 /// [`Shutdown`](crate::base::shutdown::Shutdown) is requested, for example by `die()`.
@@ -106,7 +119,7 @@ fn start_http<H: LocatorHandler>(handler: &H) -> Result<Option<ServerHandle>, Er
     };
     let (service, handle) = (HttpService::new(handler.source()), server.handle());
     let thread = thread::Builder::new().name("http".into());
-    let started = thread.spawn(move || server.run_protocol(service));
+    let started = thread.spawn(move || server.run_protocol(service, &shares().http));
     started.map(|_| Some(handle)).map_err(Error::Io)
 }
 
@@ -121,6 +134,7 @@ where
     P: TProcessor + Send + Sync + 'static,
 {
     let server = handler.endpoint().take_server()?;
+    server.set_member_methods([service_chain(MEMBER_METHODS), handler.member_methods()].concat());
     let handle = server.handle();
     let (processor, methods) = (processor(handler.clone()), methods(handler));
     let shutdown = handler.endpoint().shutdown().clone();
