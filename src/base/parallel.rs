@@ -2,7 +2,7 @@
 
 use std::panic::resume_unwind;
 
-use crate::sys::{Mutex, thread};
+use crate::sys::{Mutex, shares, thread};
 
 /// Calls `apply` on all `items`, at most `parallel` at a time, and returns the results in no particular
 /// order. Blocks until all calls have finished.
@@ -26,6 +26,18 @@ pub fn parallel_map<'a, T: Sync, R: Send>(
         }
         results
     })
+}
+
+/// Works like [`parallel_map`] for work that any number of clients can ask a node for. It uses only as many new
+/// threads as the share for helpers has left.
+pub(crate) fn parallel_map_for_client<'a, T: Sync, R: Send>(
+    items: &'a [T],
+    parallel: usize,
+    apply: impl Fn(&'a T) -> R + Sync,
+) -> Vec<R> {
+    let wanted = 1..parallel.min(items.len());
+    let permits: Vec<_> = wanted.map_while(|_| shares().helpers.take()).collect();
+    parallel_map(items, permits.len() + 1, apply)
 }
 
 /// Runs `task` on a new thread while this thread runs `meanwhile`, and returns the result of `task`. If no thread

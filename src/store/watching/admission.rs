@@ -1,8 +1,8 @@
 //! `Admission`: limits the long polls that wait on this node, and the long polls that it makes at its peers.
 //!
 //! Each long poll holds a connection and a thread. The limits are fractions of the server's connection limits,
-//! which follow the file descriptors that the process may open. Watchers thus leave room for reads, writes and
-//! gossip, both here and at the peers.
+//! which follow the file descriptors and threads that the process may have. Watchers thus leave room for reads,
+//! writes and gossip, both here and at the peers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use crate::protocol::types::{Client, WAIT_TIMEOUTS};
 use crate::rpc::limits::ServerLimits;
 use crate::rpc::pool::Pool;
 use crate::store::cluster::view::View;
-use crate::sys::Mutex;
+use crate::sys::{Mutex, shares};
 
 /// Shared between threads.
 pub(super) struct Admission {
@@ -83,6 +83,11 @@ impl Admission {
         let limits = self.limits();
         let by_descriptors = limits.max_connections / 10 / members.saturating_sub(1).max(1);
         by_descriptors.min(limits.max_per_address * 2 / 5).max(1)
+    }
+
+    /// Returns for how many feeds this node has threads. A feed takes one for each member.
+    pub fn max_feeds_by_threads(&self) -> usize {
+        shares().followers.limit() / self.view.routing().current().members().len().max(1)
     }
 
     /// Returns for how many prefixes this node may log its commits. That is twice as many as all members may
@@ -151,6 +156,7 @@ impl Drop for Permit<'_> {
 pub(super) fn over_limit(max: usize, what: &str) -> StoreError {
     RefusalKind::OverLimit.because(format!(
         "this node has reached its limit of {max} {what}; watch one prefix instead of many keys or \
-         prefixes, or raise --max-connections and --max-connections-per-ip on all nodes"
+         prefixes, or raise --max-connections and --max-connections-per-ip on all nodes, and any limit of \
+         the host that their logs name at startup"
     ))
 }

@@ -24,7 +24,7 @@ use crate::protocol::types::{Client, MAX_WAIT};
 use crate::store::cluster::view::View;
 use crate::store::storage::Storage;
 use crate::store::storage::key_log::{KeyLog, Place};
-use crate::sys::{Instant, Mutex, thread};
+use crate::sys::{Instant, Mutex, shares, thread};
 
 /// The pause after a follower's first failed call. It doubles with each further failure, up to the maximum.
 const FIRST_PAUSE: Duration = Duration::from_millis(10);
@@ -77,9 +77,15 @@ impl Feed {
             if sources.settled_in.contains_key(member) {
                 continue;
             }
+            let Some(permit) = shares().followers.take() else {
+                break;
+            };
             let (feed, followed) = (self.clone(), member.clone());
             let thread = thread::Builder::new().name("follower".into());
-            if thread.spawn(move || feed.follow(&followed)).is_ok() {
+            if thread
+                .spawn(permit.during(move || feed.follow(&followed)))
+                .is_ok()
+            {
                 sources.settled_in.insert(member.clone(), None);
             }
         }

@@ -82,13 +82,19 @@ impl PrefixWaits {
     }
 
     /// Drops the feeds and the logs of commits that nobody reads any more.
+    ///
+    /// Also drops the feeds for which a grown cluster leaves no threads. They would never be complete, so their
+    /// watchers must be refused instead of waiting in vain.
     pub fn drop_idle(&self) {
+        let mut room = self.admission.max_feeds_by_threads();
         self.feeds.lock().retain(|_, feed| {
-            let is_used = feed.log.idle_time() < LIFETIME;
-            if !is_used {
+            let is_kept = feed.log.idle_time() < LIFETIME && room > 0;
+            if is_kept {
+                room -= 1;
+            } else {
                 feed.close();
             }
-            is_used
+            is_kept
         });
         self.storage.hints.drop_idle_logs(LIFETIME);
     }
@@ -104,7 +110,10 @@ impl PrefixWaits {
             feed.log.mark_used();
             return Ok(feed.clone());
         }
-        let max = self.admission.max_per_peer();
+        let max = self
+            .admission
+            .max_per_peer()
+            .min(self.admission.max_feeds_by_threads());
         if feeds.len() >= max {
             return Err(over_limit(max, "watched prefixes"));
         }
