@@ -22,8 +22,8 @@ pub struct LimitOptions {
     /// Maximum number of open connections
     ///
     /// Above this limit, the node closes the connections that have been idle the longest. The node needs
-    /// about four file descriptors for every three connections, and it lowers the limit if the operating
-    /// system does not allow that many.
+    /// about four file descriptors for every three connections, and a thread for each Thrift connection. It
+    /// lowers the limit if the operating system does not allow that many.
     #[arg(long, value_name = "N", default_value_t = ServerLimits::default().max_connections as u32,
         value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     max_connections: u32,

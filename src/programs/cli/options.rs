@@ -11,6 +11,7 @@ use clap::Args;
 
 use super::arguments::is_set;
 use super::common::CommonOptions;
+use super::host::fit_to_threads;
 use super::limits::LimitOptions;
 use crate::base::error::Error;
 use crate::base::location::Location;
@@ -222,11 +223,20 @@ impl TlsOptions {
 
 impl NodeOptions {
     /// Returns the options for binding the node. Without `--port`, the node tries `ports` ports from 9900
-    /// upward. Also raises the process's limit on file descriptors if the connection limit requires it.
+    /// upward. Also raises the process's soft limits on file descriptors and threads, and adapts the node's
+    /// limits to what the host allows.
     ///
     /// # Errors
     /// As for [`TlsOptions::identity`]; or [`Error::Usage`] if options contradict each other.
     pub fn bind_options(&self, ports: u16) -> Result<BindOptions, Error> {
+        let mut options = self.bind_options_for_any_threads(ports)?;
+        let has_redis = false;
+        fit_to_threads(&mut options, has_redis);
+        Ok(options)
+    }
+
+    /// Works like [`bind_options`](NodeOptions::bind_options), but leaves [`fit_to_threads`] to the caller.
+    pub(crate) fn bind_options_for_any_threads(&self, ports: u16) -> Result<BindOptions, Error> {
         let has_peers = !self.peers.is_empty() && !is_set(PEERS);
         if self.bootstrap && has_peers {
             let message = "--bootstrap starts a new cluster, so it cannot be combined with --host";
