@@ -11,12 +11,13 @@ use std::time::Duration;
 
 use super::Node;
 use crate::locator::{Event, Events};
-use crate::sys::{Condvar, Instant, Mutex, wait_while};
+use crate::sys::{Condvar, Instant, Mutex, shares, wait_while};
 
 /// Events kept before the oldest is dropped.
 const MAX_EVENTS: usize = 1_000;
 
-/// The maximum number of callers that wait at the same time. Each of them occupies a server thread.
+/// The maximum number of callers that wait at the same time. Each of them occupies a server thread, so they
+/// also get no more than a quarter of the threads for clients.
 const MAX_WAITING: usize = 256;
 
 /// The longest wait.
@@ -77,7 +78,7 @@ impl History {
         let deadline = Instant::now() + timeout.min(MAX_WAIT);
         let mut kept = self.kept.lock();
         if kept.last == after && !timeout.is_zero() {
-            if kept.waiting == MAX_WAITING {
+            if kept.waiting >= MAX_WAITING.min(shares().thrift_clients.limit() / 4) {
                 return None;
             }
             kept.waiting += 1;
@@ -113,7 +114,7 @@ impl Node {
     /// The node keeps its latest 1,000 events. Pass 0 to get all of them, or a negative number to get
     /// only the sequence number of the latest event. If there is no new event, this method waits until
     /// one happens, `timeout` passes (30 s at most), or the node stops. Returns `None` if 256 callers
-    /// are already waiting.
+    /// are already waiting, or fewer on a host with few threads.
     pub fn events(&self, after: i64, timeout: Duration) -> Option<Events> {
         self.shared.activity.history.after(after, timeout)
     }

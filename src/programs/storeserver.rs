@@ -209,9 +209,11 @@ fn run(
     open: impl FnOnce(&Path, SyncMode, Option<&str>) -> Result<Directory, Error>,
 ) -> Result<(), Error> {
     cli::end_while_starting();
-    let mut bind = options.node.bind_options(PORTS)?;
+    let mut bind = options.node.bind_options_for_any_threads(PORTS)?;
     refuse_to_convert_original(options)?;
     let redis = options.redis.bind(&mut bind, &options.node.limits)?;
+    cli::fit_to_threads(&mut bind, redis.is_some());
+    cli::warn_about_memory(options.max_memory, options.max_memory);
     let sync = match options.sync.as_str() {
         "interval" => SyncMode::Interval,
         _ => SyncMode::Always,

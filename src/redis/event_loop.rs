@@ -95,15 +95,17 @@ struct EventLoop {
 }
 
 /// Starts an event loop, which runs until it gets [`Message::Stop`].
-pub(super) fn start(updater: &Arc<Updater>) -> io::Result<Arc<Mailbox<Message>>> {
+pub(super) fn start(
+    updater: &Arc<Updater>,
+    max_workers: usize,
+) -> io::Result<Arc<Mailbox<Message>>> {
     let (mailbox, is_crowded) = (Arc::new(Mailbox::new()?), Arc::new(AtomicBool::new(false)));
     let home = mailbox.clone();
     let event_loop = EventLoop {
         updater: updater.clone(),
         mailbox: mailbox.clone(),
         is_crowded: is_crowded.clone(),
-        // Each connection has one job at most, so the limit on connections also limits the workers.
-        workers: Workers::new(usize::MAX, move |job: Job| home.post(job.run(&is_crowded))),
+        workers: Workers::new(max_workers, move |job: Job| home.post(job.run(&is_crowded))),
         slots: Vec::new(),
         free_tokens: Vec::new(),
         ready: Vec::new(),
@@ -268,8 +270,17 @@ impl EventLoop {
     }
 
     fn hand_to_worker(&mut self, job: Job) {
-        match self.workers.run(job) {
-            Ok(()) => (),
+        let handed = match job {
+            Job::Meet(..) => self.workers.run(job),
+            Job::Borrow(_) => self.workers.run_at_once(job),
+        };
+        match handed {
+            // Lent connections could keep their workers from a waiting job for ever.
+            Ok(()) => {
+                _ = self
+                    .is_crowded
+                    .fetch_or(self.workers.has_backlog(), Relaxed)
+            }
             Err(Job::Meet(mut served, _)) => {
                 let closing = Closing::new(CloseReason::NoThread, "no thread could be started");
                 served.connection.fail(&closing);
@@ -360,7 +371,8 @@ impl EventLoop {
     /// Restarts the count of busy connections, and gives a turn to the connections whose deadlines have passed.
     fn sweep(&mut self, now: Instant) {
         self.next_sweep = now + SWEEP_INTERVAL;
-        self.is_crowded.store(self.busy > MAX_BUSY, Relaxed);
+        self.is_crowded
+            .store(self.busy > MAX_BUSY || self.workers.has_backlog(), Relaxed);
         self.busy = self.lent;
         for token in 0..self.slots.len() {
             if matches!(self.slots[token], Slot::Waiting(_, deadline) if now >= deadline) {

@@ -89,6 +89,9 @@ use crate::sys::{processors, thread};
 /// The most event loops of a port.
 const MAX_LOOPS: usize = 8;
 
+/// A port has fewer event loops if each would get fewer workers than this.
+const WORKERS_PER_LOOP: usize = 16;
+
 /// Adapts the limits of a node's Thrift port to what Redis clients expect. `idle_timeout` is the operator's, if any.
 pub(crate) fn port_limits(node: &ServerLimits, idle_timeout: Option<Duration>) -> ServerLimits {
     let is_lowered = node.max_message < ServerLimits::default().max_message;
@@ -152,8 +155,11 @@ impl RedisServer {
         let service = Service::new(store, self.settings, self.address.port(), handle.clone());
         let updater = Updater::start(&service).map_err(Error::Io)?;
         // The other half of the processors is left to the store.
-        let loops =
-            (0..(processors() / 2).clamp(1, MAX_LOOPS)).map(|_| event_loop::start(&updater));
+        let max_workers = workers::max_for_loops();
+        let count = (processors() / 2)
+            .min(max_workers / WORKERS_PER_LOOP)
+            .clamp(1, MAX_LOOPS);
+        let loops = (0..count).map(|_| event_loop::start(&updater, max_workers / count));
         let loops = loops.collect::<Result<_, _>>().map_err(Error::Io)?;
         let leaving = shutdown.clone();
         let stop = move || {

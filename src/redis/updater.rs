@@ -20,7 +20,7 @@ use super::need::Effort;
 use super::reply::Reply;
 use super::service::Service;
 use super::task::{Job, Progress};
-use super::workers::Workers;
+use super::workers::{Workers, max_for_updater};
 use crate::base::collector::Collector;
 use crate::base::retry::jittered;
 use crate::protocol::placement::KeyBytes;
@@ -28,9 +28,6 @@ use crate::protocol::request::WriteIds;
 use crate::store::Entry;
 use crate::store::access::{Calls, Turn};
 use crate::sys::{Condvar, Instant, Mutex, thread};
-
-/// The most rounds that block at once. One pipeline can have many keys that wait for a failover.
-const MAX_WORKERS: usize = 256;
 
 /// The time that a turn allows for its messages, and the pause that replaces a turn at an older primary. Both double
 /// with each lost round.
@@ -125,9 +122,10 @@ impl Updater {
     pub fn start(service: &Arc<Service>) -> io::Result<Arc<Updater>> {
         let updater = Arc::new(Updater {
             service: service.clone(),
-            workers: Workers::new(MAX_WORKERS, |(updater, group): (Arc<Updater>, Group)| {
-                updater.run_round(group)
-            }),
+            workers: Workers::new(
+                max_for_updater(),
+                |(updater, group): (Arc<Updater>, Group)| updater.run_round(group),
+            ),
             state: Mutex::default(),
             has_steps: Condvar::new(),
         });

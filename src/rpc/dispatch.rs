@@ -84,7 +84,8 @@ impl Protocol for Thrift {
         let mut times = state.methods.recorder();
         let mut idle_timeout = limits.first_call_timeout.min(limits.idle_timeout);
         let deferred = stream.tls.is_none();
-        let deferred = deferred.then(|| DeferredReplies::new(stream.clone(), timeout));
+        let deferred = deferred
+            .then(|| DeferredReplies::new(stream.clone(), timeout, connection.usage.clone()));
         let deferred = deferred.as_ref();
         while !state.stopping.is_requested() {
             let is_called = deferred.is_some_and(DeferredReplies::is_open);
@@ -102,6 +103,7 @@ impl Protocol for Thrift {
                     return Err(e.into());
                 }
             }
+            connection.begin_call(input.transport.buffered())?;
             deferred.iter().for_each(|deferred| deferred.wait());
             times.start(input.transport.buffered());
             let mut defer = || Some(deferred?.defer(times.defer()));

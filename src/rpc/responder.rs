@@ -10,11 +10,13 @@
 
 use std::net::Shutdown;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use crate::rpc::method_times::CallTime;
+use crate::rpc::server_state::Usage;
 use crate::rpc::stream::Stream;
-use crate::sys::{Condvar, Mutex, send_now, thread};
+use crate::sys::{Condvar, Mutex, send_now, shares};
 
 /// Tracks the call on a connection whose reply another thread will send. There is at most one such call
 /// at a time. Dropping this value blocks until the reply has been sent.
@@ -28,6 +30,7 @@ struct Deferred {
     /// `send_rest` sends the remainder of a long reply.
     is_open: Mutex<bool>,
     replied: Condvar,
+    usage: Arc<Usage>,
 }
 
 /// Sends the reply to one call. Dropping a responder without replying closes the connection.
@@ -39,18 +42,20 @@ pub struct Responder {
 
 impl DeferredReplies {
     /// Creates the tracker for a connection. Sending a reply may take up to `timeout`.
-    pub fn new(stream: Stream, timeout: Duration) -> DeferredReplies {
+    pub fn new(stream: Stream, timeout: Duration, usage: Arc<Usage>) -> DeferredReplies {
         DeferredReplies(Arc::new(Deferred {
             stream,
             timeout,
             is_open: Mutex::new(false),
             replied: Condvar::new(),
+            usage,
         }))
     }
 
     /// Returns a responder for the current call, whose duration `time` records.
     pub fn defer(&self, time: CallTime) -> Responder {
         *self.0.is_open.lock() = true;
+        self.0.usage.awaits_reply.store(true, Relaxed);
         Responder {
             call: Some(self.0.clone()),
             time,
@@ -112,8 +117,7 @@ impl Deferred {
             let is_sent = call.stream.write_all(&rest, call.timeout).is_ok();
             call.end(&mut call.is_open.lock(), is_sent);
         };
-        let thread = thread::Builder::new().name("responder".into());
-        if thread.spawn(send).is_err() {
+        if !shares().spawn_for_call("responder", send) {
             self.end(&mut self.is_open.lock(), false);
         }
     }
@@ -125,6 +129,7 @@ impl Deferred {
             let _ = self.stream.tcp.shutdown(Shutdown::Both);
         }
         *is_open = false;
+        self.usage.awaits_reply.store(false, Relaxed);
         self.replied.notify_one();
     }
 }
@@ -147,7 +152,10 @@ mod tests {
         let (stream, _) = listener.accept().unwrap();
         let (tcp, tls) = (Arc::new(crate::sys::TcpStream::Real(stream)), None);
         tcp.set_write_timeout(Some(timeout)).unwrap();
-        (DeferredReplies::new(Stream::new(tcp, tls), timeout), peer)
+        (
+            DeferredReplies::new(Stream::new(tcp, tls), timeout, Arc::default()),
+            peer,
+        )
     }
 
     fn defer(replies: &DeferredReplies) -> Responder {

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::base::error::Error;
 use crate::base::location::Location;
-use crate::base::parallel::parallel_map;
+use crate::base::parallel::parallel_map_for_client;
 use crate::diststore::{HeldCopy, TStoreSyncClient};
 use crate::hashing::hash_ring::HashRing;
 use crate::locator::TLocatorSyncClient;
@@ -68,7 +68,7 @@ impl KeyStatus {
                 holders.push(location.clone());
             }
         }
-        let mut copies = parallel_map(&holders, PARALLEL, |location| {
+        let mut copies = parallel_map_for_client(&holders, PARALLEL, |location| {
             let began = Instant::now();
             let held = call(dialer, location, |node| node.held_copy(key.to_vec()));
             CopyStatus {

@@ -18,7 +18,7 @@ use log::{debug, warn};
 
 use crate::base::error::Error;
 use crate::base::location::Location;
-use crate::base::parallel::parallel_map;
+use crate::base::parallel::parallel_map_for_client;
 use crate::diststore::{KeyRange, ListedKey, TStoreSyncClient};
 use crate::protocol::placement::{Key, Placement};
 use crate::protocol::scan::pages::yield_to_clients;
@@ -117,7 +117,7 @@ impl<'a, N: Network> Members<'a, N> {
         let placement = known.unwrap_or_else(|| self.network.placement());
         let members: Vec<&Location> = placement.members().map(|node| &node.location).collect();
         let read = |member: &&Location| read(self.network, member, &placement);
-        let parts = parallel_map(&members, PARALLEL, read);
+        let parts = parallel_map_for_client(&members, PARALLEL, read);
         // There are fewer parts than members if a thread has panicked. Continuing would silently omit keys.
         if parts.is_empty() || parts.len() < members.len() {
             return Err(Error::NoPeer(

@@ -27,7 +27,7 @@ use std::time::Duration;
 use super::{Call, Item, Recipient, SendMode};
 use crate::base::batches::fitting;
 use crate::base::location::Location;
-use crate::sys::{Instant, Mutex, mpsc, thread};
+use crate::sys::{Instant, Mutex, mpsc, shares, thread};
 
 /// A batch of more than this many bytes may take long to send, so the replies to the previous batch are
 /// delivered first.
@@ -71,6 +71,8 @@ pub(super) struct Queue<Q, A> {
     busy_since: Option<Instant>,
     /// Wakes the sender that is waiting for work. `None` if no sender is idle.
     idle_sender: Option<mpsc::Sender<()>>,
+    /// The senders that will look for more items when their calls end.
+    busy_senders: usize,
 }
 
 impl<Q, A> Default for Queue<Q, A> {
@@ -79,6 +81,7 @@ impl<Q, A> Default for Queue<Q, A> {
             waiting: VecDeque::new(),
             busy_since: None,
             idle_sender: None,
+            busy_senders: 0,
         }
     }
 }
@@ -221,6 +224,7 @@ impl<Q: Item, A: Send + 'static> Shared<Q, A> {
             .and_then(|queue| queue.take_batch(self.max_size));
         if let (None, Some(sender)) = (&batch, sender) {
             let queue = queues.entry(peer.clone()).or_default();
+            queue.busy_senders -= 1;
             queue.idle_sender.get_or_insert_with(|| sender.clone());
         }
         drop(queues);
@@ -263,7 +267,7 @@ impl<Q: Item, A: Send + 'static> Shared<Q, A> {
         };
         if queue.waiting.is_empty() {
             queue.busy_since = None;
-            if queue.idle_sender.is_none() {
+            if queue.idle_sender.is_none() && queue.busy_senders == 0 {
                 queues.remove(peer);
             }
             return;
@@ -273,12 +277,29 @@ impl<Q: Item, A: Send + 'static> Shared<Q, A> {
             .take()
             .is_some_and(|idle| idle.send(()).is_ok())
         {
+            queue.busy_senders += 1;
             return;
         }
+        // A peer that hangs gets a further sender after each `max_wait`, for as long as clients add items.
+        let mut permit = None;
+        if queue.busy_senders > 0 {
+            permit = shares().helpers.take();
+            if permit.is_none() {
+                return;
+            }
+        }
+        queue.busy_senders += 1;
         drop(queues);
         let (shared, to) = (self.clone(), peer.clone());
         let thread = thread::Builder::new().name("sender".into());
-        if thread.spawn(move || shared.run_sender(&to)).is_err() {
+        let send = move || {
+            shared.run_sender(&to);
+            drop(permit);
+        };
+        if thread.spawn(send).is_err() {
+            if let Some(queue) = self.queues.lock().get_mut(peer) {
+                queue.busy_senders -= 1;
+            }
             // No thread could be started, so this thread makes the calls.
             self.make_calls(peer, None);
         }
@@ -334,7 +355,9 @@ impl<Q: Item, A: Send + 'static> Shared<Q, A> {
             return false;
         }
         match queues.get_mut(peer) {
-            Some(queue) if queue.busy_since.is_some() => queue.idle_sender = None,
+            Some(queue) if queue.busy_since.is_some() || queue.busy_senders > 0 => {
+                queue.idle_sender = None
+            }
             _ => _ = queues.remove(peer),
         }
         true

@@ -20,7 +20,7 @@ use crate::store::rebalance::ReadRoute;
 use crate::store::replica_reads::{Answer, ForwardedRead, Lookup, cut_to_reply};
 use crate::store::storage::Storage;
 use crate::store::writing::expiry::Expiry;
-use crate::sys::{Instant, thread};
+use crate::sys::{Instant, shares};
 
 /// The longest value that is copied for a caller who must not wait, in bytes.
 const MAX_QUICK_COPY: usize = 4096;
@@ -155,8 +155,9 @@ impl Fetcher {
             }
             // The full read can block, and this callback must not, so the read moves to a thread of its own. If
             // no thread can be started, `on_done` is dropped, which closes the client's connection.
-            let thread = thread::Builder::new().name("reader".into());
-            let _ = thread.spawn(move || on_done(fetcher.fetch_until(&owned_key, deadline)));
+            shares().spawn_for_call("reader", move || {
+                on_done(fetcher.fetch_until(&owned_key, deadline))
+            });
         });
         self.lookup.start_reads(vec![read], SendMode::MayBlock);
     }

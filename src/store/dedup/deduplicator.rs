@@ -31,7 +31,7 @@ use log::debug;
 
 use super::result_cache::{ResultCache, WriteStatus};
 use super::sums::Sums;
-use crate::base::parallel::parallel_map;
+use crate::base::parallel::parallel_map_for_client;
 use crate::base::refusal::RefusalKind;
 use crate::diststore::{self as wire, TStoreSyncClient};
 use crate::protocol::placement::{Key, ProcessId};
@@ -258,7 +258,7 @@ impl Deduplicator {
         };
         let wire_ids: Vec<_> = asked.iter().map(with_age).collect();
         let ids = asked.iter().map(|request| request.id);
-        let replies = parallel_map(&peers, PARALLEL, |peer| {
+        let replies = parallel_map_for_client(&peers, PARALLEL, |peer| {
             let reply = self
                 .peers
                 .call(peer, |client| client.recall_writes(wire_ids.clone()));

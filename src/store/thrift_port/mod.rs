@@ -80,6 +80,24 @@ impl BaseHandler for StoreHandler {
         service_chain(&["put"])
     }
 
+    fn member_methods(&self) -> Vec<String> {
+        service_chain(&[
+            "replicate",
+            "wait_until_finished",
+            "recall_writes",
+            "fetch_as_owner",
+            "confirm",
+            "report",
+            "rebalance_status",
+            "pull",
+            "pull_writes",
+            "deliver",
+            "finish_writes",
+            "clear_tombstones",
+            "evict",
+        ])
+    }
+
     fn fast_path(&self) -> Option<Arc<dyn FastPath>> {
         Some(Arc::new(FastCalls {
             fetcher: self.fetcher.clone(),
