@@ -4,6 +4,7 @@
 //! With `FAULTS_LONG=1` the machine sleeps for a minute. Wrong clocks are in `tests/store/clocks.rs`.
 
 use std::fs::{self, File, OpenOptions};
+use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -108,39 +109,87 @@ fn a_node_with_few_file_descriptors_accepts_fewer_connections_and_logs_how_many(
     drop(idle);
 }
 
-/// The id of a user who runs no other program, so that no other threads are counted.
-const UNUSED_USER: &str = "64321";
-
-/// A command that runs `storeserver` as a user who may have `count` threads. None if this user
-/// cannot run a program as another one.
-fn with_threads(count: usize) -> Option<Command> {
+/// Returns a command that runs `prlimit` as `user`, to set the limit on threads. Each test has a user who runs no
+/// other program, so that no other threads are counted.
+fn limit_threads(user: u32, limit: &str) -> Command {
     let mut command = Command::new("setpriv");
-    let user = [
-        format!("--reuid={UNUSED_USER}"),
-        format!("--regid={UNUSED_USER}"),
-    ];
-    command.args(user).arg("--clear-groups");
-    command.args([
-        "prlimit",
-        &format!("--nproc={count}"),
-        command_path("storeserver"),
-    ]);
-    let mut trial = Command::new("setpriv");
+    command.args([format!("--reuid={user}"), format!("--regid={user}")]);
+    command.args(["--clear-groups", "prlimit", &format!("--nproc={limit}")]);
+    command
+}
+
+/// Returns a command that runs our command `name` with a limit on threads, or None if this user cannot run a program
+/// as another one.
+fn with_threads(name: &str, user: u32, limit: &str) -> Option<Command> {
+    let mut command = limit_threads(user, limit);
+    command.arg(command_path(name));
+    let trial = limit_threads(user, "100")
+        .args([command_path(name), "--version"])
+        .output();
     trial
-        .arg(format!("--reuid={UNUSED_USER}"))
-        .args([command_path("storeserver"), "--version"]);
-    let can = trial.output().is_ok_and(|output| output.status.success());
-    can.then_some(command)
+        .is_ok_and(|output| output.status.success())
+        .then_some(command)
+}
+
+#[test]
+fn clients_on_every_port_leave_a_node_the_threads_to_admit_a_member() {
+    for (name, user) in [("storeserver", 64322), ("location", 64323)] {
+        let Some(mut command) = with_threads(name, user, "64:128") else {
+            return skip("this user cannot run a program as another one");
+        };
+        let [http, redis] = [(); 2].map(|()| format!("127.0.0.1:{}", free_port()));
+        command.args([
+            "--bootstrap",
+            "--bind",
+            "127.0.0.1",
+            "-p",
+            "0",
+            "--http",
+            &http,
+        ]);
+        let has_redis = name == "storeserver";
+        if has_redis {
+            command.args(["--redis", &redis]);
+        }
+        let mut node = NodeProcess::spawn_command(command, format!("{name} with few threads"));
+        node.wait_until_it_serves();
+        node.wait_for("`ulimit -u` leaves this node 128 threads");
+        let crowd_at =
+            |address: &str| Vec::from_iter((0..130).map(|_| TcpStream::connect(address).unwrap()));
+        let _idle = [crowd_at(node.at()), crowd_at(&http)];
+        if has_redis {
+            for mut client in &crowd_at(&redis) {
+                let mut reply = [0; 4];
+                client.write_all(b"KEYS *\r\n").unwrap();
+                client.read_exact(&mut reply).unwrap();
+                assert_eq!(&reply, b"*0\r\n");
+            }
+        }
+        let _member =
+            NodeProcess::start_exactly(name, &["--bind", "127.0.0.1", "-p", "0", "-h", node.at()]);
+        assert!(is_serving(&node.location));
+        assert!(!node.says("no thread could be started"));
+        let threads = fs::read_dir(format!("/proc/{}/task", node.id()))
+            .unwrap()
+            .count();
+        assert!(threads < 112, "{name} has {threads} threads");
+    }
 }
 
 #[test]
 fn a_node_without_threads_closes_connections_and_serves_calls_again_later() {
-    let Some(mut command) = with_threads(40) else {
+    const USER: u32 = 64321;
+    let Some(mut command) = with_threads("storeserver", USER, "1000") else {
         return skip("this user cannot run a program as another one");
     };
     command.args(["--bootstrap", "-p", "0"]);
     let mut node = NodeProcess::spawn_command(command, "storeserver with few threads".into());
     node.wait_until_it_serves();
+    // The node would have adapted to a limit that it had at its start.
+    let lowered = limit_threads(USER, "40")
+        .arg(format!("--pid={}", node.id()))
+        .status();
+    assert!(lowered.unwrap().success());
     let idle: Vec<TcpStream> = (0..100).map(|_| connect(&node)).collect();
     node.wait_for("no thread could be started");
     drop(idle);
@@ -148,7 +197,7 @@ fn a_node_without_threads_closes_connections_and_serves_calls_again_later() {
     assert!(server_stats(&node).unwrap().no_thread > Some(0));
     assert!(node.interrupt().success());
     // If not even its own threads can be started, it ends and logs why.
-    let mut command = with_threads(1).unwrap();
+    let mut command = with_threads("storeserver", USER, "1").unwrap();
     let output = command.args(["--bootstrap", "-p", "0"]).output().unwrap();
     let stderr = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(4), "{stderr}");

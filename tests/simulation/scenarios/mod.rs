@@ -11,6 +11,7 @@ mod directories;
 mod disks;
 mod evictions;
 mod exits;
+mod few_threads;
 mod files;
 mod forwarded_ports;
 mod founding;
