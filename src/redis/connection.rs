@@ -224,8 +224,8 @@ impl Connection {
         Ok(event)
     }
 
-    /// Lets the next transaction run although a `WATCH` has failed, unless the client has sent more before it could
-    /// know. Otherwise it gets the error first, and a pool may then give the connection to somebody else.
+    /// Forgets a failed `WATCH` if the client has sent nothing after it. Such a client sees the error before it begins
+    /// a transaction. A pool may then give the connection to another user, whose transaction must not be aborted.
     fn forget_failed_watch(&mut self) -> Result<(), Closing> {
         if self.input.len() == 0 {
             self.stream.look_again();

@@ -26,6 +26,7 @@ def plain(*ports):
     assert one.pipeline(transaction=False).incr("a").incrbyfloat("b", 0.1).execute() == [1, 0.1]
     assert sorted(other.scan_iter("[ab]")) == [b"a", b"b"]
     assert other.info()["loading"] == 0 and other.info()["db0"]["keys"] == other.dbsize() == 4
+    assert one.info("keyspace")["db0"]["keys"] == 4
     assert one.config_get("databases") == {"databases": "16"}
     assert one.command()["get"]["arity"] == 2
     with one.pipeline() as transaction:

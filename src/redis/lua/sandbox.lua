@@ -1,4 +1,4 @@
--- Builds the read-only globals of scripts, and guards those of Lua's functions that could escape the limits.
+-- Builds the read-only globals of scripts, and guards the Lua functions that could escape the limits.
 --
 -- The globals of this file are the original functions. Scripts see only what is put into `public`. Lua code is
 -- subject to the hook, so a loop in this file needs no limit of its own.
