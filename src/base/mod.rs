@@ -1,6 +1,7 @@
 //! What all layers need: addresses, errors, and small helpers for threads, retries and messages.
 
 pub(crate) mod batches;
+pub(crate) mod budget;
 pub(crate) mod collector;
 pub mod error;
 pub mod location;
