@@ -43,6 +43,7 @@
 //! | `peer_wire` | Encodes and decodes the messages that only nodes exchange. |
 //! | `rebalance` | Decides the steps from one placement to the next, without making calls or starting threads. |
 //! | `table`, `replicated_write` | Define the in-memory table, and a write on its way to the replicas. |
+//! | `work_memory` | Limits the memory for the requests of clients. |
 
 // A thread that needs several locks takes them in this order:
 //
@@ -94,6 +95,7 @@ pub mod table;
 mod threads;
 pub(crate) mod thrift_port;
 mod watching;
+pub(crate) mod work_memory;
 #[doc(hidden)]
 pub mod writing;
 
@@ -108,6 +110,7 @@ pub use {
     crate::protocol::versions::{Entry, Value},
     durable::{directory::Directory, engine::SyncMode},
     eviction::CacheKeys,
+    work_memory::WorkMemory,
 };
 
 /// Serves a store over Thrift.

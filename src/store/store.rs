@@ -30,6 +30,7 @@ use super::replication::receiver::ReplicaReceiver;
 use super::restart::Restart;
 use super::storage::Storage;
 use super::watching::Watches;
+use super::work_memory::WorkMemory;
 use super::writing::expiry::Expiry;
 use super::writing::inbox::Inbox;
 use super::writing::oneway_puts::OnewayPuts;
@@ -81,6 +82,7 @@ pub struct Store {
     pub(super) clearance: Arc<Clearance>,
     pub(super) sweeper: Sweeper,
     pub(super) restart: Restart,
+    pub(super) work_memory: Arc<WorkMemory>,
 }
 
 impl Store {
@@ -117,6 +119,7 @@ impl Store {
         let clearance = Clearance::new(&view, &peers, &storage, &receiver);
         Store {
             evictor: Evictor::new(&view, &peers, &storage, &dedup, &primary),
+            work_memory: Arc::new(WorkMemory::beside(storage.limits.memory)),
             oneway: OnewayPuts::new(&view, &storage, &legacy, &lookup, &primary, &writer),
             watches: Watches::new(&view, &peers, &storage, &guard, &fetcher),
             scanner: Scanner::new(&view, &storage, &throttle, &guard, &lookup, &expiry),
@@ -160,6 +163,28 @@ impl Store {
     /// same keys on all nodes, before they join.
     pub fn declare_cache(&mut self, keys: CacheKeys) {
         self.evictor.declare(keys);
+    }
+
+    /// Limits the memory for the requests that the node is working on. The default is 320 MiB plus an eighth of
+    /// [`StoreLimits::memory`], or no limit if that is unlimited.
+    ///
+    /// # Errors
+    /// Returns [`Error::Usage`] if the longest value could not be written within the limit.
+    pub fn limit_work_memory(&mut self, bytes: usize) -> Result<(), Error> {
+        let max_value = self.storage.limits.value;
+        let least = WorkMemory::least_limit(max_value);
+        if bytes < least {
+            return Err(Error::Usage(format!(
+                "--max-work-memory must be at least {least} while --max-value is {max_value}"
+            )));
+        }
+        self.work_memory = Arc::new(WorkMemory::new(Some(bytes)));
+        Ok(())
+    }
+
+    /// Returns the memory for the requests that the node is working on.
+    pub fn work_memory(&self) -> &WorkMemory {
+        &self.work_memory
     }
 
     /// Makes the store persist its entries in `directory`, and recovers the entries that are already there.

@@ -1,0 +1,61 @@
+//! `WorkMemory`: the memory that a node allows for the requests of its clients, on both ports.
+//!
+//! It has three shares, because three kinds of work must not wait for each other. The calls that only nodes make, such
+//! as replication and gossip, are not charged.
+
+use std::sync::Arc;
+
+use crate::base::budget::Budget;
+use crate::protocol::limits::MAX_VALUE;
+
+/// The copies of a value that exist at once while it is written: the value itself, the stored value with its expiry,
+/// the argument of the call to a replica, and the encoded message.
+pub(crate) const WRITE_COPIES: usize = 4;
+
+/// Even with short values, scripts and full batches of writes need about this many bytes.
+const MIN_LIMIT: usize = 64 * 1024 * 1024;
+
+/// The memory that a node allows for the requests that it is working on.
+pub struct WorkMemory {
+    limit: Option<usize>,
+    /// For the requests that this node routes, and their replies.
+    pub(crate) requests: Arc<Budget>,
+    /// For the writes that are sent to this node as their primary. If they shared a budget with the requests, two
+    /// nodes that forward writes to each other could each hold the memory that the other is waiting for.
+    pub(crate) primary: Arc<Budget>,
+    /// For subscriptions and their messages, which can be kept for any time and cannot wait.
+    pub(crate) subscribers: Arc<Budget>,
+}
+
+impl WorkMemory {
+    pub(crate) fn new(limit: Option<usize>) -> WorkMemory {
+        let tenths = |count| Budget::new(limit.unwrap_or(usize::MAX) / 10 * count);
+        WorkMemory {
+            limit,
+            requests: tenths(6),
+            primary: tenths(3),
+            subscribers: tenths(1),
+        }
+    }
+
+    /// Returns the default for a node whose keys and values may take `max_memory`, which is `usize::MAX` for no limit.
+    pub(crate) fn beside(max_memory: usize) -> WorkMemory {
+        let limit = WorkMemory::least_limit(MAX_VALUE) + max_memory / 8;
+        WorkMemory::new((max_memory != usize::MAX).then_some(limit))
+    }
+
+    /// Returns the lowest limit at which each share has room for a value of this length and its copies.
+    pub(crate) fn least_limit(max_value: usize) -> usize {
+        MIN_LIMIT.max(20 * max_value)
+    }
+
+    /// Returns the bytes that are reserved at the moment.
+    pub fn used(&self) -> usize {
+        self.requests.used() + self.primary.used() + self.subscribers.used()
+    }
+
+    /// Returns the limit in bytes, if there is one.
+    pub fn limit(&self) -> Option<usize> {
+        self.limit
+    }
+}
