@@ -130,6 +130,13 @@ struct Options {
     #[arg(long, value_name = "PREFIX", requires = "cache", help_heading = "Limits", value_parser = cache_prefix)]
     never_evict: Vec<String>,
 
+    /// Memory for requests in progress [default: 320 MiB plus an eighth of --max-memory, or no limit without it]
+    ///
+    /// Large requests wait while this memory is in use, and a request that could never fit is refused. The limit
+    /// must be at least 20 times --max-value, and at least 64 MiB.
+    #[arg(long, value_name = "BYTES", help_heading = "Limits")]
+    max_work_memory: Option<usize>,
+
     /// Delay before each page of keys is copied to another node (for tests)
     #[cfg(feature = "testing")]
     #[arg(long, value_name = "MILLIS", default_value_t = 0, hide = true)]
@@ -252,6 +259,10 @@ fn run(
     let limits = limits.within(options.node.limits.max_message());
     let mut store = Store::new(node.clone(), options.replicas.map(usize::from), limits);
     store.declare_cache(options.cache_keys()?);
+
+    if let Some(bytes) = options.max_work_memory {
+        store.limit_work_memory(bytes)?;
+    }
     if let Some(choice) = &options.on_split {
         store.require_stop_on_split(choice == "stop");
     }
