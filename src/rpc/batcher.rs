@@ -96,7 +96,8 @@ impl<Q: Item, A: Send + 'static> Batcher<Q, A> {
         Batcher::of(MAX_WAIT, max_size, call)
     }
 
-    fn of(
+    /// Works like [`new`](Batcher::new), but a further call to a peer starts only once a call has taken `max_wait`.
+    pub(crate) fn of(
         max_wait: Duration,
         max_size: usize,
         call: impl Fn(&Location, &[Q], &dyn Fn()) -> Vec<A> + Send + Sync + 'static,

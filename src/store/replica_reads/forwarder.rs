@@ -2,12 +2,16 @@
 //!
 //! Reads that are meant for the same replica travel together in one `fetch_as_owner` call. A reply has a size
 //! limit, so the replica may answer only the first keys of a call. The remaining keys are then sent again.
+//!
+//! A further call normally starts as soon as a call is slow. But a call with a large value is always slow, and holds
+//! the value in memory at both nodes before its reader can reserve any. Such calls therefore take turns.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use log::debug;
 
+use super::MAX_REPLY;
 use crate::base::error::Error;
 use crate::base::location::Location;
 use crate::diststore::TStoreSyncClient;
@@ -17,6 +21,7 @@ use crate::protocol::versions::Entry;
 use crate::protocol::wire::from_read_result;
 use crate::rpc::batcher::{Batcher, Item, Recipient, SendMode};
 use crate::rpc::pool::Pool;
+use crate::sys::{Instant, Mutex};
 
 /// The maximum size of the keys in one call, in bytes, including [`OVERHEAD`] for each key.
 const MAX_BATCH: usize = 64 * 1024;
@@ -26,9 +31,21 @@ const MAX_BATCH: usize = 64 * 1024;
 /// accept.
 const OVERHEAD: usize = 4;
 
+/// Calls that take turns overlap only after this long.
+const TURN: Duration = Duration::from_millis(400);
+
+/// New reads take turns for this long after a value has arrived that fills a reply by itself.
+const CAUTION: Duration = Duration::from_secs(1);
+
 /// Reads keys from replicas on other nodes. Shared between threads.
 pub(crate) struct ReadForwarder {
     calls: Batcher<ReadRequest, ReadReply>,
+    /// Replaces `calls` while large values are arriving.
+    cautious_calls: Batcher<ReadRequest, ReadReply>,
+    /// For repeated reads. They have their own queue, so that new reads do not wait for all of them.
+    repeats: Batcher<ReadRequest, ReadReply>,
+    /// When the last large value arrived. The lock is held only to read or set it.
+    last_large: Arc<Mutex<Option<Instant>>>,
 }
 
 /// A read that is ready to be started.
@@ -71,15 +88,31 @@ pub(crate) enum ReadReply {
 impl ReadForwarder {
     /// Creates a forwarder that calls replicas through `pool` and reports unreachable replicas to `node`.
     pub fn new(node: Node, pool: Arc<Pool<SplitStoreClient>>) -> ReadForwarder {
-        let call =
-            move |replica: &Location, requests: &[ReadRequest], on_sent: &dyn Fn()| match pool
-                .call(replica, |client| fetch_batch(client, requests, on_sent))
+        let last_large = Arc::new(Mutex::new(None));
+        let arrival = last_large.clone();
+        let call = move |replica: &Location, requests: &[ReadRequest], on_sent: &dyn Fn()| {
+            let replies = pool.call(replica, |client| fetch_batch(client, requests, on_sent));
+            let replies = replies.unwrap_or_else(|e| on_failed_call(&node, replica, requests, &e));
+            if let Some(ReadReply::Held(Some(entry))) = replies.first()
+                && entry.value_len() > MAX_REPLY
             {
-                Ok(replies) => replies,
-                Err(e) => on_failed_call(&node, replica, requests, &e),
-            };
+                *arrival.lock() = Some(Instant::now());
+            }
+            replies
+        };
+        let in_turns = || Batcher::of(TURN, MAX_BATCH, call.clone()).for_node(Duration::ZERO);
         ReadForwarder {
+            cautious_calls: in_turns(),
+            repeats: in_turns(),
             calls: Batcher::new(MAX_BATCH, call).for_node(Duration::ZERO),
+            last_large,
+        }
+    }
+
+    fn for_new_reads(&self) -> &Batcher<ReadRequest, ReadReply> {
+        match *self.last_large.lock() {
+            Some(arrival) if arrival.elapsed() < CAUTION => &self.cautious_calls,
+            _ => &self.calls,
         }
     }
 
@@ -89,12 +122,15 @@ impl ReadForwarder {
     /// If a replica cannot be reached, its replies are `ReadReply::Unreachable`. If it refuses a read, or the
     /// call fails in any other way, the reply is None.
     pub fn read(&self, requests: Vec<(Location, ReadRequest)>) -> Vec<Option<ReadReply>> {
-        self.calls.call(requests)
+        if requests.iter().all(|(_, request)| request.is_repeated) {
+            return self.repeats.call(requests);
+        }
+        self.for_new_reads().call(requests)
     }
 
     /// Starts reads. As with [`read`](ReadForwarder::read), a reply can be None.
     pub fn start(&self, reads: Vec<ForwardedRead>, mode: SendMode) {
-        self.calls.start(reads.into_iter(), mode);
+        self.for_new_reads().start(reads.into_iter(), mode);
     }
 
     /// Returns the read that passes the reply to `on_reply`, which must not block.
@@ -104,7 +140,7 @@ impl ReadForwarder {
         request: ReadRequest,
         on_reply: impl FnOnce(Option<ReadReply>) + Send + 'static,
     ) -> ForwardedRead {
-        let (calls, target) = (self.calls.clone(), replica.clone());
+        let (calls, target) = (self.repeats.clone(), replica.clone());
         let repeated = ReadRequest {
             key: request.key.clone(),
             is_repeated: true,
