@@ -17,12 +17,18 @@ use std::io::{self, Write};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use thrift::protocol::{TInputProtocol, TMessageType};
+use thrift::protocol::{
+    TFieldIdentifier, TInputProtocol, TMessageIdentifier, TMessageType, TOutputProtocol,
+    TSerializable, TType,
+};
 use thrift::server::{TProcessor, handle_process_result};
 use thrift::{ProtocolError, ProtocolErrorKind};
 
 use self::arguments::Arguments;
 use crate::base::error::message;
+use crate::base::refusal::StoreError;
+use crate::diststore::Refused;
+use crate::rpc::call_memory::{self, Tariff};
 use crate::rpc::message::other_protocol::{self, MAX_METHOD_NAME};
 use crate::rpc::message::{Input, Output, protocols};
 use crate::rpc::responder::{DeferredReplies, Responder};
@@ -48,6 +54,12 @@ pub trait FastPath: Send + Sync {
         reply: &mut Vec<u8>,
         defer: &mut dyn FnMut() -> Option<Responder>,
     ) -> Option<usize>;
+
+    /// Returns how a call of `method` is charged for its memory if it goes to the generated processor.
+    #[doc(hidden)]
+    fn tariff(&self, _method: &str) -> Option<Tariff<'_>> {
+        None
+    }
 }
 
 /// Tells a server which methods need special treatment.
@@ -111,6 +123,9 @@ impl Protocol for Thrift {
                 Some(handled) => handled,
                 None => self.dispatch(&mut input, &mut output, is_trusted),
             };
+            if call_memory::take().is_some() {
+                output.transport.shrink();
+            }
             let exception = check_handled(handled, &input, &output)?;
             times.stop(exception.is_some(), output.transport.is_refusal());
             if let Some(exception) = exception {
@@ -170,17 +185,38 @@ impl Thrift {
         let is_oneway =
             header.message_type == TMessageType::OneWay || oneway.contains(&header.name);
         output.transport.suppress_reply(is_oneway);
-        let refused = (!is_trusted && local.contains(&header.name)).then(|| header.clone());
-        let mut arguments = Arguments::new(input, header);
-        if let Some(header) = refused {
+        let fast_path = self.methods.fast_path.as_ref();
+        let tariff = fast_path.and_then(|fast_path| fast_path.tariff(&header.name));
+        let mut arguments = Arguments::new(input, header.clone(), tariff);
+        if !is_trusted && local.contains(&header.name) {
             let allowed = "is only accepted from the node's own machine or over TLS";
             let why = format!("refused {}(): this method {allowed}", header.name);
             handle_process_result(&header, Err(why.into()), output)?;
         } else {
             self.processor.process(&mut arguments, output)?;
         }
-        arguments.skip_rest()
+        let refusal = arguments.refusal;
+        arguments.skip_rest()?;
+        refusal.map_or(Ok(()), |shortage| refuse(header, shortage.into(), output))
     }
+}
+
+/// Answers a call with the exception `Refused`.
+fn refuse(
+    mut header: TMessageIdentifier,
+    error: StoreError,
+    output: &mut Output,
+) -> thrift::Result<()> {
+    header.message_type = TMessageType::Reply;
+    output.write_message_begin(&header)?;
+    output.write_field_begin(&TFieldIdentifier::new("refused", TType::Struct, 1))?;
+    let refused = Refused {
+        kind: error.kind().to_wire(),
+        reason: Some(error.into()),
+    };
+    refused.write_to_out_protocol(output)?;
+    output.write_field_stop()?;
+    output.flush()
 }
 
 /// Answers a peer that speaks another protocol in that protocol, if it can be answered.

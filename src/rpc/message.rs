@@ -72,7 +72,9 @@ pub(super) fn protocols(
     max_list: Option<usize>,
 ) -> (Input, Output) {
     let sent = Arc::new(AtomicBool::new(false));
+    let is_abandoned = Arc::new(AtomicBool::new(false));
     let reader = MessageReader {
+        is_abandoned: is_abandoned.clone(),
         reader: BufReader::with_capacity(BUFFER_SIZE, stream.clone()),
         sent: sent.clone(),
         message_timeout,
@@ -87,6 +89,7 @@ pub(super) fn protocols(
     let writer = MessageWriter {
         stream,
         sent,
+        is_abandoned,
         message_timeout,
         message: Vec::new(),
         suppressed: false,
@@ -104,6 +107,8 @@ pub struct MessageReader {
     reader: BufReader<Stream>,
     /// True if a message was sent since the last read, so that the next byte starts a new message.
     sent: Arc<AtomicBool>,
+    /// Tells the writer to discard its next message.
+    is_abandoned: Arc<AtomicBool>,
     message_timeout: Duration,
     max_message: usize,
     /// True on the server side, where the socket's timeout may be shorter than the message timeout and
@@ -155,6 +160,16 @@ impl MessageReader {
     pub(crate) fn buffered(&self) -> &[u8] {
         let bytes = self.reader.buffer();
         &bytes[..bytes.len().min(self.max_message)]
+    }
+
+    /// Gives the message more time, because the server has kept it waiting for this long.
+    pub(super) fn postpone(&mut self, waited: Duration) {
+        self.deadline = self.deadline.map(|deadline| deadline + waited);
+    }
+
+    /// Discards the exception with which generated code will answer this call, so that the server can send a refusal.
+    pub(super) fn abandon(&self) {
+        self.is_abandoned.store(true, Relaxed);
     }
 
     /// Skips buffered bytes.
@@ -267,6 +282,7 @@ impl Read for MessageReader {
 pub struct MessageWriter {
     stream: Stream,
     sent: Arc<AtomicBool>,
+    is_abandoned: Arc<AtomicBool>,
     message_timeout: Duration,
     message: Vec<u8>,
     /// Discard messages instead of sending them.
@@ -284,6 +300,11 @@ impl MessageWriter {
         self.suppressed = suppressed;
         self.exception = None;
         self.is_refusal = false;
+    }
+
+    /// Frees most of the buffer, which an idle connection would otherwise keep.
+    pub(super) fn shrink(&mut self) {
+        self.message.shrink_to(BUFFER_SIZE);
     }
 
     /// The message that is being collected.
@@ -310,6 +331,9 @@ impl Write for MessageWriter {
     }
 
     fn flush(&mut self) -> io::Result<()> {
+        if self.is_abandoned.swap(false, Relaxed) {
+            self.message.clear();
+        }
         // Generated code flushes an exception twice.
         if self.message.is_empty() {
             return Ok(());

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use crate::base::budget::Reservation;
 use crate::rpc::method_times::CallTime;
 use crate::rpc::server_state::Usage;
 use crate::rpc::stream::Stream;
@@ -83,7 +84,17 @@ impl Drop for DeferredReplies {
 impl Responder {
     /// Sends `message`, which must be a complete reply. Set `is_refusal` if the reply is an exception
     /// that the interface declares, so that the call is counted as failed. Never blocks.
-    pub fn reply(mut self, message: &[u8], is_refusal: bool) {
+    pub fn reply(self, message: &[u8], is_refusal: bool) {
+        self.reply_within(None, message, is_refusal);
+    }
+
+    /// Works like [`reply`](Responder::reply), and keeps `memory` reserved until the message has been sent.
+    pub(crate) fn reply_within(
+        mut self,
+        memory: Option<Reservation>,
+        message: &[u8],
+        is_refusal: bool,
+    ) {
         self.time.stop(is_refusal);
         let Some(call) = self.call.take() else {
             return;
@@ -95,7 +106,7 @@ impl Responder {
             && sent < message.len()
         {
             drop(is_open);
-            return call.send_rest(message[sent..].to_vec());
+            return call.send_rest(message[sent..].to_vec(), memory);
         }
         call.end(&mut is_open, sent.is_ok());
     }
@@ -111,10 +122,11 @@ impl Drop for Responder {
 
 impl Deferred {
     /// Sends the rest of a reply as fast as the peer reads it.
-    fn send_rest(self: Arc<Self>, rest: Vec<u8>) {
+    fn send_rest(self: Arc<Self>, rest: Vec<u8>, memory: Option<Reservation>) {
         let call = self.clone();
         let send = move || {
             let is_sent = call.stream.write_all(&rest, call.timeout).is_ok();
+            drop((rest, memory));
             call.end(&mut call.is_open.lock(), is_sent);
         };
         if !shares().spawn_for_call("responder", send) {

@@ -5,6 +5,11 @@
 //! error for such a value before reading any of it. The value is not silently skipped, because a write
 //! without a value would delete the key. `Arguments` also tracks which parts of the call are unread, so
 //! that they can be skipped after an error and the connection stays usable.
+//!
+//! If the call has a tariff, each string and list waits for its memory before it is read.
+
+use std::io::{self, Read};
+use std::mem;
 
 use thrift::protocol::{
     TFieldIdentifier, TInputProtocol, TListIdentifier, TMapIdentifier, TMessageIdentifier,
@@ -12,7 +17,9 @@ use thrift::protocol::{
 };
 use thrift::{ProtocolError, ProtocolErrorKind};
 
-use crate::rpc::message::{Input, MAX_LIST};
+use crate::base::budget::Shortage;
+use crate::rpc::call_memory::{ELEMENT, Meter, Tariff};
+use crate::rpc::message::{Input, MAX_LIST, MAX_STRING};
 
 /// A struct or container that is being read.
 struct Open {
@@ -34,11 +41,18 @@ pub(super) struct Arguments<'a> {
     open: Vec<Open>,
     /// True if a value could not be read completely, so that the following bytes cannot be interpreted.
     is_lost: bool,
+    meter: Option<Meter<'a>>,
+    /// Set if the handler was not called for lack of memory, and the server has yet to send the refusal.
+    pub refusal: Option<Shortage>,
 }
 
-impl Arguments<'_> {
+impl<'a> Arguments<'a> {
     /// The arguments that follow `header` in `input`.
-    pub fn new(input: &mut Input, header: TMessageIdentifier) -> Arguments<'_> {
+    pub fn new(
+        input: &'a mut Input,
+        header: TMessageIdentifier,
+        tariff: Option<Tariff<'a>>,
+    ) -> Arguments<'a> {
         Arguments {
             input,
             header: Some(header),
@@ -48,6 +62,8 @@ impl Arguments<'_> {
                 left: 1,
             }],
             is_lost: false,
+            meter: tariff.map(Meter::new),
+            refusal: None,
         }
     }
 
@@ -98,6 +114,41 @@ impl Arguments<'_> {
         read(self.input).inspect_err(|_| self.is_lost = true)
     }
 
+    /// Reserves memory if the call has a tariff. Blocks until there is room.
+    fn reserve(
+        &mut self,
+        reserve: impl FnOnce(&mut Meter<'a>) -> Result<(), Shortage>,
+    ) -> thrift::Result<()> {
+        let Some(meter) = &mut self.meter else {
+            return Ok(());
+        };
+        let reserved = reserve(meter);
+        self.input.transport.postpone(mem::take(&mut meter.waited));
+        reserved.map_err(|shortage| {
+            if meter.tariff.can_refuse {
+                self.input.transport.abandon();
+                self.refusal = Some(shortage);
+            }
+            shortage.to_string().into()
+        })
+    }
+
+    /// Reads a string once there is memory for it. Skips the string if there is none.
+    fn read_metered_bytes(&mut self) -> thrift::Result<Vec<u8>> {
+        let length = self.value(TType::String, read_length)?;
+        let skip = |input: &mut Input| {
+            let mut string = (&mut input.transport).take(length as u64);
+            Ok(io::copy(&mut string, &mut io::sink())?)
+        };
+        if let Err(error) = self.reserve(|meter| meter.add(1, length)) {
+            self.head(skip)?;
+            return Err(error);
+        }
+        let mut bytes = vec![0; length];
+        self.head(|input| Ok(input.transport.read_exact(&mut bytes)?))?;
+        Ok(bytes)
+    }
+
     /// Begins a container of `size` elements, each of which consists of `values` values.
     fn begin(&mut self, types: [TType; 2], size: i32, values: usize) -> thrift::Result<()> {
         let size = size as usize;
@@ -107,7 +158,7 @@ impl Arguments<'_> {
             left: size * values,
         });
         if size <= MAX_LIST {
-            return Ok(());
+            return self.reserve(|meter| meter.add(size, ELEMENT));
         }
         Err(invalid(format!(
             "a list has {size} elements, but at most {MAX_LIST} are accepted"
@@ -146,7 +197,6 @@ macro_rules! ends {
 impl TInputProtocol for Arguments<'_> {
     values! {
         read_bool: Bool, bool;
-        read_bytes: String, Vec<u8>;
         skip_binary: String, ();
         read_i8: I08, i8;
         read_i16: I16, i16;
@@ -156,11 +206,28 @@ impl TInputProtocol for Arguments<'_> {
         read_uuid: Uuid, uuid::Uuid;
     }
     heads! { read_message_end: (); read_field_end: (); read_byte: u8; }
-    ends! { read_struct_end read_list_end read_set_end read_map_end }
+    ends! { read_list_end read_set_end read_map_end }
 
     fn read_message_begin(&mut self) -> thrift::Result<TMessageIdentifier> {
         let again = || invalid("the message header has already been read".into());
         self.header.take().ok_or_else(again)
+    }
+
+    fn read_bytes(&mut self) -> thrift::Result<Vec<u8>> {
+        if self.meter.is_some() {
+            return self.read_metered_bytes();
+        }
+        self.value(TType::String, |input| input.read_bytes())
+    }
+
+    fn read_struct_end(&mut self) -> thrift::Result<()> {
+        self.open.pop();
+        self.head(|input| input.read_struct_end())?;
+        // The handler runs once the outermost struct has ended.
+        if self.open.len() == 1 {
+            self.reserve(Meter::finish)?;
+        }
+        Ok(())
     }
 
     fn read_string(&mut self) -> thrift::Result<String> {
@@ -217,6 +284,18 @@ impl TInputProtocol for Arguments<'_> {
 fn read_field_header(input: &mut Input) -> thrift::Result<(TType, Option<i16>)> {
     let field = input.read_field_begin()?;
     Ok((field.field_type, field.id))
+}
+
+/// Reads the length of a string, and checks it as the Thrift crate does.
+fn read_length(input: &mut Input) -> thrift::Result<usize> {
+    let announced = input.read_i32()?;
+    let kind = match usize::try_from(announced) {
+        Ok(length @ ..=MAX_STRING) => return Ok(length),
+        Ok(_) => ProtocolErrorKind::SizeLimit,
+        Err(_) => ProtocolErrorKind::NegativeSize,
+    };
+    let message = format!("a string has {announced} bytes, but 0 to {MAX_STRING} are accepted");
+    Err(ProtocolError::new(kind, message).into())
 }
 
 fn invalid(message: String) -> thrift::Error {
