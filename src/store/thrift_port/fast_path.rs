@@ -12,6 +12,7 @@
 //! A custom reader for the rest of the Thrift protocol made no measurable difference.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use log::debug;
 
@@ -19,24 +20,31 @@ use super::codec::{
     FETCH_AS_OWNER, increment_reply, put_fetch_as_owner_reply, put_fetched, put_refused,
     put_reply_header, split_fetch, split_fetch_as_owner, split_increment, split_write, write_reply,
 };
-use crate::base::refusal::RefusalKind;
-use crate::protocol::placement::Key;
+use super::tariffs;
+use crate::base::budget::{Budget, Reservation, UNIT, Use};
+use crate::base::refusal::{RefusalKind, StoreError};
+use crate::protocol::placement::{Key, KeyBytes, ProcessId};
 use crate::protocol::request::{Executed, Terms};
 use crate::protocol::types::{call_deadline, ttl_of};
-use crate::protocol::versions::Value;
+use crate::protocol::versions::{Entry, Value};
 use crate::protocol::wire::NOT_AN_OWNER;
+use crate::rpc::batcher::SendMode;
+use crate::rpc::call_memory::{self, Tariff};
 use crate::rpc::dispatch::FastPath;
 use crate::rpc::responder::Responder;
 use crate::store::client_reads::fetch::Fetcher;
 use crate::store::rebalance::ReadRoute;
 use crate::store::replica_reads::Lookup;
+use crate::store::work_memory::WorkMemory;
 use crate::store::writing::writer::{Writer, Written};
+use crate::sys::{Instant, thread};
 
 /// The components that serve the fast-path calls.
 pub(super) struct FastCalls {
     pub fetcher: Arc<Fetcher>,
     pub lookup: Arc<Lookup>,
     pub writer: Arc<Writer>,
+    pub memory: Arc<WorkMemory>,
 }
 
 impl FastPath for FastCalls {
@@ -51,6 +59,38 @@ impl FastPath for FastCalls {
             .or_else(|| self.try_write(call, defer))
             .or_else(|| self.try_increment(call, defer))
     }
+
+    fn tariff(&self, method: &str) -> Option<Tariff<'_>> {
+        tariffs::of_method(&self.memory, method)
+    }
+}
+
+type Fetched = Result<Option<Entry>, StoreError>;
+
+/// Reads a key once this thread's call has memory for the reply. Blocks.
+pub(super) fn fetch_within(
+    budget: &Arc<Budget>,
+    fetcher: &Fetcher,
+    key: &[u8],
+    deadline: Instant,
+) -> Fetched {
+    // A read that is repeated after a wait gets as much time as the first.
+    let timeout = deadline.saturating_duration_since(Instant::now());
+    let read = || fetcher.fetch_until(key, Instant::now() + timeout);
+    tariffs::ordinary(budget).read_within(read, tariffs::of_entry)
+}
+
+fn send_fetched(
+    responder: Responder,
+    sequence: [u8; 4],
+    held: Fetched,
+    memory: Option<Reservation>,
+) {
+    let (mut reply, is_refusal) = (Vec::with_capacity(256), held.is_err());
+    put_fetched(sequence, &held, &mut reply);
+    // The responder may make another copy.
+    drop(held);
+    responder.reply_within(memory, &reply, is_refusal);
 }
 
 impl FastCalls {
@@ -67,22 +107,45 @@ impl FastCalls {
         let route = self.fetcher.direct_route(placed);
         if route == ReadRoute::Local
             && let Some(entry) = self.fetcher.lasting_entry(placed)
+            && entry.value_len() < UNIT
         {
             put_fetched(sequence, &Ok(Some(entry)), reply);
         } else if let ReadRoute::Remote(placement_id, owner) = route
             && let Some(responder) = defer()
         {
-            let owner = (placement_id, owner);
-            self.fetcher.start_fetch(placed, owner, move |held| {
-                let mut reply = Vec::with_capacity(256);
-                put_fetched(sequence, &held, &mut reply);
-                responder.reply(&reply, held.is_err());
-            });
+            self.forward_fetch(placed, (placement_id, owner), sequence, responder);
         } else {
-            let held = self.fetcher.fetch_until(key, call_deadline());
+            let held = fetch_within(&self.memory.requests, &self.fetcher, key, call_deadline());
             put_fetched(sequence, &held, reply);
         }
         Some(length)
+    }
+
+    /// Forwards a read to a replica in the placement with this id. Blocks for at most one call.
+    fn forward_fetch(
+        &self,
+        key: Key<'_>,
+        route: (u64, ProcessId),
+        sequence: [u8; 4],
+        responder: Responder,
+    ) {
+        let (fetcher, budget) = (self.fetcher.clone(), self.memory.requests.clone());
+        let (owned_key, deadline) = (KeyBytes::from_slice(key.bytes), call_deadline());
+        let read = self.fetcher.prepare_fetch(key, route, move |answer| {
+            if let Some(entry) = answer {
+                let mut memory = budget.open(Duration::ZERO);
+                if memory.try_cover(tariffs::of_entry(&entry), Use::Step) {
+                    return send_fetched(responder, sequence, Ok(entry), Some(memory));
+                }
+            }
+            // The full read can block, and this callback must not, so the read moves to a thread of its own. If
+            // no thread can be started, the responder is dropped, which closes the client's connection.
+            let _ = thread::Builder::new().name("reader".into()).spawn(move || {
+                let held = fetch_within(&budget, &fetcher, &owned_key, deadline);
+                send_fetched(responder, sequence, held, call_memory::take());
+            });
+        });
+        self.lookup.start_reads(vec![read], SendMode::MayBlock);
     }
 
     fn try_fetch_as_owner(&self, call: &[u8], reply: &mut Vec<u8>) -> Option<usize> {

@@ -5,6 +5,8 @@ mod codec;
 mod fast_path;
 mod methods;
 mod monitoring;
+mod tariffs;
+
 use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
@@ -103,6 +105,7 @@ impl BaseHandler for StoreHandler {
             fetcher: self.fetcher.clone(),
             lookup: self.lookup.clone(),
             writer: self.writer.clone(),
+            memory: self.work_memory.clone(),
         }))
     }
 
