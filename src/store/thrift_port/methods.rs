@@ -5,7 +5,9 @@ use std::time::Duration;
 use log::debug;
 
 use super::StoreHandler;
+use super::fast_path::fetch_within;
 use super::monitoring::node_stats;
+use super::tariffs::{self, REPLY_COPIES};
 use crate::diststore::{self as wire, StoreSyncHandler};
 use crate::protocol::lifetime::Lifetime;
 use crate::protocol::placement::{Key, ProcessId};
@@ -14,6 +16,7 @@ use crate::protocol::types::{call_deadline, ttl_of};
 use crate::protocol::wire::{
     NOT_AN_OWNER, from_update, invalid, members, refused, to_read_result, to_requests,
 };
+use crate::rpc::call_memory::Tariff;
 use crate::store::rebalance::Pull;
 use crate::store::storage::key_log::Place;
 use crate::store::writing::turns::Turn;
@@ -28,6 +31,10 @@ const COMMIT_TIMEOUT: Duration = Duration::from_millis(500);
 const LEGACY_GET_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 impl StoreHandler {
+    fn tariff(&self) -> Tariff<'_> {
+        tariffs::ordinary(&self.work_memory.requests)
+    }
+
     /// Decodes incoming writes and sets their deadlines.
     fn requests(&self, writes: Vec<wire::Write>) -> thrift::Result<Vec<WriteRequest>> {
         to_requests(writes, call_deadline(), self.view.started, &self.writer.ids).map_err(invalid)
@@ -90,9 +97,7 @@ impl StoreSyncHandler for StoreHandler {
             call_deadline()
         };
         // The `get` of 2009 declares no exception, so a refusal is sent as an application exception.
-        let held = self
-            .fetcher
-            .fetch_until(&key, deadline)
+        let held = fetch_within(&self.work_memory.requests, &self.fetcher, &key, deadline)
             .map_err(String::from)?;
         let value = held.and_then(|entry| entry.value);
         Ok(value.map_or_else(Vec::new, |value| value.to_vec()))
@@ -111,9 +116,9 @@ impl StoreSyncHandler for StoreHandler {
     }
 
     fn handle_fetch(&self, key: Vec<u8>) -> thrift::Result<wire::ReadResult> {
-        Ok(to_read_result(
-            self.fetcher.fetch_until(&key, call_deadline())?,
-        ))
+        let budget = &self.work_memory.requests;
+        let held = fetch_within(budget, &self.fetcher, &key, call_deadline())?;
+        Ok(to_read_result(held))
     }
 
     fn handle_unset(&self, key: Vec<u8>) -> thrift::Result<bool> {
@@ -163,7 +168,10 @@ impl StoreSyncHandler for StoreHandler {
     }
 
     fn handle_fetch_many(&self, keys: Vec<Vec<u8>>) -> thrift::Result<Vec<wire::ReadResult>> {
-        let held = self.fetcher.fetch_many(&keys)?;
+        let held = self.tariff().read_within(
+            || self.fetcher.fetch_many(&keys),
+            |held| held.iter().map(tariffs::of_entry).sum(),
+        )?;
         Ok(held.into_iter().map(to_read_result).collect())
     }
 
@@ -173,7 +181,10 @@ impl StoreSyncHandler for StoreHandler {
         cursor: Vec<u8>,
         limit: i32,
     ) -> thrift::Result<wire::KeyPage> {
-        Ok(self.lister.list_keys(&prefix, &cursor, limit)?)
+        Ok(self.tariff().read_within(
+            || self.lister.list_keys(&prefix, &cursor, limit),
+            |page| tariffs::of_page(&page.keys),
+        )?)
     }
 
     fn handle_wait_for_change(
@@ -182,7 +193,10 @@ impl StoreSyncHandler for StoreHandler {
         version: i64,
         timeout: i32,
     ) -> thrift::Result<wire::ReadResult> {
-        Ok(self.watches.wait_for_change(&key, version, timeout)?)
+        Ok(self.tariff().read_within(
+            || self.watches.wait_for_change(&key, version, timeout),
+            |result| REPLY_COPIES * result.value.as_ref().map_or(0, Vec::len),
+        )?)
     }
 
     fn handle_wait_for_prefix(
@@ -220,8 +234,12 @@ impl StoreSyncHandler for StoreHandler {
         with_values: bool,
     ) -> thrift::Result<wire::ScannedKeys> {
         let cursor = cursor.try_into().map_err(invalid)?;
-        self.scanner
-            .scan(placement_id as u64, &cursor, &range, with_values)
+        let scan = || {
+            self.scanner
+                .scan(placement_id as u64, &cursor, &range, with_values)
+        };
+        self.tariff()
+            .read_within(scan, |page| tariffs::of_values(&page.keys))
     }
 
     fn handle_scan_sorted(
@@ -231,8 +249,12 @@ impl StoreSyncHandler for StoreHandler {
         limit: i32,
         with_values: bool,
     ) -> thrift::Result<wire::SortedKeys> {
-        self.scanner
-            .scan_sorted(placement_id as u64, &range, limit, with_values)
+        let scan = || {
+            self.scanner
+                .scan_sorted(placement_id as u64, &range, limit, with_values)
+        };
+        self.tariff()
+            .read_within(scan, |page| tariffs::of_values(&page.keys))
     }
 
     fn handle_write_as_primary(
