@@ -11,9 +11,15 @@
 //! Time passes between two steps, which matters for `SET k 0 EX 1 NX` followed by `INCR k`: if the value expired
 //! in between, the increment would create a counter that never expires. Such operations are *joined*. They take an
 //! update, and so are applied at one instant, like a transaction.
+//!
+//! A key whose step lacks memory is *starved* (see `room`). Once no other key can proceed, the batch hands out the
+//! replies that it has, and waits for the memory of its first unanswered task.
 
 use std::cmp::Reverse;
-use std::mem;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::task::{Poll, ready};
+use std::{iter, mem};
 
 use smallvec::SmallVec;
 
@@ -21,20 +27,26 @@ use super::evaluation::{Evaluation, Interrupt, UNDECLARED_KEY};
 use super::interpreters::BRIEF_RUN;
 use super::need::{Answer, Effort, Need};
 use super::operation::{Expiry, Operation, Set, SetIf, SetReply, State};
-use super::reply::{BYTES_PER_ROUND, MAX_WORKING_BYTES, OK, Reply, TOO_MUCH_DATA};
+use super::reply::{MAX_WORKING_BYTES, OK, Reply, TOO_MUCH_DATA};
+use super::room::{INCLUDED, Room, Tab, Wanted};
 use super::service::Service;
 use super::task::{Job, KeyTask, NO_KEY, Progress, Task};
 use super::writes::{Acknowledgement, direct_write, is_cluster_fault};
+use crate::base::budget::{Reservation, Shortage, UNIT, Use};
 use crate::base::refusal::{RefusalKind, StoreError};
 use crate::protocol::placement::KeyBytes;
 use crate::protocol::request::Executed;
 use crate::store::Entry;
-use crate::store::access::{ClientWrite, OPERATION_TIMEOUT};
+use crate::store::access::{ClientWrite, Found, HasRoom, OPERATION_TIMEOUT};
 use crate::store::store::Store;
+use crate::store::work_memory::WRITE_COPIES;
 use crate::sys::Instant;
 
-/// The most keys that are read or updated at once. The memory limit is checked between two such needs.
+/// The most keys that are read or updated at once.
 const KEYS_PER_NEED: usize = 128;
+
+/// The most memory that a batch takes beyond what its next command needs, even if the node has plenty.
+const MAX_AHEAD: usize = 128 * 1024 * 1024;
 
 /// A script whose key depends on the time may have to move twice. One that moves more often would never arrive.
 const MAX_MOVES: u32 = 3;
@@ -57,6 +69,8 @@ struct Lane {
     may_merge: bool,
     /// How often the next task, which is then a script, has moved to another key.
     moves: u32,
+    /// The memory to wait for if the lane is starved. It is 0 until the next task has lacked memory.
+    wanted: usize,
 }
 
 impl Lane {
@@ -71,7 +85,6 @@ struct Direct {
     acknowledgement: Acknowledgement,
 }
 
-#[derive(Default)]
 pub(super) struct Batch {
     tasks: Vec<KeyTask>,
     /// The lanes that wait for the next round.
@@ -82,15 +95,24 @@ pub(super) struct Batch {
     updating: Vec<Lane>,
     /// The lanes that wait for the answer to a read or an update.
     asking: Vec<Lane>,
+    /// The lanes that lack memory, by the positions of their next tasks.
+    starved: BTreeMap<usize, Lane>,
+    /// The most starved lanes that ask for memory together.
+    appetite: usize,
     replies: Vec<Option<Reply>>,
     /// The number of replies that have been taken.
     taken: usize,
     /// The memory that the other replies keep.
     reply_bytes: usize,
+    /// The number of tasks of the first command whose replies have not been taken.
+    urgent: usize,
+    room: Arc<Room>,
+    /// The most memory that the connection may have.
+    claim: usize,
 }
 
 impl Batch {
-    pub fn new(tasks: Vec<KeyTask>) -> Batch {
+    pub fn new(tasks: Vec<KeyTask>, memory: Reservation) -> Batch {
         let key_of = |index: &usize| &tasks[*index].0[..];
         let mut by_key: SmallVec<[usize; 16]> = (0..tasks.len()).collect();
         by_key.sort_by_key(key_of);
@@ -101,33 +123,44 @@ impl Batch {
                 done: 0,
                 may_merge: true,
                 moves: 0,
+                wanted: 0,
             });
         }
         Batch {
             replies: vec![None; tasks.len()],
             tasks,
             lanes,
-            ..Batch::default()
+            writing: Vec::new(),
+            reading: Vec::new(),
+            updating: Vec::new(),
+            asking: Vec::new(),
+            starved: BTreeMap::new(),
+            appetite: usize::MAX,
+            taken: 0,
+            reply_bytes: 0,
+            urgent: 0,
+            claim: memory.budget().claim(),
+            room: Room::new(memory),
         }
     }
 
     /// Continues until the batch needs something. Returns None once every task has its reply.
     ///
-    /// While the replies take much memory, it works only on the next command, which has `urgent` tasks. It then returns
-    /// None as soon as the replies for that command can be [taken](Batch::take).
+    /// If memory is short, it returns None as soon as the replies for the next command, which has `urgent` tasks, can
+    /// be [taken](Batch::take). [`Need::Memory`] is met by [`poll_memory`](Batch::poll_memory).
     pub fn advance(&mut self, service: &Service, effort: Effort, urgent: usize) -> Option<Need> {
         let began = Instant::now();
+        self.urgent = urgent;
         loop {
-            if self.reply_bytes > BYTES_PER_ROUND {
-                self.concentrate(urgent);
-                if self.has_replies(urgent) {
-                    return None;
-                }
+            let is_short = !self.starved.is_empty() || self.reply_bytes > self.max_ahead() / 2;
+            if is_short && self.has_replies(urgent) {
+                return None;
             }
             if !self.reading.is_empty() {
                 self.asking = self
                     .reading
                     .split_off(self.reading.len().saturating_sub(KEYS_PER_NEED));
+                self.asking.reverse();
                 let keys = self.asking.iter().map(|lane| self.key(lane).clone());
                 return Some(Need::Read(keys.collect(), began + OPERATION_TIMEOUT));
             }
@@ -142,14 +175,111 @@ impl Batch {
             } else if !self.updating.is_empty() {
                 return Some(Need::Update(self.next_jobs()));
             } else if self.lanes.is_empty() {
-                return None;
+                return (!self.starved.is_empty()).then_some(Need::Memory);
             } else {
                 let writes = self.begin_round(&service.store);
                 if !writes.is_empty() {
                     return Some(Need::Write(writes));
                 }
+                self.end_step();
             }
         }
+    }
+
+    /// Waits for the memory of the first starved lanes, and lets them take part in the next round.
+    pub fn poll_memory(&mut self) -> Poll<Result<(), Shortage>> {
+        if self.bytes_of(self.urgent) > MAX_WORKING_BYTES {
+            self.refuse_first(TOO_MUCH_DATA);
+            return Poll::Ready(Ok(()));
+        }
+        let (mut count, mut bytes, mut purpose, spare) = (0, 0, Use::Step, self.spare());
+        for lane in self.starved.values().take(self.appetite) {
+            if count > 0 && bytes + lane.wanted > spare {
+                break;
+            }
+            (count, bytes) = (count + 1, bytes + lane.wanted);
+            if self.next_operation(lane).is_some_and(Operation::only_reads) {
+                purpose = Use::Buffer;
+            }
+        }
+        let covered = self.room.poll_cover(self.reply_bytes + bytes, purpose);
+        // Only the first lane is worth a wait or a failure.
+        if count > 1 && covered != Poll::Ready(Ok(())) {
+            self.appetite = count / 2;
+            return self.poll_memory();
+        }
+        // A small command never waits. Its own pipeline may have taken the last of the memory.
+        if self.bytes_of(self.urgent) + bytes < UNIT {
+            self.room.set(self.reply_bytes + bytes);
+        } else {
+            ready!(covered)?;
+        }
+        self.appetite = usize::MAX;
+        let fed = iter::from_fn(|| self.starved.pop_first()).take(count);
+        self.lanes.extend(fed.map(|(_, lane)| lane));
+        Poll::Ready(Ok(()))
+    }
+
+    /// Fails the tasks for which [`poll_memory`](Batch::poll_memory) has got no memory.
+    pub fn refuse(&mut self, shortage: Shortage) {
+        match shortage {
+            Shortage::TooLarge(_) => self.refuse_first(shortage.into()),
+            Shortage::TimedOut => self.fail_starved(&shortage.into()),
+        }
+    }
+
+    fn refuse_first(&mut self, error: Reply) {
+        let (_, mut lane) = self.starved.pop_first().expect("a lane is starved");
+        self.answer(&mut lane, error);
+        self.keep_unfinished(lane);
+    }
+
+    /// Gives up all starved lanes, because each further attempt could take until its timeout.
+    fn fail_starved(&mut self, error: &Reply) {
+        for mut lane in mem::take(&mut self.starved).into_values() {
+            self.fail(&mut lane, 1, error);
+        }
+    }
+
+    fn starve(&mut self, mut lane: Lane, Wanted(bytes): Wanted) {
+        // A task that keeps growing would otherwise start again for every few bytes.
+        let margin = lane.wanted.min(self.claim.saturating_sub(bytes) / 8);
+        lane.wanted = if bytes > lane.wanted {
+            bytes + margin
+        } else {
+            lane.wanted
+        };
+        self.starved.insert(lane.waiting()[0], lane);
+    }
+
+    /// Later commands must leave most of the connection's memory to the next command, whose reply they wait for.
+    fn max_ahead(&self) -> usize {
+        MAX_AHEAD.min(self.claim / 8)
+    }
+
+    /// Returns the memory that a step may take without waiting for it.
+    fn spare(&self) -> usize {
+        let urgent = self.bytes_of(self.urgent);
+        if urgent > MAX_WORKING_BYTES {
+            return 0;
+        }
+        self.max_ahead().saturating_sub(self.reply_bytes - urgent)
+    }
+
+    fn begin_step(&self) {
+        self.room.begin_step(self.reply_bytes, self.spare());
+    }
+
+    /// Begins an attempt to meet a [`Need::Read`].
+    pub fn begin_read(&self) -> impl HasRoom + use<> {
+        self.begin_step();
+        let room = self.room.clone();
+        move |length| room.take(length, Use::Buffer).is_ok()
+    }
+
+    /// Gives back all memory except that of the replies.
+    pub fn release(&self) {
+        self.room.set(self.reply_bytes);
     }
 
     /// Takes the answer to the last need.
@@ -158,8 +288,13 @@ impl Batch {
         match answer {
             Answer::Read(Ok(entries)) => {
                 let now = service.store.date();
-                for (lane, entry) in asking.zip(entries) {
-                    self.finish_read(service, lane, entry, now);
+                // From here on, only the values that replies keep take memory.
+                self.begin_step();
+                for (lane, found) in asking.zip(entries) {
+                    match found {
+                        Found::Entry(entry) => self.finish_read(service, lane, entry, now),
+                        Found::Dropped(length) => self.starve(lane, Wanted(length)),
+                    }
                 }
             }
             // The other keys are not tried, because each attempt could take until its timeout.
@@ -168,6 +303,7 @@ impl Batch {
                 for mut lane in asking.chain(mem::take(&mut self.reading)) {
                     self.fail(&mut lane, usize::MAX, &error);
                 }
+                self.fail_starved(&NOT_EXECUTED);
             }
             Answer::Written(results) => {
                 for ((lane, direct), result) in
@@ -185,6 +321,14 @@ impl Batch {
                 }
             }
             Answer::Published(_) => unreachable!("a batch publishes nothing"),
+        }
+        self.end_step();
+    }
+
+    /// Gives back memory, unless the batch may have waited for it on behalf of the round's other steps.
+    fn end_step(&self) {
+        if self.reading.is_empty() && self.updating.is_empty() {
+            self.release();
         }
     }
 
@@ -205,6 +349,7 @@ impl Batch {
     fn has_replies(&self, count: usize) -> bool {
         self.replies[self.taken..][..count]
             .iter()
+            .rev()
             .all(Option::is_some)
     }
 
@@ -212,11 +357,17 @@ impl Batch {
         if self.taken + count == self.tasks.len() {
             return self.reply_bytes;
         }
-        self.replies[self.taken..][..count]
-            .iter()
-            .flatten()
-            .map(Reply::stored_bytes)
-            .sum()
+        let indexes = self.taken..self.taken + count;
+        indexes.map(|index| self.memory_of(index)).sum()
+    }
+
+    /// Returns the memory that a task keeps once it has its reply, unless its command has paid for that already.
+    fn memory_of(&self, index: usize) -> usize {
+        let Some(reply) = &self.replies[index] else {
+            return 0;
+        };
+        let bytes = reply.stored_bytes() + self.tasks[index].1.published_bytes();
+        if bytes > INCLUDED { bytes } else { 0 }
     }
 
     fn key(&self, lane: &Lane) -> &KeyBytes {
@@ -230,6 +381,7 @@ impl Batch {
     /// Decides the step of each lane, and returns the direct writes.
     fn begin_round(&mut self, store: &Store) -> Vec<ClientWrite> {
         let (mut writes, lanes) = (Vec::new(), self.lanes.len());
+        self.begin_step();
         for lane in mem::take(&mut self.lanes) {
             if self
                 .next_operation(&lane)
@@ -237,6 +389,18 @@ impl Batch {
             {
                 self.reading.push(lane);
             } else if let Some((write, direct)) = self.plan_direct_write(store, &lane) {
+                // The store rewrites a value to change its expiry. Any other value has been paid for once.
+                let copies = match (&write.value, self.next_operation(&lane)) {
+                    (Some(value), _) => (WRITE_COPIES - 1) * value.len(),
+                    (_, Some(Operation::Expire(..))) => {
+                        WRITE_COPIES * store.local_length(&write.key)
+                    }
+                    _ => 0,
+                };
+                if let Err(wanted) = self.room.take(copies, Use::Step) {
+                    self.starve(lane, wanted);
+                    continue;
+                }
                 writes.reserve_exact(lanes - writes.len());
                 writes.push(write);
                 self.writing.reserve_exact(lanes - self.writing.len());
@@ -253,29 +417,10 @@ impl Batch {
         writes
     }
 
-    /// Puts off the reads and updates that are not for the next `urgent` tasks. Fails those tasks if their own replies
-    /// are too large.
-    fn concentrate(&mut self, urgent: usize) {
-        let end = self.taken + urgent;
-        for lanes in [&mut self.reading, &mut self.updating] {
-            let later = lanes.partition_point(|lane| lane.waiting()[0] >= end);
-            self.lanes.extend(lanes.drain(..later));
-        }
-        if self.reply_bytes > MAX_WORKING_BYTES && self.bytes_of(urgent) > MAX_WORKING_BYTES {
-            for mut lane in mem::take(&mut self.reading)
-                .into_iter()
-                .chain(mem::take(&mut self.updating))
-            {
-                self.answer(&mut lane, TOO_MUCH_DATA);
-                self.keep_unfinished(lane);
-            }
-        }
-    }
-
     fn next_jobs(&mut self) -> Vec<Job> {
-        let (mut jobs, mut bytes) = (Vec::new(), 0);
+        self.begin_step();
+        let mut jobs = Vec::new();
         while jobs.len() < KEYS_PER_NEED
-            && bytes < BYTES_PER_ROUND
             && let Some(lane) = self
                 .updating
                 .pop_if(|lane| *self.tasks[lane.waiting()[0]].0 != *NO_KEY)
@@ -288,13 +433,8 @@ impl Batch {
                 .map(|index| &self.tasks[*index])
                 .take_while(|(other, _)| *other == key);
             let tasks: Vec<Task> = of_key.map(|(_, task)| task.clone()).collect();
-            bytes += tasks
-                .iter()
-                .map(Task::least_cost)
-                .max()
-                .unwrap_or(0)
-                .min(BYTES_PER_ROUND);
-            jobs.push(Job { key, tasks });
+            let tab = Tab::new(&self.room);
+            jobs.push(Job { key, tasks, tab });
             self.asking.push(lane);
         }
         jobs
@@ -302,18 +442,21 @@ impl Batch {
 
     /// Runs a script that has declared no key. Returns false if it needs more effort.
     fn run_without_key(&mut self, service: &Service, lane: Lane, effort: Effort) -> bool {
-        let task = &self.tasks[lane.waiting()[0]].1;
-        match Evaluation::new(service, NO_KEY, None, effort).apply_patiently(task) {
+        self.begin_step();
+        let (task, tab) = (&self.tasks[lane.waiting()[0]].1, Tab::new(&self.room));
+        match Evaluation::new(service, NO_KEY, None, effort).apply_patiently(task, &tab) {
             Ok(reply) => {
                 task.commit(&reply);
                 self.finish_update(lane, Progress::Answered(vec![reply]));
             }
             Err(Interrupt::Moved(key)) => self.finish_update(lane, Progress::Moved(key)),
+            Err(Interrupt::Starved(wanted)) => self.starve(lane, wanted),
             Err(Interrupt::Slow) => {
                 self.updating.push(lane);
                 return false;
             }
         }
+        self.end_step();
         true
     }
 
@@ -383,6 +526,12 @@ impl Batch {
         while let Some(operation) = self.next_operation(&lane)
             && operation.only_reads()
         {
+            if matches!(operation, Operation::Get | Operation::GetRange(..))
+                && let Err(wanted) = self.room.take(state.len(), Use::Buffer)
+            {
+                service.statistics.record_reads(&state);
+                return self.starve(lane, wanted);
+            }
             let reply = state.apply(operation);
             self.answer(&mut lane, reply);
         }
@@ -400,7 +549,10 @@ impl Batch {
             Err(e) if direct.count > 1 && e.kind() == RefusalKind::Overflow => {
                 lane.may_merge = false
             }
-            Err(e) if is_cluster_fault(&e) => self.fail(&mut lane, direct.count, &e.into()),
+            Err(e) if is_cluster_fault(&e) => {
+                self.fail(&mut lane, direct.count, &e.into());
+                self.fail_starved(&NOT_EXECUTED);
+            }
             result => self.answer_merged(
                 &mut lane,
                 direct.count,
@@ -421,7 +573,9 @@ impl Batch {
                 for mut other in mem::take(&mut self.updating) {
                     self.fail(&mut other, 0, &error);
                 }
+                self.fail_starved(&NOT_EXECUTED);
             }
+            Progress::Starved(wanted) => return self.starve(lane, wanted),
             Progress::Moved(_) if lane.moves == MAX_MOVES => self.answer(&mut lane, UNDECLARED_KEY),
             Progress::Moved(key) if !self.is_next_for(&key, lane.waiting()[0]) => {
                 self.answer(&mut lane, OUT_OF_ORDER)
@@ -452,17 +606,19 @@ impl Batch {
                 (Reply::Error(_), _) => reply.clone(),
                 _ => OK,
             };
-            self.reply_bytes += reply.stored_bytes();
             self.replies[*index] = Some(mem::replace(&mut reply, previous));
+            self.reply_bytes += self.memory_of(*index);
         }
+        lane.wanted = 0;
         lane.done += count;
     }
 
     fn answer(&mut self, lane: &mut Lane, reply: Reply) {
-        self.reply_bytes += reply.stored_bytes();
-        self.replies[lane.indexes[lane.done]] = Some(reply);
+        let index = lane.indexes[lane.done];
+        self.replies[index] = Some(reply);
+        self.reply_bytes += self.memory_of(index);
         lane.done += 1;
-        lane.moves = 0;
+        (lane.moves, lane.wanted) = (0, 0);
     }
 
     /// Answers up to `count` tasks with an error, and gives up the rest of the lane. A later task could be overtaken by

@@ -3,11 +3,13 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
-use super::hub::{Subscriber, Waker};
+use super::hub::Subscriber;
 use super::reply::{OK, Outcome, Reply, Resp, SYNTAX_ERROR, quoted};
 use super::service::Service;
 use super::syntax::{integer, is};
+use crate::base::budget::{Reservation, Waker};
 use crate::protocol::databases::Database;
 use crate::protocol::updates::parse_number;
 
@@ -19,6 +21,9 @@ pub(super) const SERVER_NAME: &str = env!("CARGO_PKG_NAME");
 /// The longest name of a client or of its library, in bytes.
 const MAX_NAME: usize = 1024;
 
+/// How long a command waits for memory. By default, a client that stalls while it holds memory is disconnected sooner.
+const MEMORY_WAIT: Duration = Duration::from_secs(30);
+
 /// The settings of one connection.
 pub(super) struct Client {
     pub service: Arc<Service>,
@@ -27,8 +32,9 @@ pub(super) struct Client {
     pub database: Database,
     /// None while the connection has no subscriptions.
     pub subscriber: Option<Box<Subscriber>>,
-    /// The event loop sets this.
-    pub waker: Option<Waker>,
+    /// Covers the commands in progress and the output. All other reservations of the connection are its siblings.
+    pub memory: Reservation,
+    waker: Option<Waker>,
     id: i64,
     peer: SocketAddr,
     name: String,
@@ -45,12 +51,19 @@ impl Client {
             id: service.last_client_id.fetch_add(1, Relaxed) + 1,
             database: Database::default(),
             subscriber: None,
+            memory: service.store.work_memory().requests.open(MEMORY_WAIT),
             waker: None,
             peer,
             name: String::new(),
             library: String::new(),
             library_version: String::new(),
         }
+    }
+
+    /// Sets what is called when a message or memory has arrived for the connection.
+    pub fn wake_with(&mut self, waker: Waker) {
+        self.memory.wake_with(waker.clone());
+        self.waker = Some(waker);
     }
 
     pub fn reset(&mut self) {

@@ -1,11 +1,12 @@
 //! `Connection`: moves bytes between a socket and its session, and enforces the limits on size and time.
 
+use std::mem;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::task::Poll;
 use std::time::Duration;
 
 use super::client::Client;
-use super::hub::MAX_WAITING;
 use super::input::Input;
 use super::need::{Effort, Need, TURN_BYTES};
 use super::output::BUFFER;
@@ -21,6 +22,12 @@ use crate::sys::Instant;
 /// The most bytes of requests that are received ahead while a client does not read its replies. Many clients send a
 /// whole pipeline before they read. If the server stopped reading at once, each side would wait for the other.
 const MAX_BACKLOG: usize = 256 * 1024 * 1024;
+
+/// While the input has fewer bytes than this, as many again are received without a reservation.
+const SHORT_READ: usize = 8 * 1024;
+
+/// How often a connection checks whether its wait for memory has timed out, or whether others wait for its memory.
+const MEMORY_CHECK: Duration = Duration::from_secs(1);
 
 /// A client gets more time for a request, or for reading its replies, whenever it has moved this many bytes.
 const PROGRESS: usize = 8 * 1024;
@@ -63,6 +70,8 @@ pub(super) struct Connection {
     input: Input,
     /// True once no further bytes will be received.
     has_all_input: bool,
+    /// True if the last attempt to receive has lacked memory.
+    is_input_starved: bool,
     /// When bytes last arrived.
     received: Instant,
     /// What the server is waiting for, and until when. None if the client has just delivered it.
@@ -80,16 +89,14 @@ impl Connection {
             .map_err(|e| server.report_closing(peer, &e.into()))
             .ok()?;
         let handshake = (Awaited::Handshake, now + server.limits.handshake_timeout);
+        let client = Client::new(&updater.service, peer);
         Some(Connection {
-            session: Session::new(
-                Client::new(&updater.service, peer),
-                updater.clone(),
-                server.limits.max_message,
-            ),
+            input: Input::new(client.memory.sibling()),
+            session: Session::new(client, updater.clone(), server.limits.max_message),
             awaited: stream.is_handshaking().then_some(handshake),
             accepted,
             stream,
-            input: Input::default(),
+            is_input_starved: false,
             has_all_input: false,
             received: now,
             moved: 0,
@@ -141,6 +148,7 @@ impl Connection {
     pub fn expects_requests(&self) -> bool {
         !matches!(self.awaited, Some((Awaited::Handshake | Awaited::End, _)))
             && self.stream.is_writable()
+            && !self.is_starved()
             && self.session.client.is_authenticated
             && self.session.client.subscriber.is_none()
             && self.received.elapsed() < EXPECTED_WITHIN
@@ -170,7 +178,8 @@ impl Connection {
             .server
             .report_closing(self.accepted.peer, closing);
         self.stream.end();
-        self.session.client.subscriber = None;
+        self.session.clear();
+        self.input = Input::new(self.session.client.memory.sibling());
         self.awaited = Some((Awaited::End, Instant::now() + LINGER));
     }
 
@@ -190,8 +199,11 @@ impl Connection {
     }
 
     fn handle_requests(&mut self, scratch: &mut [u8]) -> Result<Option<Need>, Closing> {
+        let was_starved = mem::take(&mut self.is_input_starved);
         if self.wants_input() {
-            self.receive(scratch)?;
+            self.receive_within_budget(scratch)?;
+        } else if was_starved {
+            self.input.release();
         }
         Ok(self.session.advance(&mut self.input, Effort::Brief))
     }
@@ -210,18 +222,46 @@ impl Connection {
         }
         let event = if !self.stream.is_writable() {
             self.wait_for(Awaited::Reading)?
+        } else if self.is_starved() {
+            // This wait does not count against the client.
+            self.awaited
+                .take_if(|_| self.session.client.is_authenticated);
+            Next::Event(Instant::now() + MEMORY_CHECK)
         } else if self.has_all_input || self.session.end.is_some() {
             self.session.end.replace(Ok(())).transpose()?;
             return Ok(Next::Close);
         } else if self.input.len() > 0 {
             self.wait_for(Awaited::RestOfRequest)?
+        } else if self.session.has_large_transaction() {
+            self.wait_for(Awaited::Request)?;
+            self.evict_stalled_transaction();
+            Next::Event(Instant::now() + MEMORY_CHECK)
         } else {
             self.wait_for(Awaited::Request)?
         };
-        if self.wants_input() && self.stream.is_readable() {
+        if self.wants_input() && self.stream.is_readable() && !self.is_input_starved {
             return Ok(Next::Turn);
         }
         Ok(event)
+    }
+
+    fn is_starved(&self) -> bool {
+        self.is_input_starved || self.session.is_starved()
+    }
+
+    /// Drops an idle transaction if others wait for memory. Nothing else would end it, as a client may idle for ever.
+    fn evict_stalled_transaction(&mut self) {
+        if self.received.elapsed() > self.accepted.server.limits.message_timeout
+            && self.session.client.memory.budget().has_waiters()
+        {
+            self.session.transaction.evict();
+            self.session.settle();
+        }
+    }
+
+    /// Returns the limit on the backlog, which leaves most of the connection's memory for running the commands.
+    fn max_backlog(&self) -> usize {
+        MAX_BACKLOG.min(self.session.client.memory.budget().claim() / 4)
     }
 
     /// Forgets a failed `WATCH` if the client has sent nothing after it. Such a client sees the error before it begins
@@ -239,20 +279,51 @@ impl Connection {
 
     fn can_handle_request(&self) -> bool {
         let has_request = self.session.is_busy() || !self.input.is_exhausted();
-        has_request && self.session.has_room(&self.input) && self.session.end.is_none()
+        has_request
+            && !self.session.is_starved()
+            && self.session.has_room(&self.input)
+            && self.session.end.is_none()
     }
 
     fn wants_input(&self) -> bool {
-        if self.has_all_input {
+        if self.has_all_input || (self.session.end.is_some() && self.stream.is_writable()) {
             return false;
         }
         if !self.stream.is_writable() {
-            return self.session.client.is_authenticated && self.input.len() < MAX_BACKLOG;
+            return self.session.client.is_authenticated && self.input.len() < self.max_backlog();
         }
         // The output of a subscriber may never be empty.
         let is_answered =
             self.session.output.is_empty() || self.session.client.subscriber.is_some();
         self.input.is_exhausted() && is_answered && !self.session.is_busy()
+    }
+
+    /// Receives as many bytes as there is memory for.
+    fn receive_within_budget(&mut self, scratch: &mut [u8]) -> Result<(), Closing> {
+        let before = self.input.len();
+        if before >= SHORT_READ {
+            match self.input.poll_room(SHORT_READ) {
+                Poll::Ready(Ok(())) => (),
+                Poll::Ready(Err(shortage))
+                    if self.session.output.is_empty() && self.stream.is_writable() =>
+                {
+                    self.session.end_for(shortage);
+                    return Ok(());
+                }
+                _ => {
+                    self.is_input_starved = true;
+                    return Ok(());
+                }
+            }
+        }
+        let (short, rest) = scratch.split_at_mut(SHORT_READ);
+        self.receive(short)?;
+        if self.input.len() == before + SHORT_READ && self.input.try_room(rest.len()) {
+            self.stream.let_next_read_block(false);
+            self.receive(rest)?;
+        }
+        self.input.release();
+        Ok(())
     }
 
     fn receive(&mut self, scratch: &mut [u8]) -> Result<(), Closing> {
@@ -279,9 +350,7 @@ impl Connection {
         let too_slow = || {
             Closing::new(
                 CloseReason::TooLarge,
-                format!(
-                    "it is a subscriber that has fallen behind by more than {MAX_WAITING} bytes"
-                ),
+                "it is a subscriber that has fallen behind by more messages than the node can keep",
             )
         };
         let waiting = client
@@ -297,7 +366,8 @@ impl Connection {
                 subscriber
                     .take(BUFFER)
                     .iter()
-                    .for_each(|message| output.push(message, client.resp));
+                    .for_each(|message| output.push(&message.items, client.resp));
+                output.mark_prepaid();
             }
             if output.is_empty() || sent >= limit {
                 break;
@@ -320,6 +390,9 @@ impl Connection {
             self.awaited
                 .take_if(|(awaited, _)| *awaited != Awaited::Reading);
             self.on_progress(sent);
+        }
+        if sent > 0 {
+            self.session.settle();
         }
         Ok(())
     }
@@ -358,8 +431,9 @@ impl Connection {
         Err(match awaited {
             Awaited::Handshake => too_slow("the TLS handshake timed out"),
             Awaited::RestOfRequest => too_slow("a Redis request took too long to arrive"),
-            Awaited::Reading if self.input.len() >= MAX_BACKLOG => too_slow(&format!(
-                "it did not read its replies, and has reached the limit of {MAX_BACKLOG} bytes of waiting commands"
+            Awaited::Reading if self.input.len() >= self.max_backlog() => too_slow(&format!(
+                "it did not read its replies, and has reached the limit of {} bytes of waiting commands",
+                self.max_backlog()
             )),
             Awaited::Reading => too_slow(&format!(
                 "it did not read its replies within {:?}",

@@ -10,6 +10,7 @@ use super::need::Effort;
 use super::operation::State;
 use super::pubsub;
 use super::reply::{MAX_WORKING_BYTES, Reply, TOO_MUCH_DATA};
+use super::room::{INCLUDED, Tab, Wanted};
 use super::script_host::{Halt, Receivers, ScriptHost, Trace};
 use super::service::Service;
 use super::task::{Effects, Invocation, Task};
@@ -41,10 +42,18 @@ pub(super) enum Interrupt {
     Slow,
     /// It is a script that wants this other key.
     Moved(KeyBytes),
+    Starved(Wanted),
+}
+
+impl From<Wanted> for Interrupt {
+    fn from(wanted: Wanted) -> Interrupt {
+        Interrupt::Starved(wanted)
+    }
 }
 
 /// What the scripts of one task may still take.
-struct Run {
+struct Run<'a> {
+    tab: &'a Tab,
     effort: Effort,
     limits: Limits,
 }
@@ -78,34 +87,78 @@ impl<'a> Evaluation<'a> {
     }
 
     /// Applies a task, and gives its scripts a brief run.
-    pub fn apply(&mut self, task: &Task) -> Result<Reply, Interrupt> {
-        let (effort, limits) = (Effort::Brief, BRIEF_RUN);
-        self.apply_within(task, &mut Run { effort, limits })
+    pub fn apply(&mut self, task: &Task, tab: &Tab) -> Result<Reply, Interrupt> {
+        self.apply_and_pay(task, tab, Effort::Brief)
     }
 
     /// Applies a task, and gives its scripts a long run if they need one and the thread can afford it.
-    pub fn apply_patiently(&mut self, task: &Task) -> Result<Reply, Interrupt> {
+    pub fn apply_patiently(&mut self, task: &Task, tab: &Tab) -> Result<Reply, Interrupt> {
         // While runaway scripts load the host, a short script can run out of time because its thread was not running.
         // It then gets more attempts before it queues up behind them.
+        let memory = self.long_run().memory;
         for _ in 0..MAX_BRIEF_RUNS {
-            match self.apply(task) {
+            match self.apply(task, tab) {
                 Err(Interrupt::Slow) if self.effort == Effort::Unlimited => (),
                 result => return result,
             }
-            if !self.service.interpreters.are_busy() {
+            if !self.service.interpreters.are_busy() && tab.cover(memory).is_ok() {
                 break;
             }
         }
-        let (effort, limits) = (Effort::Unlimited, LONG_RUN);
+        tab.cover(memory)?;
         match self.service.interpreters.permit() {
-            Ok(_permit) => self.apply_within(task, &mut Run { effort, limits }),
+            Ok(_permit) => self.apply_and_pay(task, tab, Effort::Unlimited),
             Err(busy) => Ok(busy),
         }
     }
 
-    fn apply_within(&mut self, task: &Task, run: &mut Run) -> Result<Reply, Interrupt> {
+    /// Returns the most memory that one connection may have.
+    pub fn claim(&self) -> usize {
+        self.service.store.work_memory().requests.claim()
+    }
+
+    /// Returns the limits of a long run. They leave room for the script's arguments and for writing its value.
+    fn long_run(&self) -> Limits {
+        let memory = LONG_RUN.memory.min(self.claim() / 3);
+        Limits { memory, ..LONG_RUN }
+    }
+
+    /// Applies a task, unless there is no memory for its run or its reply.
+    fn apply_and_pay(
+        &mut self,
+        task: &Task,
+        tab: &Tab,
+        effort: Effort,
+    ) -> Result<Reply, Interrupt> {
+        // A brief run is not charged, so that short scripts never wait.
+        let (limits, charged) = match effort {
+            Effort::Brief => (BRIEF_RUN, 0),
+            Effort::Unlimited => (self.long_run(), self.long_run().memory),
+        };
+        tab.cover_value(self.state.len())?;
+        tab.keep(charged)?;
+        let before = self.state.clone();
+        let result = self.apply_within(
+            task,
+            &mut Run {
+                tab,
+                effort,
+                limits,
+            },
+        );
+        tab.free(charged);
+        let reply = result?;
+        let bytes = reply.stored_bytes() + task.published_bytes();
+        if bytes > INCLUDED {
+            tab.keep(bytes).inspect_err(|_| self.state = before)?;
+        }
+        Ok(reply)
+    }
+
+    fn apply_within(&mut self, task: &Task, run: &mut Run<'_>) -> Result<Reply, Interrupt> {
         match task {
             Task::Plain(operation) => {
+                run.tab.cover_value(self.state.length_after(operation))?;
                 let bytes = self
                     .state
                     .computed_bytes
@@ -130,7 +183,7 @@ impl<'a> Evaluation<'a> {
         }
     }
 
-    fn transact(&mut self, tasks: &[Task], run: &mut Run) -> Result<Reply, Interrupt> {
+    fn transact(&mut self, tasks: &[Task], run: &mut Run<'_>) -> Result<Reply, Interrupt> {
         let (mut replies, mut bytes) = (Vec::with_capacity(tasks.len()), 0);
         for task in tasks {
             let reply = match self.apply_within(task, run) {
@@ -138,16 +191,14 @@ impl<'a> Evaluation<'a> {
                 result => result?,
             };
             // The replies can keep every intermediate value in memory.
-            bytes += reply.stored_bytes();
-            if let Task::Script(invocation) = task {
-                bytes += invocation.effects.lock().bytes;
-            }
+            bytes += reply.stored_bytes() + task.published_bytes();
             if bytes.min(self.state.computed_bytes) > MAX_WORKING_BYTES {
                 return Ok(TOO_MUCH_DATA);
             }
             if self.state.computed_bytes > MAX_COPIED {
                 return Ok(TOO_MUCH_WORK);
             }
+            run.tab.cover(bytes)?;
             replies.push(reply);
         }
         Ok(Reply::Array(replies))
@@ -157,7 +208,7 @@ impl<'a> Evaluation<'a> {
     fn try_script(
         &self,
         invocation: &Invocation,
-        limits: &mut Limits,
+        Run { tab, limits, .. }: &mut Run<'_>,
     ) -> (Result<Reply, Stopped>, Trace) {
         let arguments = Arguments {
             keys: &invocation.keys,
@@ -173,6 +224,7 @@ impl<'a> Evaluation<'a> {
             self.state.clone(),
             limits.memory,
             receivers,
+            tab,
         );
         let result = self.service.interpreters.with(|interpreter| {
             let began = Instant::now();
@@ -202,16 +254,20 @@ impl<'a> Evaluation<'a> {
         was_wrong
     }
 
-    fn run_script(&mut self, invocation: &Invocation, run: &mut Run) -> Result<Reply, Interrupt> {
+    fn run_script(
+        &mut self,
+        invocation: &Invocation,
+        run: &mut Run<'_>,
+    ) -> Result<Reply, Interrupt> {
         *invocation.effects.lock() = Effects::default();
         let (cached, limits) = (&invocation.cached, run.limits);
-        let (mut result, mut trace) = self.try_script(invocation, &mut run.limits);
+        let (mut result, mut trace) = self.try_script(invocation, run);
         for _ in 0..MAX_RECOUNTS {
             if result.is_err() || !self.count_receivers(&trace.effects) {
                 break;
             }
             run.limits = limits;
-            (result, trace) = self.try_script(invocation, &mut run.limits);
+            (result, trace) = self.try_script(invocation, run);
         }
         self.script_time += limits.time - run.limits.time;
         match (result, trace.halt) {
@@ -225,6 +281,7 @@ impl<'a> Evaluation<'a> {
                 *invocation.effects.lock() = trace.effects;
                 Ok(reply)
             }
+            (_, Some(Halt::Starved(wanted))) => Err(wanted.into()),
             (_, Some(Halt::SecondKey)) => Ok(SECOND_KEY),
             (_, Some(Halt::OtherKey(key))) => {
                 cached.has_strayed.store(true, Relaxed);
@@ -237,7 +294,7 @@ impl<'a> Evaluation<'a> {
             ))),
             _ => Ok(Reply::failure(format!(
                 "the script has exceeded its memory limit of {} MiB, so it has changed nothing",
-                LONG_RUN.memory >> 20
+                limits.memory >> 20
             ))),
         }
     }

@@ -59,7 +59,7 @@ pub(super) enum Message {
     Worked(Served),
     /// A lent connection comes back.
     Returned(Served),
-    /// A message is waiting for the subscriber with this token.
+    /// A message or memory has arrived for the connection with this token.
     Wake(usize),
     Stop,
 }
@@ -197,12 +197,15 @@ impl EventLoop {
         for (served, need) in needs {
             let mailbox = self.mailbox.clone();
             match need {
-                Need::Read(keys, deadline) => calls.read(keys, move |entries| {
-                    mailbox.post(match entries {
-                        Ok(entries) => Message::Answered(served, Answer::Read(Ok(entries))),
-                        Err(keys) => Message::Unanswered(served, Need::Read(keys, deadline)),
+                Need::Read(keys, deadline) => {
+                    let has_room = served.connection.session.begin_read();
+                    calls.read(keys, has_room, move |entries| {
+                        mailbox.post(match entries {
+                            Ok(entries) => Message::Answered(served, Answer::Read(Ok(entries))),
+                            Err(keys) => Message::Unanswered(served, Need::Read(keys, deadline)),
+                        });
                     });
-                }),
+                }
                 Need::Write(writes) if service.store.accepts_at_once(&writes) => {
                     calls.write(writes, move |results| {
                         mailbox.post(Message::Answered(served, Answer::Written(results)));
@@ -215,6 +218,7 @@ impl EventLoop {
                 Need::Publish(messages) => service.store.bus.send(messages).then(move |answers| {
                     mailbox.post(Message::Answered(served, Answer::Published(answers)));
                 }),
+                Need::Memory => self.end_turn(served),
                 Need::Write(_) | Need::Worker => self.hand_to_worker(Job::Meet(served, need)),
             }
         }
@@ -321,8 +325,8 @@ impl EventLoop {
                     self.slots.push(Slot::Free);
                 }
                 let mailbox = self.mailbox.clone();
-                connection.session.client.waker =
-                    Some(Arc::new(move || mailbox.post(Message::Wake(token))));
+                let wake = move || mailbox.post(Message::Wake(token));
+                connection.session.client.wake_with(Arc::new(wake));
                 self.register(Served {
                     connection,
                     token,

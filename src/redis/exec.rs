@@ -129,7 +129,7 @@ impl Exec {
             replies.push(outcome.unwrap_or_else(|error| error));
         }
         if publishers.is_empty() {
-            service.store.bus.send(messages);
+            pubsub::send(client, messages);
         } else {
             let receivers = pubsub::count(&service, messages);
             for (reply, message) in publishers {

@@ -10,8 +10,9 @@ use std::time::Duration;
 
 use super::evaluation::{Evaluation, Interrupt};
 use super::need::Effort;
-use super::operation::State;
-use super::reply::{BYTES_PER_ROUND, Reply};
+use super::operation::{Operation, State};
+use super::reply::Reply;
+use super::room::Tab;
 use super::service::Service;
 use super::task::{Progress, Task};
 use super::writes::{client_write, is_cluster_fault};
@@ -26,6 +27,9 @@ use crate::sys::Instant;
 /// A round begins no further job, script or transaction once its scripts have run for this long.
 const ROUND_TIME: Duration = Duration::from_millis(10);
 
+/// A round begins no further task once it has computed this many bytes.
+const BYTES_PER_ROUND: usize = 64 * 1024 * 1024;
+
 /// The jobs fail once this many rounds in a row are lost and their time is up. That takes a primary without turns.
 const MAX_LOSSES: u32 = 16;
 
@@ -38,6 +42,7 @@ const CONTENDED: Reply =
 /// A job that waits for its round.
 pub(super) struct Waiting {
     pub tasks: Vec<Task>,
+    pub tab: Tab,
     pub since: Instant,
     pub progress: Slot<Progress>,
 }
@@ -59,7 +64,7 @@ pub(super) struct Group {
     pub losses: u32,
     /// How long the tasks of the last round took to apply.
     pub computing_time: Duration,
-    /// The progress that the first jobs make if the round's write succeeds, and the state that it writes.
+    /// The progress that the first jobs make if the round's write succeeds, and the state without its value.
     tentative: Option<(Vec<Progress>, State)>,
     /// This many rounds take only one task. A refused write does not say which of its tasks is to blame.
     single_rounds: usize,
@@ -97,7 +102,7 @@ impl Group {
         let Some(mut progress) = self.evaluate(&mut evaluation, jobs, effort) else {
             return Applied::TooSlow;
         };
-        let state = evaluation.state;
+        let mut state = evaluation.state;
         self.computing_time = began.elapsed();
         if !state.is_changed {
             progress.truncate(early_jobs);
@@ -110,10 +115,7 @@ impl Group {
             condition: Some(condition),
             ..Terms::default()
         };
-        let value = state
-            .value
-            .as_ref()
-            .map(|value| Value::of(&self.key, value));
+        let value = state.value.take().map(|value| Value::of(&self.key, &value));
         let write = client_write(&service.store, &self.key, value, terms, state.expiry);
         self.tentative = Some((progress, state));
         Applied::Write(write)
@@ -141,7 +143,7 @@ impl Group {
                 Progress::Failed(replies.len(), error.clone())
             }
             Progress::Answered(_) => Progress::Answered(vec![error.clone()]),
-            moved => moved,
+            unanswered => unanswered,
         });
         self.report(failed.collect());
     }
@@ -180,10 +182,12 @@ impl Group {
         let mut progress = Vec::with_capacity(self.jobs.len());
         for job in self.jobs.iter().take(jobs) {
             let (mut replies, mut interrupt) = (Vec::with_capacity(job.tasks.len()), None);
+            let before = evaluation.state.clone();
+            job.tab.begin_run();
             for task in &job.tasks {
                 // A long run comes first in its round, so that a runaway script holds up no task that is complete.
                 let result = if progress.is_empty() && replies.is_empty() {
-                    evaluation.apply_patiently(task)
+                    evaluation.apply_patiently(task, &job.tab)
                 } else {
                     // Time does not separate the operations of a job, because they may be joined (see `batch`).
                     let may_pause = replies.is_empty() || task.operation().is_none();
@@ -192,7 +196,7 @@ impl Group {
                     if is_full || (may_pause && evaluation.script_time > ROUND_TIME) {
                         break;
                     }
-                    evaluation.apply(task)
+                    evaluation.apply(task, &job.tab)
                 };
                 match result {
                     Ok(reply) => replies.push(reply),
@@ -204,8 +208,17 @@ impl Group {
             }
             match interrupt {
                 Some(Interrupt::Slow) if effort == Effort::Brief => return None,
+                // A wait for memory does not separate joined operations, unless they may never fit together.
+                Some(Interrupt::Starved(wanted))
+                    if wanted.0 <= evaluation.claim() / 2
+                        && are_joined(job.tasks.split_at(replies.len())) =>
+                {
+                    evaluation.state = before;
+                    progress.push(Progress::Starved(wanted));
+                }
                 _ if !replies.is_empty() => progress.push(Progress::Answered(replies)),
                 Some(Interrupt::Moved(key)) => progress.push(Progress::Moved(key)),
+                Some(Interrupt::Starved(wanted)) => progress.push(Progress::Starved(wanted)),
                 _ => break,
             }
         }
@@ -247,9 +260,17 @@ impl Group {
     }
 }
 
+/// Returns true if a later task may inherit an expiry that an earlier task sets.
+fn are_joined((earlier, later): (&[Task], &[Task])) -> bool {
+    let has = |tasks: &[Task], test: fn(&Operation) -> bool| {
+        tasks.iter().filter_map(Task::operation).any(test)
+    };
+    has(earlier, Operation::sets_expiry) && has(later, Operation::inherits_expiry)
+}
+
 fn replies_of(progress: &Progress) -> &[Reply] {
     match progress {
         Progress::Answered(replies) => replies,
-        Progress::Failed(..) | Progress::Moved(_) => &[],
+        Progress::Failed(..) | Progress::Moved(_) | Progress::Starved(_) => &[],
     }
 }

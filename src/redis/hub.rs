@@ -1,21 +1,33 @@
 //! `Hub`: the subscriptions of this node's connections, and the messages that wait for them.
+//!
+//! A message cannot wait for memory, because it may come from another node. When the subscribers' budget runs out, the
+//! subscribers that are furthest behind are disconnected instead.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::time::Duration;
 
 use super::glob;
 use super::reply::Reply;
+use crate::base::budget::{Budget, Reservation, Waker};
 use crate::store::Value;
 use crate::sys::Mutex;
 
 /// A subscriber is disconnected if a message arrives while this many bytes are waiting for it.
-pub(super) const MAX_WAITING: usize = 32 * 1024 * 1024;
+const MAX_WAITING: usize = 32 * 1024 * 1024;
 
 /// The most bytes that the subscriptions of one connection may take.
 const MAX_SUBSCRIBED: usize = 64 * 1024 * 1024;
 
 /// The bytes that a waiting message or a subscription counts for in addition to its text.
 const OVERHEAD: usize = 64;
+
+/// The memory that a subscription takes in the maps, in addition to two copies of its name.
+const SUBSCRIPTION: usize = 384;
+
+/// A connection may always have this many bytes of subscriptions.
+const FEW_SUBSCRIBED: usize = 1024;
 
 /// The kinds of subscription. A *name* is the byte of its kind followed by a channel or a pattern.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -32,14 +44,20 @@ impl Kind {
     }
 }
 
-/// Gives a connection a turn. It must not block.
-pub(super) type Waker = Arc<dyn Fn() + Send + Sync>;
+/// A message as its subscribers get it.
+pub(super) struct Message {
+    pub items: Vec<Reply>,
+    /// The memory of the items, and of the payload, which the messages for several patterns share.
+    _memory: (Reservation, Arc<Reservation>),
+}
 
-/// The items of a message as a subscriber gets it.
-type Push = Arc<[Reply]>;
+type Push = Arc<Message>;
 
-#[derive(Default)]
 pub(super) struct Hub {
+    /// The account of all messages.
+    messages: Reservation,
+    /// The memory that all subscriptions take.
+    subscribed: AtomicUsize,
     /// The inboxes for each name, by the ids of their clients. The lock is held while a message is put into them.
     subscriptions: Mutex<BTreeMap<Vec<u8>, Inboxes>>,
 }
@@ -57,9 +75,18 @@ struct Waiting {
     /// Each message with its size.
     messages: VecDeque<(Push, usize)>,
     bytes: usize,
+    /// The messages that the connection is sending, and their size. They stay charged until it takes the next ones.
+    sending: (Vec<Push>, usize),
 }
 
 impl Inbox {
+    fn unsent_bytes(&self) -> usize {
+        let waiting = self.waiting.lock();
+        waiting
+            .as_ref()
+            .map_or(0, |waiting| waiting.bytes + waiting.sending.1)
+    }
+
     fn put(&self, push: &Push, size: usize) {
         let mut guard = self.waiting.lock();
         match guard.as_mut() {
@@ -79,8 +106,45 @@ impl Inbox {
 }
 
 impl Hub {
+    pub fn new(budget: &Arc<Budget>) -> Arc<Hub> {
+        Arc::new(Hub {
+            messages: budget.open(Duration::ZERO),
+            subscribed: AtomicUsize::new(0),
+            subscriptions: Mutex::default(),
+        })
+    }
+
+    fn reserve(&self, bytes: usize) -> Reservation {
+        let mut memory = self.messages.sibling();
+        memory.set(bytes);
+        memory
+    }
+
+    /// Disconnects the subscribers that are furthest behind, until the budget has room for another message.
+    fn make_room(&self) {
+        let budget = self.messages.budget();
+        if budget.used() <= budget.claim() {
+            return;
+        }
+        let subscriptions = self.subscriptions.lock();
+        let by_client = BTreeMap::from_iter(subscriptions.values().flatten());
+        let mut inboxes = Vec::from_iter(
+            by_client
+                .into_values()
+                .map(|inbox| (inbox.unsent_bytes(), inbox)),
+        );
+        inboxes.sort_by_key(|(bytes, _)| *bytes);
+        while budget.used() > budget.claim()
+            && let Some((1.., inbox)) = inboxes.pop()
+        {
+            *inbox.waiting.lock() = None;
+            (inbox.wake)();
+        }
+    }
+
     /// Delivers a message to the channel with this name, and returns the number of receivers.
     pub fn publish(&self, name: &[u8], payload: &[u8]) -> usize {
+        self.make_room();
         let mut shared = None;
         self.visit_receivers(name, |subscribed, inboxes| {
             let mut items = match subscribed[0] {
@@ -91,13 +155,24 @@ impl Hub {
                     Reply::Bytes(subscribed[1..].into()),
                 ],
             };
-            let value = shared.get_or_insert_with(|| Value::of(&[], payload));
+            let (value, payload_memory) = shared.get_or_insert_with(|| {
+                (
+                    Value::of(&[], payload),
+                    Arc::new(self.reserve(payload.len())),
+                )
+            });
             items.extend([
                 Reply::Bytes(name[1..].into()),
                 Reply::value(Some(value.clone())),
             ]);
             let size = OVERHEAD + items.iter().map(Reply::stored_bytes).sum::<usize>();
-            let push = Push::from(items);
+            // A queue can be twice as large as its contents.
+            let places = 2 * inboxes.len() * size_of::<(Push, usize)>();
+            let own = size_of::<Message>() + size_of_val(&items[..]) + size - payload.len();
+            let push = Arc::new(Message {
+                items,
+                _memory: (self.reserve(own + places), payload_memory.clone()),
+            });
             inboxes.values().for_each(|inbox| inbox.put(&push, size));
         })
     }
@@ -175,6 +250,11 @@ pub(super) struct Subscriber {
     /// The names of each kind.
     names: [BTreeSet<Vec<u8>>; 3],
     bytes: usize,
+    memory: Reservation,
+}
+
+fn memory_of(text: &[u8]) -> usize {
+    SUBSCRIPTION + 2 * text.len()
 }
 
 impl Subscriber {
@@ -186,6 +266,7 @@ impl Subscriber {
             inbox: Arc::new(Inbox { waiting, wake }),
             names: Default::default(),
             bytes: 0,
+            memory: hub.messages.budget().open(Duration::ZERO),
         }
     }
 
@@ -211,23 +292,34 @@ impl Subscriber {
     }
 
     pub fn check_room(&self, texts: &[&[u8]]) -> Result<(), Reply> {
-        if self.bytes
-            + texts
-                .iter()
-                .map(|text| text.len() + OVERHEAD)
-                .sum::<usize>()
-            > MAX_SUBSCRIBED
-        {
+        let sizes = texts.iter().map(|text| text.len() + OVERHEAD);
+        let bytes = self.bytes + sizes.sum::<usize>();
+        if bytes > MAX_SUBSCRIBED {
             return Err(Reply::failure(format!(
                 "the subscriptions of a connection may take at most {MAX_SUBSCRIBED} bytes"
+            )));
+        }
+        // The rest of the budget is left for the messages.
+        let max = self.memory.budget().claim() / 2;
+        let more: usize = texts.iter().map(|text| memory_of(text)).sum();
+        if bytes > FEW_SUBSCRIBED && self.hub.subscribed.load(Relaxed) + more > max {
+            return Err(Reply::failure(format!(
+                "the subscriptions at this node may take at most {max} bytes; see --max-work-memory"
             )));
         }
         Ok(())
     }
 
+    fn set_memory(&mut self, bytes: usize) {
+        let change = bytes.wrapping_sub(self.memory.bytes());
+        self.hub.subscribed.fetch_add(change, Relaxed);
+        self.memory.set(bytes);
+    }
+
     pub fn add(&mut self, kind: Kind, text: &[u8]) {
         if self.names[kind as usize].insert(kind.name(text)) {
             self.bytes += text.len() + OVERHEAD;
+            self.set_memory(self.memory.bytes() + memory_of(text));
             let mut subscriptions = self.hub.subscriptions.lock();
             subscriptions
                 .entry(kind.name(text))
@@ -239,6 +331,7 @@ impl Subscriber {
     pub fn remove(&mut self, kind: Kind, text: &[u8]) {
         if let Some(name) = self.names[kind as usize].take(&kind.name(text)) {
             self.bytes -= text.len() + OVERHEAD;
+            self.set_memory(self.memory.bytes() - memory_of(text));
             self.hub.remove(&name, self.client);
         }
     }
@@ -259,6 +352,7 @@ impl Subscriber {
                 taken.push(push);
             }
             waiting.bytes -= bytes;
+            waiting.sending = (taken.clone(), bytes);
             waiting
                 .messages
                 .shrink_to(4 * waiting.messages.len().next_power_of_two());
@@ -269,6 +363,7 @@ impl Subscriber {
 
 impl Drop for Subscriber {
     fn drop(&mut self) {
+        self.set_memory(0);
         for name in self.names.iter().flatten() {
             self.hub.remove(name, self.client);
         }

@@ -6,6 +6,7 @@ use super::reply::{MAX_WORKING_BYTES, OK, Outcome, Reply, SYNTAX_ERROR, TOO_MUCH
 use super::service::Service;
 use super::syntax::{integer, is, is_flush_mode};
 use super::{cursors, glob};
+use crate::base::budget::{Reservation, Use};
 use crate::diststore::{BusTopic, ListedKey};
 use crate::protocol::databases::{DATABASES, Database};
 use crate::protocol::placement::Key;
@@ -23,6 +24,17 @@ const OTHER_TYPES: [&str; 5] = ["list", "set", "zset", "hash", "stream"];
 
 /// The number of keys in a page of a listing by prefix. A larger page would wait for other listings.
 const SORTED_PAGE: usize = 1_000;
+
+/// About the most memory that a page of a listing takes, and the memory for each key in a short page.
+const PAGE_BYTES: usize = 4 * 1024 * 1024;
+const KEY_BYTES: usize = 256;
+
+/// Waits for the memory to list up to this many keys at a time.
+fn reserve_page(client: &Client, keys: usize) -> Result<Reservation, Reply> {
+    let mut memory = client.memory.sibling();
+    memory.cover(keys.saturating_mul(KEY_BYTES).min(PAGE_BYTES), Use::Buffer)?;
+    Ok(memory)
+}
 
 pub(super) fn scan(client: &Client, arguments: &[&[u8]]) -> Outcome {
     let cursor = str::from_utf8(arguments[0]).ok();
@@ -45,6 +57,7 @@ pub(super) fn scan(client: &Client, arguments: &[&[u8]]) -> Outcome {
             _ => return Err(SYNTAX_ERROR),
         }
     }
+    let _page = reserve_page(client, count.unwrap_or(0))?;
     let (mut keys, mut next) = (Vec::new(), 0);
     if wants_strings && let Some(prefix) = client.database.stored(glob::prefix(pattern)) {
         (keys, next) = scan_page(&client.service, &prefix, cursor, count)?;
@@ -116,6 +129,7 @@ pub(super) fn keys(client: &Client, arguments: &[&[u8]]) -> Outcome {
     let Some(prefix) = client.database.stored(glob::prefix(pattern)) else {
         return Ok(Reply::Array(names));
     };
+    let mut memory = reserve_page(client, usize::MAX)?;
     walk(&client.service.store, &prefix, &mut |part| {
         for name in part
             .iter()
@@ -127,7 +141,8 @@ pub(super) fn keys(client: &Client, arguments: &[&[u8]]) -> Outcome {
         if bytes > MAX_WORKING_BYTES {
             return Err(TOO_MUCH_DATA);
         }
-        Ok(())
+        // The names are copied once more when the reply is encoded.
+        Ok(memory.cover(PAGE_BYTES + 2 * bytes, Use::Buffer)?)
     })?;
     Ok(Reply::Array(names))
 }

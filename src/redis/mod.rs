@@ -1,9 +1,9 @@
 //! The Redis port of a store node: RESP2, RESP3, inline commands and pipelines.
 //!
-//! This module lies above the store. It uses only `store::access` and `store::bus`, and knows nothing about
-//! replication. Most commands, and all scripts and transactions, are a function from a key's entry to a new entry and
-//! a reply. The `updater` runs them by a read and a conditional write. Plain reads, writes and increments go to the
-//! store directly.
+//! This module lies above the store. It uses only `store::access`, `store::bus` and `store::work_memory`, and knows
+//! nothing about replication. Most commands, and all scripts and transactions, are a function from a key's entry to a
+//! new entry and a reply. The `updater` runs them by a read and a conditional write. Plain reads, writes and increments
+//! go to the store directly.
 //!
 //! A file uses only the files in the rows below its own.
 //!
@@ -25,7 +25,7 @@
 //! | `hub`, `cursors`, `script_cache`, `interpreters` | Hold subscriptions, `SCAN` positions, scripts and Lua states. |
 //! | `syntax`, `writes` | Turn the arguments of a command into operations, and operations into writes. |
 //! | `operation`, `lua` | Apply an operation to a key's entry, and run a script in a sandbox. |
-//! | `input`, `output` | Buffer requests and replies. |
+//! | `input`, `output`, `room` | Buffer requests and replies, and reserve memory for the values of a batch. |
 //! | `mailbox`, `workers`, `recent` | Bring messages to an event loop, run jobs that may block, and cache. |
 //! | `request`, `reply`, `float`, `glob`, `password` | Parse and encode, without any I/O. |
 
@@ -56,6 +56,7 @@ mod pubsub;
 mod recent;
 mod reply;
 pub mod request;
+mod room;
 mod script_cache;
 mod script_host;
 mod scripting;

@@ -5,8 +5,7 @@ use crate::base::refusal::StoreError;
 use crate::diststore::{BusAnswer, BusMessage};
 use crate::protocol::placement::KeyBytes;
 use crate::protocol::request::Executed;
-use crate::store::Entry;
-use crate::store::access::ClientWrite;
+use crate::store::access::{ClientWrite, Found};
 use crate::sys::Instant;
 
 /// About the most bytes that an event loop handles for one connection before it turns to the next.
@@ -28,11 +27,13 @@ pub(super) enum Need {
     Update(Vec<Job>),
     Publish(Vec<BusMessage>),
     Worker,
+    /// Memory that others are using. The connection is woken once it has the memory.
+    Memory,
 }
 
 /// What the store has returned for a [`Need`].
 pub(super) enum Answer {
-    Read(Result<Vec<Option<Entry>>, StoreError>),
+    Read(Result<Vec<Found>, StoreError>),
     Written(Vec<Result<Executed, StoreError>>),
     /// A job has no progress if its group has panicked.
     Updated(Vec<Option<Progress>>),

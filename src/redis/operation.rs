@@ -240,6 +240,12 @@ impl State {
         self.value.as_ref().map_or(0, |value| value.len())
     }
 
+    /// Returns about the length of the value that an operation computes, or 0 if it computes none.
+    pub fn length_after(&self, operation: &Operation) -> usize {
+        let length = operation.cost(self.len());
+        if length > self.max_value { 0 } else { length }
+    }
+
     pub fn has_expired(&self) -> bool {
         self.expiry
             .date(self.now)
@@ -342,8 +348,8 @@ impl State {
     fn overwrite(&mut self, old: &[u8], offset: usize, part: &[u8]) -> Outcome {
         let end = offset.saturating_add(part.len());
         self.check_length(end)?;
-        let mut bytes = old.to_vec();
-        bytes.resize(end.max(old.len()), 0);
+        let mut bytes = vec![0; end.max(old.len())];
+        bytes[..old.len()].copy_from_slice(old);
         bytes[offset..end].copy_from_slice(part);
         self.replace(&bytes);
         Ok(Reply::Integer(bytes.len() as i64))

@@ -29,6 +29,10 @@ pub(super) struct Output {
     overflow: VecDeque<Part>,
     /// The number of bytes that have not been sent.
     length: usize,
+    /// The bytes of stored values that are kept in addition, because a part of them has yet to be sent.
+    surplus: usize,
+    /// The bytes that the hub pays for until the output is empty.
+    prepaid: usize,
     tallies: Vec<Tally>,
 }
 
@@ -97,6 +101,16 @@ impl Output {
         self.length
     }
 
+    /// Returns the memory that the connection must reserve for the output.
+    pub fn memory(&self) -> usize {
+        (self.length + self.surplus).saturating_sub(self.prepaid)
+    }
+
+    /// Records that the hub pays for all that the output holds now.
+    pub fn mark_prepaid(&mut self) {
+        self.prepaid = self.length;
+    }
+
     pub fn is_empty(&self) -> bool {
         self.buffer.is_empty() && self.overflow.is_empty()
     }
@@ -113,7 +127,9 @@ impl Output {
             && part.bytes().len() <= BUFFER
         {
             self.buffer.extend_from_slice(part.bytes());
-            self.overflow.pop_front();
+            if let Some(Part::Stored(value, range)) = self.overflow.pop_front() {
+                self.surplus -= value.len() - range.len();
+            }
         }
         match self.overflow.front() {
             Some(long) if self.buffer.is_empty() => long.bytes(),
@@ -125,7 +141,10 @@ impl Output {
     pub fn consume(&mut self, count: usize) {
         self.length -= count;
         match self.overflow.front_mut() {
-            Some(Part::Stored(_, range)) if self.buffer.is_empty() => range.start += count,
+            Some(Part::Stored(_, range)) if self.buffer.is_empty() => {
+                range.start += count;
+                self.surplus += count;
+            }
             _ => self.sent += count,
         }
         if self.sent == self.buffer.len() {
@@ -133,7 +152,7 @@ impl Output {
             self.sent = 0;
         }
         if self.is_empty() {
-            self.overflow = VecDeque::new();
+            (self.overflow, self.prepaid) = (VecDeque::new(), 0);
             if self.buffer.capacity() > IDLE_BUFFER {
                 self.buffer = Vec::new();
             }
@@ -175,6 +194,7 @@ impl Sink for Output {
             return self.put(&value[range]);
         }
         self.length += range.len();
+        self.surplus += value.len() - range.len();
         self.overflow.push_back(Part::Stored(value.clone(), range));
     }
 }
@@ -209,6 +229,7 @@ mod tests {
                 send(&mut output, usize::MAX);
             }
             prop_assert!(sent == expected);
+            prop_assert_eq!(output.memory(), 0);
         }
     }
 }

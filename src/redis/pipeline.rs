@@ -114,11 +114,7 @@ impl Pipeline {
                 client.resp,
             );
             if let Some(invocation) = script {
-                client
-                    .service
-                    .store
-                    .bus
-                    .send(scripting::take_effects(invocation));
+                pubsub::send(client, scripting::take_effects(invocation));
             }
             self.commands.pop_front();
         }

@@ -4,6 +4,7 @@
 //! subscription is therefore in force everywhere as soon as it is made.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use super::client::Client;
 use super::glob;
@@ -14,6 +15,9 @@ use super::service::Service;
 use crate::diststore::{BusAnswer, BusMessage, BusTopic};
 use crate::protocol::limits::MAX_KEY;
 use crate::store::bus::Bus;
+
+/// The bytes that a publication takes in addition to its channel and its payload.
+pub(super) const MESSAGE_OVERHEAD: usize = 128;
 
 /// Runs `SUBSCRIBE` or a relative with this name. Each confirmation is a reply of its own.
 pub(super) fn subscribe(
@@ -63,7 +67,7 @@ pub(super) fn unsubscribe(
         }
         // After the last confirmation, a client would take a message for the reply to its next command.
         for message in subscriber.take(usize::MAX) {
-            output.push(&message, resp);
+            output.push(&message.items, resp);
         }
         for confirmation in confirmations {
             output.push(&confirmation, resp);
@@ -122,6 +126,19 @@ pub(super) fn totals(answers: Vec<Option<(usize, BusAnswer)>>, messages: usize) 
 pub(super) fn count(service: &Service, messages: Vec<BusMessage>) -> Vec<Reply> {
     let count = messages.len();
     totals(service.store.bus.send(messages).wait(), count)
+}
+
+/// Sends the messages of a script without waiting. They stay charged until all members have them, which keeps
+/// scripts from outrunning a slow member.
+pub(super) fn send(client: &Client, messages: Vec<BusMessage>) {
+    if messages.is_empty() {
+        return;
+    }
+    let mut memory = client.memory.budget().open(Duration::ZERO);
+    let size = |message: &BusMessage| MESSAGE_OVERHEAD + message.name.len() + message.body.len();
+    memory.set(messages.iter().map(size).sum());
+    let answers = client.service.store.bus.send(messages);
+    answers.then(move |_| drop(memory));
 }
 
 /// Runs `PUBSUB`.

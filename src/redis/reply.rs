@@ -3,11 +3,9 @@
 use std::borrow::Cow;
 use std::ops::Range;
 
+use crate::base::budget::Shortage;
 use crate::base::refusal::{RefusalKind, StoreError};
 use crate::store::Value;
-
-/// A round takes no further keys or tasks once it has read or computed this many bytes.
-pub(super) const BYTES_PER_ROUND: usize = 64 * 1024 * 1024;
 
 /// The most bytes that the reply to one command may keep in memory.
 pub(super) const MAX_WORKING_BYTES: usize = 512 * 1024 * 1024;
@@ -186,6 +184,12 @@ impl From<StoreError> for Reply {
             _ => "ERR",
         };
         Reply::Error(format!("{code} {error}").into())
+    }
+}
+
+impl From<Shortage> for Reply {
+    fn from(shortage: Shortage) -> Reply {
+        StoreError::from(shortage).into()
     }
 }
 

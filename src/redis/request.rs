@@ -56,6 +56,8 @@ pub struct Parser {
     position: usize,
     /// The number of arguments that the array has announced.
     expected: usize,
+    /// Where the argument ends that was announced last.
+    announced: usize,
 }
 
 impl Parser {
@@ -78,7 +80,7 @@ impl Parser {
             Some(_) => self.parse_inline(input, max_size)?,
         };
         if length.is_some() {
-            self.position = 0;
+            (self.position, self.announced) = (0, 0);
         }
         Ok(length)
     }
@@ -86,6 +88,11 @@ impl Parser {
     /// Returns the positions of the arguments within the request that was parsed last. There may be none.
     pub fn arguments(&self) -> &[Range<usize>] {
         &self.arguments
+    }
+
+    /// Returns the least length of the incomplete request, or 0 if that is not known.
+    pub(super) fn announced(&self) -> usize {
+        self.announced
     }
 
     /// Frees the memory that a request with many arguments has taken. Call it only between two requests.
@@ -125,6 +132,7 @@ impl Parser {
             if end.saturating_add(2) > max_size {
                 return Err(ProtocolError::TooLarge(max_size));
             }
+            self.announced = end + 2;
             match input.get(end..end + 2) {
                 None => return Ok(None),
                 Some(b"\r\n") => (),

@@ -9,8 +9,9 @@ use super::commands::{self, Access, Command, Handler};
 use super::hub::Kind;
 use super::lua::Host;
 use super::operation::State;
-use super::pubsub;
+use super::pubsub::{self, MESSAGE_OVERHEAD};
 use super::reply::{OK, Reply};
+use super::room::{Tab, Wanted};
 use super::service::Service;
 use super::task::{Effects, Invocation};
 use crate::protocol::databases::Database;
@@ -19,9 +20,6 @@ use crate::protocol::placement::KeyBytes;
 
 /// The most lines that one script logs. Further lines are dropped.
 const MAX_LINES: usize = 16;
-
-/// The bytes that a publication takes in addition to its channel and its payload.
-const OVERHEAD: usize = 128;
 
 /// The replies to `PUBLISH`, by the names of the channels.
 pub(super) type Receivers = BTreeMap<Vec<u8>, Reply>;
@@ -34,6 +32,7 @@ pub(super) enum Halt {
     OtherKey(KeyBytes),
     SecondKey,
     Memory,
+    Starved(Wanted),
 }
 
 /// Why a command has no ordinary reply. A script can catch only an error.
@@ -45,6 +44,12 @@ enum Failure {
 impl From<Reply> for Failure {
     fn from(error: Reply) -> Failure {
         Failure::Error(error)
+    }
+}
+
+impl From<Wanted> for Failure {
+    fn from(wanted: Wanted) -> Failure {
+        Failure::Halt(Halt::Starved(wanted))
     }
 }
 
@@ -66,6 +71,7 @@ pub(super) struct ScriptHost<'a> {
     has_touched_key: bool,
     /// None if this thread must not block, and so cannot count receivers.
     receivers: Option<&'a Receivers>,
+    tab: &'a Tab,
 }
 
 impl Host for ScriptHost<'_> {
@@ -94,6 +100,7 @@ impl<'a> ScriptHost<'a> {
         state: State,
         max_bytes: usize,
         receivers: Option<&'a Receivers>,
+        tab: &'a Tab,
     ) -> ScriptHost<'a> {
         ScriptHost {
             trace: Trace {
@@ -108,6 +115,7 @@ impl<'a> ScriptHost<'a> {
             database: invocation.database,
             has_touched_key: false,
             receivers,
+            tab,
         }
     }
 
@@ -165,6 +173,8 @@ impl<'a> ScriptHost<'a> {
             if operation.cost(self.trace.state.len()).min(MAX_VALUE) > self.max_bytes {
                 return Err(Failure::Halt(Halt::Memory));
             }
+            self.tab
+                .cover_value(self.trace.state.length_after(&operation))?;
             self.has_touched_key = true;
             replies.push(self.trace.state.apply(&operation));
         }
@@ -175,10 +185,11 @@ impl<'a> ScriptHost<'a> {
     fn publish(&mut self, kind: Kind, arguments: &[&[u8]]) -> Result<Reply, Failure> {
         let receivers = self.receivers.ok_or(Failure::Halt(Halt::Slow))?;
         let message = pubsub::publication(self.service, kind, arguments)?;
-        self.trace.effects.bytes += message.name.len() + message.body.len() + OVERHEAD;
+        self.trace.effects.bytes += message.name.len() + message.body.len() + MESSAGE_OVERHEAD;
         if self.trace.effects.bytes > self.max_bytes {
             return Err(Failure::Halt(Halt::Memory));
         }
+        self.tab.cover(self.trace.effects.bytes)?;
         let count = receivers.get(&message.name).cloned();
         self.trace.effects.publications.push(message);
         Ok(count.unwrap_or(Reply::Integer(0)))

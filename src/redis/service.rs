@@ -82,6 +82,7 @@ impl Service {
         server: ServerHandle,
     ) -> Arc<Service> {
         let service = Arc::new(Service {
+            hub: Hub::new(&store.work_memory().subscribers),
             store,
             settings,
             port,
@@ -90,7 +91,6 @@ impl Service {
             last_client_id: AtomicI64::new(0),
             next_seed: AtomicU64::new(random_bits() as u64),
             statistics: Statistics::default(),
-            hub: Arc::default(),
             scripts: ScriptCache::default(),
             interpreters: Interpreters::default(),
             cursors: Cursors::default(),

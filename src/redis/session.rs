@@ -5,6 +5,7 @@
 
 use std::mem;
 use std::sync::Arc;
+use std::task::Poll;
 
 use super::batch::Batch;
 use super::client::Client;
@@ -13,7 +14,7 @@ use super::exec::Exec;
 use super::input::Input;
 use super::need::{Answer, Effort, Need, TURN_BYTES};
 use super::operation::Operation;
-use super::output::Output;
+use super::output::{BUFFER, Output};
 use super::pipeline::{Handled, MAX_PIPELINE, Pipeline};
 use super::pubsub;
 use super::reply::{OK, Reply};
@@ -22,14 +23,19 @@ use super::syntax::is;
 use super::task::{KeyTask, Task};
 use super::transaction::Transaction;
 use super::updater::Updater;
+use crate::base::budget::{Shortage, UNIT, Use};
 use crate::protocol::placement::KeyBytes;
 use crate::rpc::server_state::Closing;
 use crate::rpc::stats::CloseReason;
+use crate::store::access::HasRoom;
 use crate::store::bus::Bus;
 use crate::store::store::Store;
 
 /// The largest request of a client that has not authenticated, in bytes.
 const MAX_ANONYMOUS_REQUEST: usize = 16 * 1024;
+
+/// The memory that a word of a command takes in addition to its bytes, as a task, a write and a short reply.
+const WORD: usize = 512;
 
 /// The name under which the metrics count the commands that do not exist.
 const UNKNOWN: &str = "other";
@@ -53,6 +59,14 @@ pub(super) struct Session {
     pipeline: Pipeline,
     running: Option<Box<(Batch, Purpose)>>,
     max_message: usize,
+    /// The memory of the commands in the pipeline, the transaction or the batch.
+    command_bytes: usize,
+    /// True if the last need was [`Need::Memory`].
+    is_starved: bool,
+}
+
+fn next_command(input: &Input) -> Option<&'static Command> {
+    commands::find(input.first_word()?)
 }
 
 impl Session {
@@ -67,6 +81,8 @@ impl Session {
             pipeline: Pipeline::default(),
             running: None,
             max_message,
+            command_bytes: 0,
+            is_starved: false,
         }
     }
 
@@ -81,14 +97,57 @@ impl Session {
         !self.output.is_full() || self.output.len() < input.len()
     }
 
+    pub fn is_starved(&self) -> bool {
+        self.is_starved
+    }
+
+    /// Returns true if the commands that wait for `EXEC` are charged to the budget.
+    pub fn has_large_transaction(&self) -> bool {
+        self.transaction.is_queueing() && self.command_bytes >= UNIT
+    }
+
+    /// Adjusts the reserved memory to the commands and replies that are left. A starved session should then try again.
+    pub fn settle(&mut self) {
+        let held = self.held_bytes();
+        self.client.memory.set(held);
+        self.is_starved = false;
+    }
+
+    /// Frees what a connection that has failed no longer needs.
+    pub fn clear(&mut self) {
+        (self.output, self.transaction, self.pipeline) = Default::default();
+        (self.running, self.client.subscriber) = (None, None);
+        self.settle();
+    }
+
+    fn held_bytes(&mut self) -> usize {
+        if !self.is_busy() && self.pipeline.is_empty() && !self.transaction.is_queueing() {
+            self.command_bytes = 0;
+        }
+        self.command_bytes + self.output.memory()
+    }
+
+    /// Begins an attempt to meet a [`Need::Read`].
+    pub fn begin_read(&self) -> impl HasRoom + use<> {
+        let (batch, _) = self.running.as_deref().expect("only a batch reads");
+        batch.begin_read()
+    }
+
     /// Handles requests from `input`, until one batch has replies. Returns what is needed to get there, if anything.
     pub fn advance(&mut self, input: &mut Input, effort: Effort) -> Option<Need> {
-        if let Some(need) = self.take_requests(input, effort) {
-            return Some(need);
-        }
+        let need = self
+            .take_requests(input, effort)
+            .or_else(|| self.run_commands(input, effort));
+        self.is_starved = matches!(need, Some(Need::Memory));
+        need
+    }
+
+    fn run_commands(&mut self, input: &Input, effort: Effort) -> Option<Need> {
+        // A publication keeps the memory for its second copy, which the hub makes.
         if !self.pipeline.publications.is_empty() {
             return Some(Need::Publish(mem::take(&mut self.pipeline.publications)));
         }
+        self.settle();
         if !self.pipeline.is_empty() {
             let mut pipeline = mem::take(&mut self.pipeline);
             self.start(mem::take(&mut pipeline.tasks), Purpose::Pipeline(pipeline));
@@ -101,7 +160,16 @@ impl Session {
             Purpose::Watch(_) => 1,
             Purpose::Exec(_, count) => *count,
         };
-        let need = batch.advance(&self.client.service, effort, count);
+        let mut need = batch.advance(&self.client.service, effort, count);
+        while matches!(need, Some(Need::Memory)) {
+            match batch.poll_memory() {
+                Poll::Ready(Ok(())) => (),
+                // The replies that are waiting may be all that is in the way.
+                Poll::Ready(Err(shortage)) if self.output.is_empty() => batch.refuse(shortage),
+                _ => break,
+            }
+            need = batch.advance(&self.client.service, effort, count);
+        }
         if need.is_none() {
             self.answer_batch(count);
         }
@@ -122,13 +190,14 @@ impl Session {
         batch.accept(&self.client.service, answer);
     }
 
-    /// Meets `need` on this thread, and then all further needs up to the end of the batch. Blocks.
+    /// Meets `need` on this thread, and then all further needs up to the end of the batch or a wait for memory.
     pub fn work(&mut self, input: &mut Input, need: Need) {
         let mut next = Some(need);
         while let Some(need) = next {
             match need {
                 Need::Read(keys, deadline) => {
-                    self.accept(Answer::Read(self.store().read_some(&keys, deadline)))
+                    let found = self.store().read_some(&keys, self.begin_read(), deadline);
+                    self.accept(Answer::Read(found));
                 }
                 Need::Write(writes) => self.accept(Answer::Written(self.store().write_all(writes))),
                 Need::Update(jobs) => self.accept(Answer::Updated(self.updater.run_jobs(jobs))),
@@ -136,6 +205,7 @@ impl Session {
                     return self.accept(Answer::Published(self.store().bus.send(messages).wait()));
                 }
                 Need::Worker => (),
+                Need::Memory => return,
             }
             next = self.advance(input, Effort::Unlimited);
         }
@@ -163,6 +233,23 @@ impl Session {
                     break;
                 }
             };
+            // The arguments are copied twice. Only a transaction keeps both copies.
+            let mut kept = length + input.word_count() * WORD;
+            match self.reserve(kept + length, input) {
+                Poll::Ready(Ok(())) => (),
+                _ if !self.pipeline.is_empty() => break,
+                Poll::Ready(Err(shortage)) if self.output.is_empty() => {
+                    self.refuse_for(shortage, input);
+                    input.consume(length);
+                    break;
+                }
+                _ => return Some(Need::Memory),
+            }
+            if self.transaction.is_queueing() {
+                // The reply of a command about the server can be far larger than the command.
+                let is_slow = next_command(input).is_some_and(Command::is_slow);
+                kept += length + if is_slow { BUFFER } else { 0 };
+            }
             let is_large = length > TURN_BYTES || input.word_count() > MAX_PIPELINE;
             if is_large && effort == Effort::Brief {
                 return Some(Need::Worker);
@@ -173,9 +260,48 @@ impl Session {
                 Handled::AfterPipeline => break,
                 Handled::NeedsWorker => return Some(Need::Worker),
             }
+            self.command_bytes += kept;
             bytes += length;
         }
         None
+    }
+
+    /// Reserves memory for the next request.
+    fn reserve(&mut self, bytes: usize, input: &Input) -> Poll<Result<(), Shortage>> {
+        let held = self.held_bytes();
+        let covered = self.client.memory.poll_cover(held + bytes, Use::Buffer);
+        // Small requests can always run a few at a time, and a transaction can always end. Both make room.
+        let ends_transaction = || {
+            next_command(input).is_some_and(|command| ["exec", "discard"].contains(&command.name))
+        };
+        if covered != Poll::Ready(Ok(()))
+            && bytes < UNIT
+            && self.output.is_empty()
+            && (held + bytes < UNIT || ends_transaction())
+        {
+            self.client.memory.set(held + bytes);
+            return Poll::Ready(Ok(()));
+        }
+        covered
+    }
+
+    /// Answers the next request, for which there is no memory.
+    fn refuse_for(&mut self, shortage: Shortage, input: &Input) {
+        match next_command(input) {
+            // The commands that follow a `WATCH` must not run without it.
+            Some(command) if command.name == "watch" => self.end_for(shortage),
+            command => _ = self.refuse(command.map_or(UNKNOWN, |it| it.name), &shortage.into()),
+        }
+    }
+
+    /// Ends the session with an error that explains the shortage.
+    pub fn end_for(&mut self, shortage: Shortage) {
+        self.answer(UNKNOWN, &shortage.into());
+        let reason = match shortage {
+            Shortage::TooLarge(_) => CloseReason::TooLarge,
+            Shortage::TimedOut => CloseReason::TimedOut,
+        };
+        self.end = Some(Err(Closing::new(reason, shortage.to_string())));
     }
 
     fn max_request(&self) -> usize {
@@ -308,6 +434,8 @@ impl Session {
             && self.pipeline.is_empty()
             && let Some(key) = self.client.database.stored(arguments[0])
             && let Some(value) = self.store().value_at_hand(&key)
+            && let bytes = self.output.memory() + value.as_ref().map_or(0, |value| value.len())
+            && self.client.memory.try_cover(bytes, Use::Buffer)
         {
             self.client.service.statistics.record_read(value.is_some());
             self.answer(command.name, &Reply::value(value));
@@ -318,7 +446,8 @@ impl Session {
     }
 
     fn start(&mut self, tasks: Vec<KeyTask>, purpose: Purpose) {
-        self.running = Some(Box::new((Batch::new(tasks), purpose)));
+        let batch = Batch::new(tasks, self.client.memory.sibling());
+        self.running = Some(Box::new((batch, purpose)));
     }
 
     /// Answers the commands for which the batch has replies. The first of them has `count` tasks.
@@ -341,6 +470,11 @@ impl Session {
                 let reply = exec.end(replies(), &mut self.client);
                 self.answer("exec", &reply);
             }
+        }
+        // The output takes over the replies first, so that nobody else gets their memory in between.
+        self.settle();
+        if let Some((batch, _)) = self.running.as_deref() {
+            batch.release();
         }
     }
 

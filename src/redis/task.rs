@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use super::operation::Operation;
 use super::reply::{Reply, Resp};
+use super::room::{Tab, Wanted};
 use super::script_cache::Cached;
 use crate::diststore::BusMessage;
 use crate::protocol::databases::{Database, MARKER};
@@ -33,12 +34,12 @@ impl Task {
         }
     }
 
-    /// Returns the size of the longest value that the task is known to compute before its key has been read.
-    pub fn least_cost(&self) -> usize {
+    /// Returns the size of the messages that the last run of the task has published.
+    pub fn published_bytes(&self) -> usize {
         match self {
-            Task::Plain(operation) => operation.cost(0),
-            Task::Script(_) => 0,
-            Task::Transaction(tasks, _) => tasks.iter().map(Task::least_cost).max().unwrap_or(0),
+            Task::Plain(_) => 0,
+            Task::Script(invocation) => invocation.effects.lock().bytes,
+            Task::Transaction(tasks, _) => tasks.iter().map(Task::published_bytes).sum(),
         }
     }
 
@@ -83,6 +84,7 @@ pub(super) struct Effects {
 pub(super) struct Job {
     pub key: KeyBytes,
     pub tasks: Vec<Task>,
+    pub tab: Tab,
 }
 
 /// What has become of a job.
@@ -93,4 +95,6 @@ pub(super) enum Progress {
     Failed(usize, Reply),
     /// Its first task is a script that wants this other key.
     Moved(KeyBytes),
+    /// Its first task lacks memory.
+    Starved(Wanted),
 }

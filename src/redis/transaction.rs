@@ -28,6 +28,9 @@ const ALL_KEYS: Reply = Reply::error(
      pipeline(transaction=False) does in redis-py",
 );
 
+const NOT_QUEUED: &str = "EXECABORT Transaction discarded because of previous errors.";
+const STALLED: &str = "EXECABORT Transaction discarded because it was idle while other clients waited for its memory.";
+
 /// The memory that a queued command or argument takes in addition to its bytes.
 const OVERHEAD: usize = 64;
 
@@ -51,8 +54,8 @@ enum Stage {
     #[default]
     Closed,
     Open(Queue),
-    /// A command could not be queued, so `EXEC` will fail.
-    Failed,
+    /// `EXEC` will fail with this error.
+    Failed(&'static str),
 }
 
 #[derive(Default)]
@@ -77,8 +80,18 @@ impl Transaction {
     /// Makes `EXEC` fail, if a transaction has begun.
     pub fn fail(&mut self) {
         if self.has_begun() {
-            self.stage = Stage::Failed;
+            self.stage = Stage::Failed(NOT_QUEUED);
         }
+    }
+
+    /// Returns true if further commands are kept for `EXEC`.
+    pub fn is_queueing(&self) -> bool {
+        matches!(self.stage, Stage::Open(_))
+    }
+
+    /// Drops the queued commands of a client that has stalled, and makes `EXEC` fail.
+    pub fn evict(&mut self) {
+        self.stage = Stage::Failed(STALLED);
     }
 
     /// Returns true if `EXEC` may block or compute for long.
@@ -166,10 +179,10 @@ impl Transaction {
         client: &Client,
         effort: Effort,
     ) -> Result<(Exec, Vec<KeyTask>), Reply> {
-        let Stage::Open(queue) = self.stage else {
-            return Err(Reply::error(
-                "EXECABORT Transaction discarded because of previous errors.",
-            ));
+        let queue = match self.stage {
+            Stage::Open(queue) => queue,
+            Stage::Failed(error) => return Err(Reply::error(error)),
+            Stage::Closed => unreachable!("the transaction has begun"),
         };
         if self.is_unguarded {
             return Err(Reply::error(

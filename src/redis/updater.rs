@@ -26,7 +26,7 @@ use crate::base::retry::jittered;
 use crate::protocol::placement::KeyBytes;
 use crate::protocol::request::WriteIds;
 use crate::store::Entry;
-use crate::store::access::{Calls, Turn};
+use crate::store::access::{Calls, Found, Turn};
 use crate::sys::{Condvar, Instant, Mutex, thread};
 
 /// The time that a turn allows for its messages, and the pause that replaces a turn at an older primary. Both double
@@ -77,6 +77,7 @@ impl State {
     fn add(&mut self, job: Job, collector: &Collector<Progress>) -> Option<Group> {
         let waiting = Waiting {
             tasks: job.tasks,
+            tab: job.tab,
             since: Instant::now(),
             progress: collector.add_slot(),
         };
@@ -228,10 +229,15 @@ impl Updater {
     fn start_read(self: &Arc<Self>, mut group: Group, calls: &mut Calls<'_>) {
         self.state.lock().refill(&mut group);
         let updater = self.clone();
-        calls.read(vec![group.key.clone()], move |entries| {
+        // The jobs pay for the value when they are applied, which is the next step.
+        let has_room = |_| true;
+        calls.read(vec![group.key.clone()], has_room, move |entries| {
             let mut state = updater.state.lock();
-            if let (Ok(mut entries), false) = (entries, state.is_stopped) {
-                state.steps.push(Step::Apply(group, entries.swap_remove(0)));
+            if let Ok(mut entries) = entries
+                && let Some(Found::Entry(entry)) = entries.pop()
+                && !state.is_stopped
+            {
+                state.steps.push(Step::Apply(group, entry));
                 drop(state);
                 updater.has_steps.notify_one();
             } else {
@@ -305,9 +311,7 @@ impl Updater {
         if group.losses > 0 {
             thread::sleep(jittered(doubled(FIRST_PAUSE, group)));
         }
-        Ok(store
-            .read_some(slice::from_ref(&group.key), group.read_deadline())?
-            .swap_remove(0))
+        Ok(store.read_one(&group.key, group.read_deadline())?)
     }
 
     fn apply_and_write(

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use super::rebalance::ReadRoute;
-use super::replica_reads::ForwardedRead;
+use super::replica_reads::{Answer, ForwardedRead};
 use super::store::Store;
 pub(crate) use super::table::Count;
 pub(crate) use super::writing::turns::Turn;
@@ -34,6 +34,9 @@ pub(crate) const OPERATION_TIMEOUT: Duration = crate::protocol::types::CALL_TIME
 /// The most writes that are started together.
 const MAX_WRITES: usize = 4096;
 
+/// The table is sure to share a value of at least this length with its readers, so reading it takes no memory.
+const SHARED_VALUE: usize = 256 * 1024;
+
 /// One write, deletion or update.
 pub(crate) struct ClientWrite {
     pub key: Vec<u8>,
@@ -59,6 +62,27 @@ impl ClientWrite {
     }
 }
 
+/// What a read has found for one key.
+pub(crate) enum Found {
+    Entry(Option<Entry>),
+    /// The reader had no room for the value, which has this length.
+    Dropped(usize),
+}
+
+/// Reserves memory for a value of the given length, and returns false if there is none. It must not block.
+pub(crate) trait HasRoom: Fn(usize) -> bool + Clone + Send + 'static {}
+
+impl<F: Fn(usize) -> bool + Clone + Send + 'static> HasRoom for F {}
+
+impl Found {
+    fn of(entry: Option<Entry>, has_room: impl Fn(usize) -> bool) -> Found {
+        match &entry {
+            Some(entry) if !has_room(entry.value_len()) => Found::Dropped(entry.value_len()),
+            _ => Found::Entry(entry),
+        }
+    }
+}
+
 /// Reads and writes of many clients that are started together, so that they share their messages and syncs. Each
 /// client's results arrive by themselves. No method blocks. The callbacks may run on any thread, and must not block.
 pub(crate) struct Calls<'a> {
@@ -78,25 +102,43 @@ impl<'a> Calls<'a> {
     }
 
     /// Adds one attempt to read `keys`. `on_done` gets them back if only [`Store::read_some`] can tell.
+    ///
+    /// `has_room` gets the length of each value that may be a copy. If it returns false, the value is dropped at once.
     pub fn read(
         &mut self,
         keys: Vec<KeyBytes>,
-        on_done: impl FnOnce(Result<Vec<Option<Entry>>, Vec<KeyBytes>>) + Send + 'static,
+        has_room: impl HasRoom,
+        on_done: impl FnOnce(Result<Vec<Found>, Vec<KeyBytes>>) + Send + 'static,
     ) {
-        let (fetcher, entries) = (&self.store.fetcher, Collector::with_capacity(keys.len()));
-        for key in &keys {
-            let (key, slot) = (Key::new(key), entries.add_slot());
+        let found = self.add_reads(&keys, has_room);
+        found.then(|found| on_done(Option::from_iter(found).ok_or(keys)));
+    }
+
+    fn add_reads(&mut self, keys: &[KeyBytes], has_room: impl HasRoom) -> Collector<Found> {
+        let (fetcher, found) = (&self.store.fetcher, Collector::with_capacity(keys.len()));
+        for key in keys {
+            let (key, slot) = (Key::new(key), found.add_slot());
             match fetcher.direct_route(key) {
-                ReadRoute::Local => slot.fill(fetcher.dated_entry_at_hand(key)),
+                ReadRoute::Local => {
+                    let has_room = |length| length >= SHARED_VALUE || has_room(length);
+                    slot.fill(
+                        fetcher
+                            .dated_entry_at_hand(key)
+                            .map(|entry| Found::of(entry, has_room)),
+                    );
+                }
                 ReadRoute::Remote(placement_id, replica) => {
-                    let on_answer = |answer| slot.fill(answer);
+                    let has_room = has_room.clone();
+                    let on_answer = move |answer: Answer| {
+                        slot.fill(answer.map(|entry| Found::of(entry, &has_room)))
+                    };
                     self.reads
                         .push(fetcher.prepare_fetch(key, (placement_id, replica), on_answer));
                 }
                 ReadRoute::Unavailable => slot.fill(None),
             }
         }
-        entries.then(|entries| on_done(Option::from_iter(entries).ok_or(keys)));
+        found
     }
 
     /// Adds writes of distinct keys that the store [accepts at once](Store::accepts_at_once).
@@ -179,17 +221,47 @@ impl Store {
         )
     }
 
-    /// Reads all of `keys`, however large their values are. The caller must therefore pass only a few.
+    /// Returns the length of this node's copy of a value, or 0 if it has none. Never blocks.
+    pub(crate) fn local_length(&self, key: &[u8]) -> usize {
+        let held = self.storage.table.look_up(Key::new(key));
+        held.map_or(0, |held| held.entry.value_len())
+    }
+
+    /// Reads one key. Blocks.
+    pub(crate) fn read_one(
+        &self,
+        key: &[u8],
+        deadline: Instant,
+    ) -> Result<Option<Entry>, StoreError> {
+        self.fetcher.fetch_until(key, deadline)
+    }
+
+    /// Works like [`Calls::read`], but blocks until it has read all keys.
     pub(crate) fn read_some(
         &self,
         keys: &[KeyBytes],
+        has_room: impl HasRoom,
         deadline: Instant,
-    ) -> Result<Vec<Option<Entry>>, StoreError> {
-        let keys: Vec<Key<'_>> = keys.iter().map(|key| Key::new(key)).collect();
-        self.fetcher.read_for_client(&keys, deadline)
+    ) -> Result<Vec<Found>, StoreError> {
+        if let [key] = keys {
+            return Ok(vec![Found::Entry(self.read_one(key, deadline)?)]);
+        }
+        let mut calls = Calls::new(self, 0);
+        let found = calls.add_reads(keys, has_room.clone());
+        self.lookup.start_reads(calls.reads, SendMode::MayBlock);
+        let mut found = found.wait();
+        let mut open = Vec::from_iter((0..keys.len()).filter(|index| found[*index].is_none()));
+        while !open.is_empty() {
+            let rest = Vec::from_iter(open.iter().map(|index| Key::new(&keys[*index])));
+            let entries = self.fetcher.fetch_first(&rest, deadline)?;
+            for (index, entry) in open.drain(..entries.len()).zip(entries) {
+                found[index] = Some(Found::of(entry, &has_room));
+            }
+        }
+        Ok(found.into_iter().flatten().collect())
     }
 
-    /// Waits for a turn to write `key`, and reads it. Returns None if only [`read_some`](Store::read_some) can tell.
+    /// Waits for a turn to write `key`, and reads it. Returns None if only [`read_one`](Store::read_one) can tell.
     pub(crate) fn read_in_turn(&self, key: &[u8], turn: Turn) -> Option<Option<Entry>> {
         self.turn_taker.take(key, turn)
     }

@@ -13,14 +13,13 @@ use crate::base::refusal::StoreError;
 use crate::protocol::placement::{Key, KeyBytes, ProcessId};
 use crate::protocol::types::call_deadline;
 use crate::protocol::versions::Entry;
-use crate::rpc::batcher::SendMode;
 use crate::store::cluster::view::View;
 use crate::store::partitions::guard::PartitionGuard;
 use crate::store::rebalance::ReadRoute;
 use crate::store::replica_reads::{Answer, ForwardedRead, Lookup, cut_to_reply};
 use crate::store::storage::Storage;
 use crate::store::writing::expiry::Expiry;
-use crate::sys::{Instant, shares};
+use crate::sys::Instant;
 
 /// The longest value that is copied for a caller who must not wait, in bytes.
 const MAX_QUICK_COPY: usize = 4096;
@@ -136,32 +135,6 @@ impl Fetcher {
         Some(entry.map(|entry| self.with_expiry_date(entry)))
     }
 
-    /// Forwards a read to another replica. `route` consists of the id of the read placement and the replica.
-    /// `on_done` gets the result and may be called on any thread. Blocks for at most one call.
-    pub fn start_fetch(
-        self: &Arc<Self>,
-        key: Key<'_>,
-        route: (u64, ProcessId),
-        on_done: impl FnOnce(Result<Option<Entry>, StoreError>) + Send + 'static,
-    ) {
-        let (fetcher, owned_key, deadline) = (
-            self.clone(),
-            KeyBytes::from_slice(key.bytes),
-            call_deadline(),
-        );
-        let read = self.prepare_fetch(key, route, move |answer| {
-            if let Some(entry) = answer {
-                return on_done(Ok(entry));
-            }
-            // The full read can block, and this callback must not, so the read moves to a thread of its own. If
-            // no thread can be started, `on_done` is dropped, which closes the client's connection.
-            shares().spawn_for_call("reader", move || {
-                on_done(fetcher.fetch_until(&owned_key, deadline))
-            });
-        });
-        self.lookup.start_reads(vec![read], SendMode::MayBlock);
-    }
-
     /// Returns a read from another replica, for [`Lookup::start_reads`]. `on_answer` may be called on any thread. It
     /// gets None if only [`fetch_until`](Fetcher::fetch_until) can tell.
     pub fn prepare_fetch(
@@ -206,16 +179,25 @@ impl Fetcher {
     /// Fails if any of the keys cannot be read, for the same reasons as [`fetch_until`](Fetcher::fetch_until).
     pub fn fetch_many(&self, keys: &[impl AsRef<[u8]>]) -> Result<Vec<Option<Entry>>, StoreError> {
         let keys: Vec<Key<'_>> = keys.iter().map(|key| Key::new(key.as_ref())).collect();
+        self.fetch_first(&keys, call_deadline())
+    }
+
+    /// Works like [`fetch_many`](Fetcher::fetch_many), with a deadline.
+    pub fn fetch_first(
+        &self,
+        keys: &[Key<'_>],
+        deadline: Instant,
+    ) -> Result<Vec<Option<Entry>>, StoreError> {
         self.guard.admit_call()?;
-        let (deadline, returns) = (call_deadline(), self.view.routing().returns());
-        let first = self.lookup.read_first(&keys, deadline)?;
+        let returns = self.view.routing().returns();
+        let first = self.lookup.read_first(keys, deadline)?;
         let mut entries = self.without_expired(&keys[..first.len()], first, returns, deadline)?;
         cut_to_reply(&mut entries);
         Ok(entries)
     }
 
     /// Returns the latest committed entries of these keys, after their expired values have been deleted.
-    pub fn read_for_client(
+    fn read_for_client(
         &self,
         keys: &[Key<'_>],
         deadline: Instant,

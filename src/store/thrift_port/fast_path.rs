@@ -37,7 +37,7 @@ use crate::store::rebalance::ReadRoute;
 use crate::store::replica_reads::Lookup;
 use crate::store::work_memory::WorkMemory;
 use crate::store::writing::writer::{Writer, Written};
-use crate::sys::{Instant, thread};
+use crate::sys::{Instant, shares};
 
 /// The components that serve the fast-path calls.
 pub(super) struct FastCalls {
@@ -140,7 +140,7 @@ impl FastCalls {
             }
             // The full read can block, and this callback must not, so the read moves to a thread of its own. If
             // no thread can be started, the responder is dropped, which closes the client's connection.
-            let _ = thread::Builder::new().name("reader".into()).spawn(move || {
+            shares().spawn_for_call("reader", move || {
                 let held = fetch_within(&budget, &fetcher, &owned_key, deadline);
                 send_fetched(responder, sequence, held, call_memory::take());
             });
