@@ -14,6 +14,7 @@ mod crowds;
 mod differential;
 mod failover;
 mod keyspace;
+mod memory;
 mod pubsub;
 mod resp;
 mod safety;
