@@ -1,5 +1,7 @@
 //! Stripes: the equal ranges of the ring into which every node divides its table, and by which scans advance.
 
+use std::ops::RangeInclusive;
+
 use super::placement::Key;
 
 /// The number of stripes. It is high enough that threads rarely contend, and low enough that an empty table is
@@ -30,4 +32,10 @@ pub fn stripe_of(key: Key<'_>) -> usize {
 /// Returns the stripe that contains `point`.
 pub fn stripe_at(point: u32) -> usize {
     (point >> 24) as usize
+}
+
+/// Returns the range of points that a stripe covers.
+pub(crate) fn points_of(stripe: usize) -> RangeInclusive<u32> {
+    let first = (stripe as u32) << 24;
+    first..=first | 0x00ff_ffff
 }

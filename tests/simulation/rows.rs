@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::ops::RangeInclusive;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use thrifty_p2p::store::durable::engine::{Engine, OnStored};
@@ -83,6 +84,33 @@ impl Engine for Rows {
     fn room(&self) -> io::Result<Room> {
         let (free, reserve) = (self.disk.free_bytes(), 64 << 20);
         Ok(Room { free, reserve })
+    }
+
+    fn load_range(&self, points: RangeInclusive<u32>, on_stored: &OnStored<'_>) -> io::Result<()> {
+        self.disk.wait_while_stalled();
+        let is_wanted =
+            |key: &[u8]| points.contains(&u32::from_be_bytes(*key.first_chunk().unwrap()));
+        let contents = self.contents();
+        let synced = contents
+            .synced
+            .range(points.start().to_be_bytes().to_vec()..);
+        let mut rows: BTreeMap<_, _> = synced
+            .take_while(|(key, _)| is_wanted(key))
+            .map(|(key, row)| (key.clone(), Some(row.clone())))
+            .collect();
+        let unsynced = contents
+            .unsynced
+            .iter()
+            .flatten()
+            .filter(|it| is_wanted(&it.key));
+        rows.extend(unsynced.map(|it| (it.key.clone(), it.row.clone())));
+        drop(contents);
+        for (key, row) in &rows {
+            if let Some(row) = row {
+                on_stored(decode(key, row).unwrap());
+            }
+        }
+        Ok(())
     }
 
     /// Syncs what it has found, as the database does.

@@ -14,6 +14,7 @@
 //! * After any error in the worker or the journal, the database is *poisoned* until it is reopened.
 
 use std::fs;
+use std::ops::RangeInclusive;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -127,6 +128,16 @@ impl Database {
     pub fn row(&self, key: &[u8]) -> Result<Option<fjall::UserValue>> {
         let _no_table_is_removed = self.requests.lock();
         self.rows.get(key)
+    }
+
+    /// Returns the rows at these points, as they are now.
+    pub fn rows_at(&self, points: &RangeInclusive<u32>) -> fjall::Iter {
+        let _no_table_is_removed = self.requests.lock();
+        let first = points.start().to_be_bytes();
+        match points.end().checked_add(1) {
+            Some(end) => self.rows.range(first..end.to_be_bytes()),
+            None => self.rows.range(first..),
+        }
     }
 
     /// Fails if the database is poisoned.

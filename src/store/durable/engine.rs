@@ -13,6 +13,7 @@
 //! When a review starts an empty journal, the old journal is removed only after all its data is synced in the
 //! tables.
 
+use std::ops::RangeInclusive;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
@@ -30,7 +31,8 @@ use super::room::Room;
 use super::row::{RowWrite, Stored, decode};
 use super::waste::{Activity, Footprint, Reviews};
 use crate::base::parallel::parallel_map;
-use crate::protocol::stripes::STRIPES;
+use crate::protocol::placement::Key;
+use crate::protocol::stripes::{STRIPES, points_of};
 use crate::sys::{Instant, Mutex, free_bytes, is_out_of_space};
 
 /// The size limit of the memtable, in bytes. The memtable holds the rows that are on disk only in the journal.
@@ -40,7 +42,7 @@ pub const MEMTABLE: u64 = 8 * 1024 * 1024;
 const MARGIN: u64 = 64 * 1024 * 1024;
 
 /// The number of threads that load rows at startup.
-const READERS: usize = 8;
+pub(crate) const READERS: usize = 8;
 
 /// Determines when writes are synced to disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -58,7 +60,7 @@ pub type OnStored<'a> = dyn Fn(Stored<'_>) + Sync + 'a;
 /// Returns the estimated disk space that the current rows of all keys need, in bytes. It must be quick.
 pub type LiveBytes = dyn Fn() -> u64 + Send + Sync;
 
-/// Stores rows on disk. All methods except `load` and `track_live_bytes` are called from a single thread.
+/// Stores rows on disk. A single thread calls all methods, except `track_live_bytes` and those that load rows.
 pub trait Engine: Send + Sync {
     /// Atomically appends row writes to distinct keys. Until the next sync, they survive a crash of the
     /// process but may be lost in a power cut.
@@ -89,6 +91,31 @@ pub trait Engine: Send + Sync {
     /// Fails if a file is damaged or cannot be read.
     fn load(&self, on_stored: &OnStored<'_>) -> io::Result<()>;
 
+    /// Like [`load`](Engine::load), but passes only the rows at these points. Other threads may append rows
+    /// meanwhile, and `on_stored` must not wait for them.
+    ///
+    /// # Errors
+    /// Fails if a file is damaged or cannot be read.
+    fn load_range(&self, points: RangeInclusive<u32>, on_stored: &OnStored<'_>) -> io::Result<()> {
+        self.load(&|stored| {
+            if points.contains(&stored.key.point) {
+                on_stored(stored);
+            }
+        })
+    }
+
+    /// Passes the row of `key` to `on_stored`, if there is such a row.
+    ///
+    /// # Errors
+    /// Fails if a file is damaged or cannot be read.
+    fn load_key(&self, key: Key<'_>, on_stored: &OnStored<'_>) -> io::Result<()> {
+        self.load_range(key.point..=key.point, &|stored| {
+            if stored.key == key {
+                on_stored(stored);
+            }
+        })
+    }
+
     /// Tells the engine how to find out how much space it needs. From then on, the engine frees the space that
     /// it takes beyond that. The estimate only decides when to do so, and never which rows are kept.
     fn track_live_bytes(&self, _live_bytes: Box<LiveBytes>) {}
@@ -113,6 +140,9 @@ pub struct Fjall {
     state: Mutex<State>,
     /// Locked during a sync. Client requests never take this lock.
     journal: Mutex<Journal>,
+    /// A thread holds one of these locks while it reads a range, which keeps the database open. They are only taken
+    /// while `state` is locked.
+    readers: [Mutex<()>; READERS],
 }
 
 #[derive(Default)]
@@ -159,6 +189,7 @@ impl Fjall {
             live_bytes: OnceLock::new(),
             state: Mutex::new(state),
             journal: Mutex::new(Journal::open(path).map_err(failed("open", path))?),
+            readers: Default::default(),
         })
     }
 
@@ -223,8 +254,18 @@ impl Fjall {
 
     /// Closes and reopens the database, which discards a torn batch and the output of a failed merge.
     fn reopen(&self, state: &mut State, has_worker: bool) -> io::Result<()> {
+        self.wait_for_readers();
         *state = State::default();
         self.open_again(state, has_worker)
+    }
+
+    /// Waits until no thread reads a range, so that the database can be closed. `state` must be locked.
+    fn wait_for_readers(&self) {
+        self.readers.iter().for_each(|reader| drop(reader.lock()));
+    }
+
+    fn decode<'a>(&self, key: &'a [u8], row: &[u8]) -> io::Result<Stored<'a>> {
+        decode(key, row).ok_or_else(|| failed("read", &self.path)("a row is damaged"))
     }
 
     /// Opens the database after it has been closed.
@@ -316,6 +357,7 @@ impl Fjall {
             return Ok(());
         }
         let state = &mut *self.state.lock();
+        self.wait_for_readers();
         let has_worker = state.database.take().is_some_and(|open| open.has_worker);
         let replaced = self.journal.lock().replace_all(&self.path);
         replaced.map_err(failed("replace the journal of", &self.path))?;
@@ -357,20 +399,35 @@ impl Engine for Fjall {
     }
 
     fn load(&self, on_stored: &OnStored<'_>) -> io::Result<()> {
-        let database = self.attempt("read", |state| state.database())?;
         let stripes: Vec<usize> = (0..STRIPES).collect();
         let loaded = parallel_map(&stripes, READERS, |stripe| {
-            for row in database.rows.prefix([*stripe as u8]) {
-                let (key, row) = row.into_inner().map_err(failed("read", &self.path))?;
-                let stored = decode(&key, &row);
-                on_stored(stored.ok_or_else(|| failed("read", &self.path)("a row is damaged"))?);
-            }
-            Ok(())
+            self.load_range(points_of(*stripe), on_stored)
         });
         if loaded.len() < STRIPES {
             return Err(failed("read", &self.path)("a reader thread has panicked"));
         }
         loaded.into_iter().collect()
+    }
+
+    fn load_range(&self, points: RangeInclusive<u32>, on_stored: &OnStored<'_>) -> io::Result<()> {
+        let (_reader, rows) = self.attempt("read", |state| {
+            let free = self.readers.iter().find_map(Mutex::try_lock);
+            let reader = free.unwrap_or_else(|| self.readers[0].lock());
+            Ok((reader, state.database()?.rows_at(&points)))
+        })?;
+        for row in rows {
+            let (key, row) = row.into_inner().map_err(failed("read", &self.path))?;
+            on_stored(self.decode(&key, &row)?);
+        }
+        Ok(())
+    }
+
+    fn load_key(&self, key: Key<'_>, on_stored: &OnStored<'_>) -> io::Result<()> {
+        let key = RowWrite::remove(key).key;
+        if let Some(row) = self.attempt("read", |state| state.database()?.row(&key))? {
+            on_stored(self.decode(&key, &row)?);
+        }
+        Ok(())
     }
 
     fn track_live_bytes(&self, live_bytes: Box<LiveBytes>) {

@@ -35,6 +35,7 @@ use self::stripe::Stripe;
 use crate::protocol::databases::DATABASES;
 use crate::protocol::limits::COUNTED;
 use crate::protocol::placement::{Key, Placement, ProcessId};
+pub(crate) use crate::protocol::stripes::points_of;
 use crate::protocol::versions::Entry;
 use crate::sys::{Instant, Mutex, MutexGuard};
 
@@ -374,12 +375,6 @@ fn rows_after<'a>(rows: &'a Stripe, key: Option<&'a [u8]>) -> impl Iterator<Item
     let first = key.map_or(Key { point, bytes }, Key::new);
     rows.by_point_from(first)
         .skip_while(move |row| Some(row.key().bytes) == key)
-}
-
-/// Returns the range of points that a stripe covers.
-pub(crate) fn points_of(stripe: usize) -> RangeInclusive<u32> {
-    let first = (stripe as u32) << 24;
-    first..=first | 0x00ff_ffff
 }
 
 fn next_stripe(stripe: usize) -> Option<Cursor> {
