@@ -1,19 +1,20 @@
 //! `Restart`: recovers the entries in a node's data directory when the node starts.
 //!
-//! The entries on disk may be stale, so they are first loaded into a separate *recovered* table that serves
-//! no requests. What happens next depends on the rest of the cluster:
+//! The entries on disk may be stale, so they are not loaded into the table at once. They are called the
+//! [*recovered*](Recovered) entries. What happens next depends on the rest of the cluster:
 //!
 //! * **The cluster is running.** The cluster's entries are authoritative. This node fetches its keys as any
-//!   new member does, but skips the entries that it already has. Whatever else is in the recovered table is
-//!   discarded and removed from the disk.
+//!   new member does, but skips the entries that it already has. All other recovered entries are removed from
+//!   the disk.
 //! * **No member is running.** The [`rebalance`](super::rebalance) determines which nodes have the
-//!   acknowledged writes on their disks. Those nodes merge the recovered table into their main table. This
+//!   acknowledged writes on their disks. Those nodes load all recovered entries into their tables. This
 //!   restart of a whole cluster from its disks is called a *restore*.
 //!
 //! This module also saves each step of a rebalance before the node announces that step to others. After a
 //! power failure, a disk therefore holds at least what the other nodes were told.
 
 use std::collections::BTreeSet;
+use std::io;
 use std::sync::{Arc, OnceLock};
 
 use log::{info, warn};
@@ -23,17 +24,16 @@ use super::consensus::{Consensus, PromiseFile};
 use super::dedup::deduplicator::Deduplicator;
 use super::directory_claim::DirectoryClaim;
 use super::durable::directory::{Directory, State};
-use super::durable::row::{RowWrite, Stored};
+use super::durable::row::Stored;
 use super::partitions::guard::PartitionGuard;
 use super::rebalance::{DEFAULT_REPLICAS, LostKeys, Reload, Saved, Used};
 use super::storage::Storage;
-use super::table::Table;
+use super::storage::recovered::Recovered;
 use crate::base::error::Error;
 use crate::base::location::Location;
 use crate::base::parallel::parallel_map;
 use crate::base::plural::counted;
 use crate::protocol::placement::{Key, Placement};
-use crate::protocol::stripes::STRIPES;
 use crate::protocol::updates::parse_number;
 use crate::protocol::versions::written_at;
 use crate::store::replicated_write::Sum;
@@ -91,7 +91,7 @@ impl Restart {
         let began = Instant::now();
         let path = directory.path().display();
         self.resume_time(&directory);
-        let (recovered, now) = (Table::default(), self.view.node.time());
+        let now = self.view.node.time();
         let on_stored = |stored: Stored<'_>| {
             let is_recent = written_at(stored.entry.version) + RECENT_MS > now;
             // A client may still be retrying a write that was applied just before this node stopped.
@@ -106,13 +106,12 @@ impl Restart {
                         .record_sums(&[Sum { id, number }], outcome.version);
                 }
             }
-            recovered.apply(stored.key, stored.entry);
         };
-        let loaded = directory.engine().load(&on_stored);
-        loaded.map_err(|e| Error::Data(format!("cannot load the data directory {path}: {e}")))?;
+        let recovered = Recovered::load(directory.engine(), &on_stored)
+            .map_err(|e| Error::Data(format!("cannot load the data directory {path}: {e}")))?;
         let mut saved = Saved::default();
         if let Some(state) = directory.state() {
-            let (keys, network) = (counted(recovered.keys(), "key"), &state.network);
+            let (keys, network) = (counted(recovered.totals.keys, "key"), &state.network);
             let took = began.elapsed().as_secs_f64();
             info!("loaded {keys} of the cluster {network} from {path} in {took:.2} s");
             saved = state.saved.clone();
@@ -258,8 +257,17 @@ impl Restart {
     }
 
     /// Performs the next rebalance step that involves the disk, which is either reloading recovered entries
-    /// or saving the rebalance state. Returns false if no such step is due.
+    /// or saving the rebalance state. Returns false if no such step is due. If the disk cannot be read, the store
+    /// shuts down.
     pub fn recover_step(&self) -> bool {
+        self.try_recover_step().unwrap_or_else(|e| {
+            self.view
+                .fail(Error::Data(format!("cannot load the data directory: {e}")));
+            true
+        })
+    }
+
+    fn try_recover_step(&self) -> io::Result<bool> {
         // Requests also take the rebalance lock, so it is released before the slow work on tables and disks.
         let (must_reload, wanted) = {
             let rebalance = self.view.rebalance();
@@ -272,9 +280,7 @@ impl Restart {
         }
         match (&must_reload, &wanted) {
             (Some(Reload::All), _) => {
-                if let Some(recovered) = self.storage.recovered.swap(None) {
-                    self.storage.table.merge(&recovered);
-                }
+                self.reload_all()?;
                 let keys = counted(self.storage.table.keys(), "key");
                 info!(
                     "the cluster is being restored from its data directories; this node holds {keys}"
@@ -282,21 +288,21 @@ impl Restart {
                 self.view.rebalance().on_reloaded(false);
             }
             (Some(Reload::Lost(keys)), _) => {
-                let found = self.reload_lost(keys);
+                let found = self.reload_lost(keys)?;
                 self.view.rebalance().on_reloaded(found > 0);
             }
             (None, Some(wanted)) => {
                 // Stale entries are removed first, because saving the state marks the directory as up to date. In
                 // the opposite order, a power failure between the two steps could bring deleted keys back.
-                self.remove_unconfirmed(wanted);
+                self.remove_unconfirmed(wanted)?;
                 self.dedup.confirm_recovered_writes();
                 if self.write_state(wanted) {
                     self.view.rebalance().on_saved(wanted.clone());
                 }
             }
-            (None, None) => return false,
+            (None, None) => return Ok(false),
         }
-        true
+        Ok(true)
     }
 
     /// Records in the data directory that this node is a member of a settled cluster at the current time. A later
@@ -313,32 +319,40 @@ impl Restart {
         }
     }
 
-    /// Copies the entries of the `lost` keys from the recovered table into the main table. A key is lost if all of
-    /// its replicas are gone. Returns the number of entries that the main table accepted.
-    fn reload_lost(&self, lost: &LostKeys) -> usize {
-        let Some(recovered) = self.storage.recovered.load_full() else {
-            return 0;
-        };
-        let mut found = 0;
-        for stripe in 0..STRIPES {
-            for (key, entry) in recovered.rows_of(stripe, |key| lost.include(key)) {
-                found += usize::from(self.storage.table.apply(Key::new(&key), entry));
-            }
+    /// Loads all recovered entries into the table.
+    fn reload_all(&self) -> io::Result<()> {
+        if let Some(recovered) = self.storage.recovered.load_full() {
+            // A pending write with the same version must stay pending.
+            let table = &self.storage.table;
+            recovered.restore(&self.storage, |key, entry| {
+                table.version(key) < Some(entry.version)
+            })?;
+            self.storage.recovered.store(None);
         }
+        Ok(())
+    }
+
+    /// Loads the recovered entries of the `lost` keys into the table. A key is lost if all of its replicas are gone.
+    /// Returns the number of entries that the table accepted.
+    fn reload_lost(&self, lost: &LostKeys) -> io::Result<usize> {
+        let Some(recovered) = self.storage.recovered.load_full() else {
+            return Ok(0);
+        };
+        let found = recovered.restore(&self.storage, |key, _| lost.include(key))?;
         if found > 0 {
             let keys = counted(found, "key");
             info!(
                 "restoring {keys} from the local disk, because all other known replicas are gone"
             );
         }
-        found
+        Ok(found)
     }
 
-    /// Removes from memory and disk the recovered entries that the running cluster did not send, except for
+    /// Removes from the disk the recovered entries that the running cluster did not send, except for
     /// entries that are still moving to other nodes. `wanted` is the state that is about to be saved.
-    fn remove_unconfirmed(&self, wanted: &Saved) {
-        let Some(recovered) = self.storage.recovered.swap(None) else {
-            return;
+    fn remove_unconfirmed(&self, wanted: &Saved) -> io::Result<()> {
+        let Some(recovered) = self.storage.recovered.load_full() else {
+            return Ok(());
         };
         let routing = self.view.routing().clone();
         let (current, replicas) = (routing.current(), routing.replicas().unwrap_or(0));
@@ -350,23 +364,13 @@ impl Restart {
         // placement. After a power failure before that switch, the cluster would restart with the old
         // placement and expect to find the entry here.
         let may_remove = |key: Key<'_>| has_switched || current.owns(routing.me(), key, replicas);
-        let kept = Table::default();
-        for stripe in 0..STRIPES {
-            // A key that the cluster did not send may have been deleted, and its tombstone discarded, while
-            // this node was down. If the key stayed on disk, a later restore would bring it back.
-            let rows = recovered.rows_of(stripe, |key| self.storage.table.version(key).is_none());
-            let (stale, moving): (Vec<_>, Vec<_>) = rows
-                .into_iter()
-                .partition(|(key, _)| may_remove(Key::new(key)));
-            let removed = stale.iter().map(|(key, _)| RowWrite::remove(Key::new(key)));
-            self.storage.disk().append(removed);
-            for (key, entry) in moving {
-                kept.apply(Key::new(&key), entry);
-            }
+        // A key that the cluster did not send may have been deleted, and its tombstone discarded, while
+        // this node was down. If the key stayed on disk, a later restore would bring it back.
+        recovered.remove_unconfirmed(&self.storage, may_remove)?;
+        if has_switched {
+            self.storage.recovered.store(None);
         }
-        if !has_switched {
-            self.storage.recovered.store(Some(Arc::new(kept)));
-        }
+        Ok(())
     }
 
     /// Durably saves this node's cluster settings and rebalance state. Returns false if that fails, in which

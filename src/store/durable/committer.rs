@@ -51,6 +51,9 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// Returns the version of a key's newest entry that is in the table or is being written, or 0 if there is none.
 pub type Newest = dyn Fn(Key<'_>) -> i64 + Send + Sync;
 
+/// Is told the key of each row that is about to be written or removed. An error makes the disk fail.
+type BeforeWrite = dyn Fn(Key<'_>) -> io::Result<()> + Send + Sync;
+
 /// A position in the sequence of row writes. Pass it to [`Disk::wait`] to wait until that row write is on disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct Receipt(u64);
@@ -87,6 +90,7 @@ struct Committer {
     sync: SyncMode,
     patience: Duration,
     newest: Box<Newest>,
+    before_write: OnceLock<Box<BeforeWrite>>,
     /// Locked to add or take row writes, but never while they are being written.
     queue: Mutex<Queue>,
     /// Wakes the committer thread when there is work.
@@ -138,6 +142,7 @@ impl Disk {
             sync,
             patience,
             newest,
+            before_write: OnceLock::new(),
             queue: Mutex::default(),
             appended: Condvar::new(),
             committed: Condvar::new(),
@@ -157,6 +162,13 @@ impl Disk {
             }
         })?;
         Ok(Disk(Some(committer)))
+    }
+
+    /// Sets the function that the committer thread calls before it changes the row of a key.
+    pub(crate) fn before_each_write(&self, before_write: Box<BeforeWrite>) {
+        if let Some(committer) = &self.0 {
+            committer.before_write.get_or_init(|| before_write);
+        }
     }
 
     /// Returns true if the node has a data directory.
@@ -315,6 +327,11 @@ impl Committer {
             let row_writes = self.effective(taken.row_writes)?;
             let bytes = row_writes.iter().map(RowWrite::size).sum::<usize>() as u64;
             self.wait_for_room(bytes)?;
+            if let Some(before_write) = self.before_write.get() {
+                row_writes
+                    .iter()
+                    .try_for_each(|row_write| before_write(row_write.table_key()))?;
+            }
             if !row_writes.is_empty() {
                 self.timer.lock().start(bytes);
                 self.engine.append(row_writes)?;

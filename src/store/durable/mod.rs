@@ -1,7 +1,7 @@
 //! Durable storage: keeps a node's entries in a data directory (`storeserver --data`).
 //!
 //! Requests are always served from the in-memory [table](super::table). The disk mirrors the table, and is
-//! loaded only at startup. A replica acknowledges a write once the write is on its disk, and the primary
+//! read only in a restart. A replica acknowledges a write once the write is on its disk, and the primary
 //! acknowledges it once it is on the primary's disk too. Each node appends its entries to one
 //! [committer](committer::Disk) and waits for it. The primary syncs while the write is being replicated.
 //!

@@ -16,6 +16,7 @@ use std::time::Duration;
 use log::{debug, info};
 
 use super::source::MIN_COMPARED_BY_STRIPE;
+use crate::base::error::Error;
 use crate::base::parallel::parallel_map;
 use crate::base::plural::counted;
 use crate::diststore::TStoreSyncClient;
@@ -31,7 +32,8 @@ use crate::store::partitions::losses::PartitionLosses;
 use crate::store::peer_wire::from_page;
 use crate::store::rebalance::Pull;
 use crate::store::storage::Storage;
-use crate::store::table::{BUCKETS, Page};
+use crate::store::storage::recovered::Digested;
+use crate::store::table::{BUCKETS, DIGESTED_ROWS, Page};
 use crate::sys::{Instant, processor_time};
 
 /// The pause before a page is requested again after the disk had no space for it.
@@ -145,7 +147,7 @@ impl Puller {
         if self.view.is_stopped() {
             return false;
         }
-        self.add_digests(source, &mut pull, *comparison);
+        let digested = self.add_digests(source, &mut pull, *comparison);
         #[cfg(feature = "testing")]
         crate::sys::thread::sleep(Duration::from_millis(self.page_delay.load(Relaxed)));
         let page = self
@@ -168,7 +170,9 @@ impl Puller {
                 if pull.range_digests.is_some() && page.same_in_range.is_none() {
                     *comparison = Comparison::Stripe;
                 }
-                self.restore_matching_buckets(source, &omitted_buckets(&pull, &page));
+                if !self.restore_matching_buckets(digested, &omitted_buckets(&pull, &page)) {
+                    return false;
+                }
                 let mut last_receipt = Receipt::default();
                 for (key, entry) in page.entries {
                     let key = Key::new(&key);
@@ -201,54 +205,61 @@ impl Puller {
     }
 
     /// Adds digests of the keys that this node already has to `pull`, if there are enough to be worth
-    /// comparing.
-    fn add_digests(&self, source: &ProcessId, pull: &mut Pull, comparison: Comparison) {
+    /// comparing. Returns the recovered entries among them.
+    fn add_digests(&self, source: &ProcessId, pull: &mut Pull, comparison: Comparison) -> Digested {
         let recovered = self.storage.recovered.load_full();
         let (offers_all, shared) = {
             let rebalance = self.view.rebalance();
             (rebalance.offers_all(), rebalance.shared_keys(source))
         };
-        // Keys that were recovered from disk are compared if there are any. Otherwise, a node that has
-        // rejoined compares its live table.
-        let held = match recovered {
-            Some(recovered) => Some(recovered),
-            None if offers_all => Some(self.storage.table.clone()),
-            None => None,
+        // Only a node that has restarted from its disk or has rejoined can have many of the keys.
+        let table = &self.storage.table;
+        let bytes = match &recovered {
+            Some(recovered) => recovered.totals.bytes.max(table.bytes()),
+            None if offers_all => table.bytes(),
+            None => 0,
         };
-        let (Some(held), Some(shared)) = (held, shared) else {
-            return;
+        let Some(shared) = shared else {
+            return Digested::default();
         };
         let first = pull.cursor.stripe;
-        let is_shared = |key: Key<'_>| shared.include(key);
-        let digests = match comparison {
-            Comparison::Range if held.bytes() >= MIN_COMPARED => {
-                held.digests(pull.cursor.bucket()..STRIPES * BUCKETS, is_shared)
+        let (buckets, max_rows) = match comparison {
+            Comparison::Range if bytes >= MIN_COMPARED => {
+                (pull.cursor.bucket()..STRIPES * BUCKETS, DIGESTED_ROWS)
             }
-            Comparison::Stripe if held.bytes() >= MIN_COMPARED_BY_STRIPE => {
-                held.digests_of_stripe(first, is_shared)
+            Comparison::Stripe if bytes >= MIN_COMPARED_BY_STRIPE => {
+                (first * BUCKETS..(first + 1) * BUCKETS, usize::MAX)
             }
-            Comparison::Range | Comparison::Stripe => return,
+            Comparison::Range | Comparison::Stripe => return Digested::default(),
+        };
+        let is_shared = |point| shared.include(Key { bytes: b"", point });
+        let (digests, digested) = match recovered {
+            Some(recovered) => recovered.digests(table, buckets, max_rows, is_shared),
+            None => (
+                table.digests_within(buckets, max_rows, |key| is_shared(key.point)),
+                Digested::default(),
+            ),
         };
         // An older source ignores the range, so the first stripe is also sent in the form that it knows. The
         // buckets outside the range look empty to that source, so it sends their keys.
         pull.digests = digests.to_stripe(first);
         pull.range_digests = Some(digests);
+        digested
     }
 
     /// Loads the recovered entries of the buckets in `same` into the table. The source has not sent these
-    /// buckets because their digests matched, so the keys would otherwise be missing.
-    fn restore_matching_buckets(&self, source: &ProcessId, same: &BTreeSet<usize>) {
-        let recovered = self.storage.recovered.load_full();
-        let shared = self.view.rebalance().shared_keys(source);
-        let (Some(recovered), Some(shared)) = (recovered, shared) else {
-            return;
+    /// buckets because their digests matched, so the keys would otherwise be missing. Returns false if the disk
+    /// cannot be read, in which case the store shuts down.
+    fn restore_matching_buckets(&self, digested: Digested, same: &BTreeSet<usize>) -> bool {
+        let Some(recovered) = self.storage.recovered.load_full() else {
+            return true;
         };
-        // The digests only cover the shared keys. Any other recovered key in these buckets may be stale.
-        let same = Vec::from_iter(same.iter().copied());
-        for (key, entry) in recovered.rows_in(&same, |key| shared.include(key)) {
-            // The entry came from this node's disk, so it does not have to be written again.
-            self.storage.table.apply(Key::new(&key), entry);
+        let restored = recovered.restore_digested(&self.storage, digested, same);
+        if let Err(e) = &restored {
+            self.view
+                .fail(Error::Data(format!("cannot load the data directory: {e}")));
         }
+        restored.is_ok()
     }
 }
 

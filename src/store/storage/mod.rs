@@ -8,6 +8,7 @@ pub(super) mod key_locks;
 pub(super) mod key_log;
 pub(super) mod memory;
 pub mod pending_writes;
+pub(super) mod recovered;
 
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, LazyLock, OnceLock};
@@ -18,6 +19,7 @@ use self::hints::Hints;
 use self::key_locks::KeyLocks;
 use self::memory::MemoryBudget;
 use self::pending_writes::PendingWrites;
+use self::recovered::Recovered;
 use crate::base::error::Error;
 use crate::base::refusal::StoreError;
 use crate::protocol::limits::StoreLimits;
@@ -42,7 +44,7 @@ pub(crate) struct Storage {
     /// The keys and prefixes whose watchers must hear of writes.
     pub hints: Hints,
     /// The entries that were on disk when this process started, or None once they are not needed any more.
-    pub recovered: ArcSwapOption<Table>,
+    pub recovered: ArcSwapOption<Recovered>,
     pub limits: StoreLimits,
     pub memory: MemoryBudget,
     /// The writer of the data directory. If the node has a data directory, this is set before the node joins.
@@ -63,7 +65,7 @@ impl Storage {
     ///
     /// # Errors
     /// Fails if the disk's thread cannot be started, or if a directory is attached already.
-    pub fn attach(&self, directory: &Directory, recovered: Table) -> Result<(), Error> {
+    pub fn attach(&self, directory: &Directory, recovered: Recovered) -> Result<(), Error> {
         let (table, locks) = (self.table.clone(), self.locks.clone());
         // The disk's thread uses this closure to notice that a row write is late and could overwrite a newer row.
         let newest = move |key: Key<'_>| {
@@ -84,11 +86,15 @@ impl Storage {
         let (table, loaded) = (self.table.clone(), Arc::downgrade(&recovered));
         // The rows that were loaded from disk are not waste while the node still waits to use or discard them.
         directory.engine().track_live_bytes(Box::new(move || {
-            let loaded = loaded
-                .upgrade()
-                .map_or(0, |rows| rows.bytes_with(STORED_OVERHEAD));
+            let loaded = loaded.upgrade().map_or(0, |rows| rows.totals.stored_bytes);
             table.bytes_with(STORED_OVERHEAD).max(loaded) as u64
         }));
+        let (table, loaded) = (self.table.clone(), Arc::downgrade(&recovered));
+        self.disk()
+            .before_each_write(Box::new(move |key| match loaded.upgrade() {
+                Some(recovered) => recovered.displace(key, &table),
+                None => Ok(()),
+            }));
         self.recovered.store(Some(recovered));
         Ok(())
     }
@@ -102,10 +108,6 @@ impl Storage {
     /// Stores a committed entry, unless the table has a newer entry. Returns a receipt with which the caller
     /// can wait until the entry is on disk.
     pub fn keep(&self, key: Key<'_>, entry: Entry) -> Receipt {
-        // A rebalance compares the recovered entries with its sources' entries, so they must be kept current.
-        if let Some(recovered) = &*self.recovered.load() {
-            recovered.apply(key, entry.clone());
-        }
         // The row is encoded first, because the table takes ownership of the entry.
         let is_durable = self.disk().is_durable();
         let row_write = is_durable.then(|| RowWrite::write(key, &entry, None));

@@ -6,14 +6,13 @@ use std::ops::Range;
 use super::{LOCKED_SCAN, Row, Table};
 use crate::protocol::placement::Key;
 use crate::protocol::stripes::Cursor;
-use crate::protocol::versions::Entry;
 
 /// The number of buckets per stripe. A bucket is a range of points whose contents two nodes compare by digest.
 pub const BUCKETS: usize = 256;
 
 /// The digests end with the stripe in which this many rows are reached, or within a larger stripe. About as many
 /// small keys fit into a page, so computing the digests takes about as long as building a page.
-const DIGESTED_ROWS: usize = 8_192;
+pub(crate) const DIGESTED_ROWS: usize = 8_192;
 
 /// The digests of some consecutive buckets. Two nodes compute the same digest for a bucket if
 /// they have the same committed versions at the same points.
@@ -26,6 +25,17 @@ pub struct Digests {
 }
 
 impl Digests {
+    pub(crate) fn ending_at(end: usize) -> Digests {
+        let buckets = BTreeMap::new();
+        Digests { end, buckets }
+    }
+
+    /// Adds an entry to the digest of its bucket.
+    pub(crate) fn add(&mut self, point: u32, version: i64) {
+        let sum = self.buckets.entry(bucket_at(point)).or_default();
+        *sum = sum.wrapping_add(mix(version as u64 ^ mix(point.into())));
+    }
+
     /// Decodes the older form of digests, which lists every bucket of one stripe.
     pub fn of_stripe(stripe: usize, digests: &[u64]) -> Digests {
         Digests {
@@ -59,20 +69,15 @@ impl Table {
         self.digests_within(buckets, DIGESTED_ROWS, wanted)
     }
 
-    /// Returns the digests of a whole stripe, however large it is. A node of an older release needs them all.
-    pub fn digests_of_stripe(&self, stripe: usize, wanted: impl Fn(Key<'_>) -> bool) -> Digests {
-        self.digests_within(buckets_of(stripe), usize::MAX, wanted)
-    }
-
     /// Adds no further stripe after `max_rows` rows, and no further bucket after that many rows of one stripe.
-    fn digests_within(
+    pub(crate) fn digests_within(
         &self,
         range: Range<usize>,
         max_rows: usize,
         wanted: impl Fn(Key<'_>) -> bool,
     ) -> Digests {
         let (mut end, mut scanned) = (range.start, 0);
-        let mut buckets: BTreeMap<usize, u64> = BTreeMap::new();
+        let mut digests = Digests::ending_at(end);
         while end < range.end && scanned < max_rows {
             let (first, mut in_stripe, mut previous) = (end, 0, end);
             end = range.end.min(buckets_of(first / BUCKETS).end);
@@ -85,35 +90,37 @@ impl Table {
                 }
                 (in_stripe, previous) = (in_stripe + 1, bucket);
                 if wanted(row.key()) {
-                    let version = row.version ^ -i64::from(row.is_pending);
-                    let digest = mix(version as u64 ^ mix(row.point.into()));
-                    let sum = buckets.entry(bucket).or_default();
-                    *sum = sum.wrapping_add(digest);
+                    digests.add(row.point, row.version ^ -i64::from(row.is_pending));
                 }
                 true
             });
             scanned += in_stripe;
         }
-        Digests { end, buckets }
+        Digests { end, ..digests }
     }
 
-    /// Returns the keys and entries that `wanted` selects in some buckets, which must be in ascending order.
-    pub(crate) fn rows_in(
+    /// Returns the points and versions of the committed rows from the bucket `first` up to the bucket `end` of the
+    /// same stripe, ordered by point. Lowers `end` so that no bucket starts after `max_rows` such rows.
+    pub(crate) fn committed_versions(
         &self,
-        buckets: &[usize],
-        wanted: impl Fn(Key<'_>) -> bool,
-    ) -> Vec<(Vec<u8>, Entry)> {
-        let mut rows = Vec::new();
-        for same_stripe in buckets.chunk_by(|one, next| one / BUCKETS == next / BUCKETS) {
-            let range = same_stripe[0]..same_stripe[same_stripe.len() - 1] + 1;
-            self.each_row_in(range, |row| {
-                if same_stripe.binary_search(&bucket_at(row.point)).is_ok() && wanted(row.key()) {
-                    rows.push((row.key().bytes.to_vec(), row.entry()));
-                }
-                true
-            });
-        }
-        rows
+        first: usize,
+        end: &mut usize,
+        max_rows: usize,
+    ) -> Vec<(u32, i64)> {
+        let mut versions = Vec::new();
+        self.each_row_in(first..*end, |row| {
+            if bucket_at(row.point) >= *end {
+                return false;
+            }
+            if row.is_committed() {
+                versions.push((row.point, row.version));
+            }
+            if versions.len() == max_rows {
+                *end = bucket_at(row.point) + 1;
+            }
+            true
+        });
+        versions
     }
 
     /// Visits the rows in some buckets of one stripe in the order of their points, until `visit` returns false.

@@ -40,6 +40,7 @@ use crate::protocol::versions::Entry;
 use crate::sys::{Instant, Mutex, MutexGuard};
 
 pub(crate) use self::census::Count;
+pub(crate) use self::digests::DIGESTED_ROWS;
 pub use self::digests::{BUCKETS, Digests, bucket_at};
 pub use self::pages::Page;
 pub(crate) use self::row::{Row, Usage};

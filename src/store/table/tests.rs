@@ -420,11 +420,8 @@ fn a_large_stripe_is_compared_in_parts_that_read_each_row_about_once() {
         let differs = |key: Key<'_>| !same.contains(&bucket_at(key.point));
         let page = source.page_until_bucket(&cursor, PAGE, own.end, |_| true, differs);
         (next, pages, sent) = (page.next, pages + 1, sent + page.entries.len());
-        for (key, entry) in puller
-            .rows_in(&same, counted)
-            .into_iter()
-            .chain(page.entries)
-        {
+        let matching = puller.rows_of(0, |key| !differs(key) && counted(key));
+        for (key, entry) in matching.into_iter().chain(page.entries) {
             restored.apply(Key::new(&key), entry);
         }
     }

@@ -119,11 +119,14 @@ pub(super) fn node_stats(store: &Store, count_primary: bool) -> wire::NodeStats 
     } else {
         routing.phase()
     };
-    // While a restarted node waits for other members, its keys are still in the table recovered from disk.
+    // While a restarted node waits for other members, its keys are still on its disk.
     let recovered = store.storage.recovered.load_full();
     let recovered = recovered
         .filter(|_| !routing.missing().is_empty() || !store.view.agreement.awaited().is_empty());
-    let table = recovered.as_ref().unwrap_or(&store.storage.table);
+    let (keys, bytes) = match recovered {
+        Some(recovered) => (recovered.totals.keys, recovered.totals.bytes),
+        None => (store.storage.table.keys(), store.storage.table.bytes()),
+    };
     let faults = store.view.node.members_out_of_service();
     let mut ages = store.view.node.out_of_reach();
     ages.retain(|(member, _)| !faults.contains_key(member));
@@ -137,9 +140,9 @@ pub(super) fn node_stats(store: &Store, count_primary: bool) -> wire::NodeStats 
     let tls = store.view.node.tls_status();
     let expires = tls.as_ref().and_then(|tls| tls.expires);
     wire::NodeStats {
-        keys: Some(table.keys() as i64),
+        keys: Some(keys as i64),
         primary_keys: count_primary.then(|| primary_keys(store) as i64),
-        bytes: Some(table.bytes() as i64),
+        bytes: Some(bytes as i64),
         replicas: routing.replicas().map(|replicas| replicas as i32),
         phase: Some(phase.into()),
         serving: Some(routing.is_serving() && !store.view.node.is_out_of_service()),
