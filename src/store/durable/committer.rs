@@ -33,7 +33,10 @@ use crate::protocol::placement::Key;
 use crate::sys::{Condvar, Instant, Mutex, MutexGuard, thread, wait_while};
 
 /// The maximum size of the queue, in bytes. While the queue is larger, `append` blocks.
-const MAX_WAITING: usize = 64 * 1024 * 1024;
+const MAX_WAITING: usize = 16 * 1024 * 1024;
+
+/// The memory that a queued row write takes in addition to its key and its row.
+const QUEUED_OVERHEAD: usize = 128;
 
 /// A disk that has not responded for this long is considered failed.
 pub const PATIENCE: Duration = Duration::from_secs(30);
@@ -267,7 +270,9 @@ impl Disk {
 impl Committer {
     fn append(&self, row_writes: Vec<RowWrite>, must_sync: bool) -> Receipt {
         let mut queue = self.queue.lock();
-        self.wait_while(&mut queue, |queue| queue.bytes > MAX_WAITING);
+        self.wait_while(&mut queue, |queue| {
+            queue.bytes + queue.row_writes.len() * QUEUED_OVERHEAD > MAX_WAITING
+        });
         let bytes = row_writes.iter().map(RowWrite::size).sum::<usize>();
         self.waiting.fetch_add(bytes as u64, Relaxed);
         queue.bytes += bytes;

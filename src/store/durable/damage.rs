@@ -18,7 +18,7 @@
 //! move to a new fjall format, support both here and raise the format of the [directory](super::directory).
 
 use std::fs::{self, File};
-use std::io;
+use std::io::{self, Read};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
@@ -47,6 +47,9 @@ const MARK: &[u8] = b"FJL\x03";
 /// The length of a batch header after its tag, and the length of an item's header before its key.
 const START_LENGTH: usize = 12;
 const ITEM_HEAD: usize = 20;
+
+/// The number of bytes of a journal that are read at a time, unless a batch is longer.
+const WINDOW: usize = 1 << 20;
 
 /// A file next to the database that holds a sequence number. All batches before that number have been synced.
 ///
@@ -173,12 +176,7 @@ fn check_keyspace(keyspace: &Path) -> io::Result<bool> {
 /// Checks one journal. Every batch with a sequence number below `synced` is known to have been synced, along
 /// with everything before it in the file.
 fn check_journal(path: &Path, synced: u64, is_last: bool) -> io::Result<()> {
-    let bytes = fs::read(path)?;
-    let mut at = 0;
-    while let Some((length, _)) = batch(&bytes[at..]) {
-        at += length;
-    }
-    let rest = without_zeros(&bytes[at..]);
+    let (at, rest) = skip_batches(File::open(path)?)?;
     if rest.is_empty() {
         return Ok(());
     }
@@ -195,8 +193,38 @@ fn check_journal(path: &Path, synced: u64, is_last: bool) -> io::Result<()> {
     let dropped = counted(rest.len(), "byte");
     warn!("dropped {dropped} of an incomplete write at the end of {path_shown}");
     let file = File::options().write(true).open(path)?;
-    file.set_len(at as u64)?;
+    file.set_len(at)?;
     sync_all(&file)
+}
+
+/// Returns the position after the readable batches at the start of a journal, and the remaining bytes without their
+/// trailing zeros. Neither the batches nor the zeros are kept in memory.
+fn skip_batches(journal: File) -> io::Result<(u64, Vec<u8>)> {
+    let (mut at, mut rest, mut zeros, mut read) = (0, Vec::new(), 0, Vec::new());
+    loop {
+        read.clear();
+        // The window grows with a long batch, which would otherwise be parsed again for each of its parts.
+        if (&journal)
+            .take(WINDOW.max(rest.len() / 2) as u64)
+            .read_to_end(&mut read)?
+            == 0
+        {
+            return Ok((at, rest));
+        }
+        // A batch does not end with a zero, so zeros matter only once something else follows them.
+        let content = without_zeros(&read);
+        if !content.is_empty() {
+            rest.resize(rest.len() + std::mem::take(&mut zeros), 0);
+            rest.extend_from_slice(content);
+            let mut skipped = 0;
+            while let Some((length, _)) = batch(&rest[skipped..]) {
+                skipped += length;
+            }
+            rest.drain(..skipped);
+            at += skipped as u64;
+        }
+        zeros += read.len() - content.len();
+    }
 }
 
 /// Strips the trailing zeros from `bytes`. A new journal is preallocated with 64 MiB of zeros.
@@ -245,4 +273,30 @@ fn batch(bytes: &[u8]) -> Option<(usize, u64)> {
     let written = u64::from_le_bytes(*take(8)?.first_chunk()?);
     let is_complete = is_end && take(MARK.len())? == MARK && written == checksum.digest();
     is_complete.then_some((bytes.len() - rest.len(), sequence))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::database::Database;
+    use super::super::row::RowWrite;
+    use super::*;
+    use crate::protocol::placement::Key;
+
+    #[test]
+    fn a_batch_is_readable_however_many_windows_its_zeros_fill() {
+        let directory = tempfile::tempdir().unwrap();
+        let database = Database::open(directory.path(), 64 << 20, false).unwrap();
+        for len in [10, 3 * WINDOW, WINDOW - 100, 10] {
+            let mut row_write = RowWrite::remove(Key::new(b"key"));
+            row_write.row = Some(vec![0; len]);
+            database.append(&[row_write]).unwrap();
+        }
+        let (_, path) = journals(directory.path()).unwrap().remove(0);
+        let end = without_zeros(&fs::read(&path).unwrap()).len() as u64;
+        let skipped = || skip_batches(File::open(&path).unwrap()).unwrap();
+        assert_eq!(skipped(), (end, Vec::new()));
+        let journal = File::options().write(true).open(&path).unwrap();
+        journal.write_all_at(b"torn", end + 2).unwrap();
+        assert_eq!(skipped(), (end, b"\0\0torn".to_vec()));
+    }
 }

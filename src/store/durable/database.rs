@@ -5,7 +5,7 @@
 //!
 //! * A single worker seals a full memtable, flushes it to a table, and then runs one merge (compaction).
 //!   Without writes nothing is merged, so a deletion alone frees no space. While the worker is merging, the
-//!   memtable and the journal can grow without limit.
+//!   journal can grow without limit, and so would the memtable if `append` did not flush it.
 //! * A journal is removed during a flush, once it has reached 64 MB. It is synced before the next one starts.
 //! * On opening, the journal with the highest number becomes the current one, even if it is empty. Batches that
 //!   are newer than every row in the tables are replayed, and sequence numbers continue after the newest row.
@@ -56,6 +56,13 @@ const MAX_REQUESTS: u32 = 128;
 /// Fjall blocks the writer if there are more sealed memtables than this.
 const MAX_SEALED: usize = 3;
 
+/// `append` flushes a memtable of this many bytes itself, because the worker has fallen behind.
+const OVERGROWN: u64 = 16 << 20;
+
+/// Each flush adds a run of tables, and at 30 runs fjall blocks the writer until a merge has ended. A long wait would
+/// count as a failure of the disk, so beyond this number of runs the memtable grows instead.
+const MAX_RUNS: usize = 26;
+
 /// How long a full merge waits for the worker to become idle, and how often it checks.
 const WORKER_TIMEOUT: Duration = Duration::from_secs(10);
 const WORKER_POLL: Duration = Duration::from_millis(20);
@@ -102,6 +109,7 @@ impl Database {
     }
 
     pub fn append(&self, row_writes: &[RowWrite]) -> Result<()> {
+        self.flush_if_overgrown()?;
         let mut batch = self.database.batch();
         for RowWrite { key, row, .. } in row_writes {
             match row {
@@ -117,11 +125,35 @@ impl Database {
         // requests for a memtable that is already sealed.
         let is_full = self.has_worker && self.rows.tree.active_memtable().size() > self.memtable;
         *requests = if is_full { *requests + 1 } else { 0 };
-        if *requests >= MAX_REQUESTS && self.rows.sealed_memtable_count() < MAX_SEALED {
+        if *requests >= MAX_REQUESTS && self.may_seal() {
             *requests = 0;
             self.rows.rotate_memtable()?;
         }
         Ok(())
+    }
+
+    /// Returns true if fjall can seal the memtable without blocking. Sealing sends a message to the worker, whose
+    /// queue may be full if earlier messages are still waiting.
+    fn may_seal(&self) -> bool {
+        self.rows.sealed_memtable_count() < MAX_SEALED
+            && self.database.outstanding_flushes() < MAX_SEALED
+    }
+
+    /// Keeps the memtables from taking ever more memory while the worker is busy with a merge.
+    fn flush_if_overgrown(&self) -> Result<()> {
+        let tree = &self.rows.tree;
+        let is_overgrown = tree.active_memtable().size() > OVERGROWN.max(self.memtable);
+        if !self.has_worker || !is_overgrown || tree.l0_run_count() >= MAX_RUNS {
+            return Ok(());
+        }
+        // This tells the worker that there is a new table to merge, and perhaps an old journal to remove.
+        if self.may_seal() {
+            let _no_batch_is_split = self.requests.lock();
+            self.rows.rotate_memtable()?;
+        }
+        self.flush_here()?;
+        // The former versions of the tree still refer to the memtables.
+        self.remove_merged()
     }
 
     /// Returns the row for `key`. This may read one block from every table.
@@ -258,6 +290,22 @@ mod tests {
 
     use super::*;
     use crate::protocol::placement::Key;
+
+    #[test]
+    fn the_memtable_does_not_grow_while_the_worker_does_nothing() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut database = Database::open(directory.path(), 1 << 20, false).unwrap();
+        database.has_worker = true;
+        // These batches are enough to fill the worker's queue.
+        for number in 0..2_000_u32 {
+            let mut row_write = RowWrite::remove(Key::new(&number.to_be_bytes()));
+            row_write.row = Some(vec![7; 32 << 10]);
+            database.append(&[row_write]).unwrap();
+            assert!(database.rows.tree.active_memtable().size() < OVERGROWN + (1 << 20));
+        }
+        assert_eq!(database.rows.sealed_memtable_count(), 0);
+        assert_eq!(database.rows_at(&(0..=u32::MAX)).count(), 2_000);
+    }
 
     #[test]
     fn a_worker_that_was_busy_for_thousands_of_batches_goes_on() {
