@@ -13,7 +13,6 @@ use crate::protocol::scan::pages::OVERHEAD;
 use crate::protocol::scan::pages::{PAGE, SMALL_PAGE};
 use crate::protocol::stripes::{Cursor, STRIPES};
 use crate::protocol::types::call_deadline;
-use crate::protocol::versions::Entry;
 use crate::protocol::wire::refused;
 use crate::store::cluster::throttle::Throttle;
 use crate::store::cluster::view::View;
@@ -21,7 +20,7 @@ use crate::store::partitions::guard::PartitionGuard;
 use crate::store::rebalance::Routing;
 use crate::store::replica_reads::Lookup;
 use crate::store::storage::Storage;
-use crate::store::table::{Row, Span};
+use crate::store::table::{Listed, Row, Span};
 use crate::store::writing::expiry::Expiry;
 use crate::sys::Instant;
 
@@ -161,7 +160,7 @@ impl Scanner {
     /// `pending` lists the page's pending writes.
     fn drop_expired(
         &self,
-        entries: &mut Vec<(Vec<u8>, Entry)>,
+        entries: &mut Vec<(Vec<u8>, Listed)>,
         pending: &mut Vec<(Vec<u8>, i64)>,
     ) -> Result<(), StoreError> {
         let now = self.view.node.time();
@@ -179,8 +178,8 @@ impl Scanner {
             if !held.is_committed {
                 pending.push((key.clone(), held.entry.version));
             }
-            *entry = held.entry;
-            !entry.is_tombstone()
+            *entry = held.entry.into();
+            entry.value.is_some()
         });
         Ok(())
     }
@@ -199,12 +198,12 @@ impl Scanner {
         Ok(())
     }
 
-    fn listed(&self, entries: Vec<(Vec<u8>, Entry)>, with_values: bool) -> Vec<ListedKey> {
+    fn listed(&self, entries: Vec<(Vec<u8>, Listed)>, with_values: bool) -> Vec<ListedKey> {
         let listed = entries.into_iter().map(|(key, entry)| ListedKey {
             key,
-            bytes: entry.value_len() as i64,
+            bytes: entry.value_len as i64,
             version: entry.version,
-            expires_at: entry.expires_at().map(|time| self.view.node.date_of(time)),
+            expires_at: entry.expires_at.map(|time| self.view.node.date_of(time)),
             value: match entry.value {
                 Some(value) if with_values => Some(value.to_vec()),
                 _ => None,

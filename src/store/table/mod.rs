@@ -42,6 +42,7 @@ use crate::sys::{Instant, Mutex, MutexGuard};
 pub(crate) use self::census::Count;
 pub(crate) use self::digests::DIGESTED_ROWS;
 pub use self::digests::{BUCKETS, Digests, bucket_at};
+pub(crate) use self::pages::Listed;
 pub use self::pages::Page;
 pub(crate) use self::row::{Row, Usage};
 pub(crate) use self::sorted::Span;

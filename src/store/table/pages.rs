@@ -6,7 +6,7 @@ use super::row::Row;
 use super::{BUCKETS, Table, bucket_at};
 use crate::protocol::placement::Key;
 use crate::protocol::stripes::{Cursor, STRIPES, stripe_of};
-use crate::protocol::versions::Entry;
+use crate::protocol::versions::{Entry, Value};
 
 /// The maximum number of keys scanned for one page, which bounds the time that a page takes.
 pub(super) const SCAN_LIMIT: usize = 50_000;
@@ -19,9 +19,9 @@ pub(super) fn scan_limit(max_keys: usize) -> usize {
 
 /// A batch of entries from a table, and the position at which the next batch starts.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Page {
+pub struct Page<T = Entry> {
     /// Keys with their entries.
-    pub entries: Vec<(Vec<u8>, Entry)>,
+    pub entries: Vec<(Vec<u8>, T)>,
     /// The keys and versions of the entries that are still pending.
     pub pending: Vec<(Vec<u8>, i64)>,
     /// The buckets that were omitted because the pulling node already has the same contents, counted within the
@@ -33,9 +33,48 @@ pub struct Page {
     pub next: Option<Cursor>,
 }
 
-impl Page {
-    fn push(&mut self, row: &Row<'_>) {
-        self.entries.push((row.key().bytes.into(), row.entry()));
+/// What a listing learns about an entry.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub(crate) struct Listed {
+    pub version: i64,
+    pub value_len: usize,
+    pub expires_at: Option<i64>,
+    /// `None` for a tombstone, and if the listing has not counted the value towards the size of its page.
+    pub value: Option<Value>,
+}
+
+impl Listed {
+    /// Describes a row that adds `size` bytes to its page. The value is copied only if `size` covers it, or else a
+    /// page of keys could take the memory of thousands of values.
+    pub(super) fn of(row: &Row<'_>, size: usize) -> Listed {
+        let is_counted = size >= row.value_len();
+        Listed {
+            version: row.version,
+            value_len: row.value_len(),
+            expires_at: row.expires_at(),
+            value: if is_counted { row.entry().value } else { None },
+        }
+    }
+
+    pub fn has_expired(&self, unix_millis: i64) -> bool {
+        self.expires_at.is_some_and(|time| time <= unix_millis)
+    }
+}
+
+impl From<Entry> for Listed {
+    fn from(entry: Entry) -> Listed {
+        Listed {
+            version: entry.version,
+            value_len: entry.value_len(),
+            expires_at: entry.expires_at(),
+            value: entry.value,
+        }
+    }
+}
+
+impl<T> Page<T> {
+    fn push(&mut self, row: &Row<'_>, entry: T) {
+        self.entries.push((row.key().bytes.into(), entry));
         if !row.is_committed() {
             self.pending.push((row.key().bytes.into(), row.version));
         }
@@ -54,8 +93,8 @@ impl Table {
         may_be_wanted: impl Fn(RangeInclusive<u32>) -> bool,
         wanted: impl Fn(Key<'_>) -> bool,
     ) -> Page {
-        let select = |row: &Row<'_>| wanted(row.key()).then(|| row.size());
-        self.page_by(cursor, max_bytes, end, may_be_wanted, select)
+        let end = end.min(STRIPES) * BUCKETS;
+        self.page_until_bucket(cursor, max_bytes, end, may_be_wanted, wanted)
     }
 
     /// Like [`page`](Table::page), but `end` is a bucket. A cursor can only point behind a key, so a page that
@@ -68,7 +107,7 @@ impl Table {
         may_be_wanted: impl Fn(RangeInclusive<u32>) -> bool,
         wanted: impl Fn(Key<'_>) -> bool,
     ) -> Page {
-        let select = |row: &Row<'_>| wanted(row.key()).then(|| row.size());
+        let select = |row: &Row<'_>| wanted(row.key()).then(|| (row.size(), row.entry()));
         self.collect_page(cursor, max_bytes, end, may_be_wanted, select)
     }
 
@@ -81,8 +120,9 @@ impl Table {
         end: usize,
         may_be_wanted: impl Fn(RangeInclusive<u32>) -> bool,
         select: impl Fn(&Row<'_>) -> Option<usize>,
-    ) -> Page {
+    ) -> Page<Listed> {
         let end = end.min(STRIPES) * BUCKETS;
+        let select = |row: &Row<'_>| select(row).map(|size| (size, Listed::of(row, size)));
         self.collect_page(cursor, max_bytes, end, may_be_wanted, select)
     }
 
@@ -93,7 +133,7 @@ impl Table {
         first: Key<'_>,
         (max_keys, max_bytes): (usize, usize),
         select: impl Fn(&Row<'_>) -> Option<usize>,
-    ) -> (Page, Option<Vec<u8>>) {
+    ) -> (Page<Listed>, Option<Vec<u8>>) {
         let (mut page, mut next, mut bytes, mut scanned) = (Page::default(), None, 0, 0);
         let mut visit = |row: &Row<'_>| {
             if page.entries.len() == max_keys
@@ -106,7 +146,7 @@ impl Table {
             scanned += 1;
             if let Some(size) = select(row) {
                 bytes += size;
-                page.push(row);
+                page.push(row, Listed::of(row, size));
             }
             true
         };
@@ -121,22 +161,22 @@ impl Table {
         (page, next)
     }
 
-    fn collect_page(
+    fn collect_page<T: Default>(
         &self,
         cursor: &Cursor,
         max_bytes: usize,
         end_bucket: usize,
         may_be_wanted: impl Fn(RangeInclusive<u32>) -> bool,
-        select: impl Fn(&Row<'_>) -> Option<usize>,
-    ) -> Page {
+        select: impl Fn(&Row<'_>) -> Option<(usize, T)>,
+    ) -> Page<T> {
         let mut page = Page::default();
         let end = end_bucket.div_ceil(BUCKETS);
         let (mut bytes, mut scanned) = (0, 0);
         page.next = self.walk(cursor, end, may_be_wanted, |row| {
             scanned += 1;
-            if let Some(size) = select(row) {
+            if let Some((size, entry)) = select(row) {
                 bytes += size;
-                page.push(row);
+                page.push(row, entry);
             }
             bytes < max_bytes && scanned < SCAN_LIMIT && bucket_at(row.point) < end_bucket
         });

@@ -5,13 +5,12 @@
 //! left unread in any stripe is its *horizon*. All keys before the horizon have been seen, so the round returns
 //! them, and the next round starts at the horizon. Every key is thus returned by exactly one round.
 
-use super::pages::scan_limit;
+use super::pages::{Listed, scan_limit};
 use super::row::Row;
 use super::stripe::Stripe;
 use super::{LOCKED_SCAN, Table};
 use crate::protocol::databases::{AFTER_MARKER, MARKER};
 use crate::protocol::stripes::STRIPES;
-use crate::protocol::versions::{Entry, Value};
 
 /// The number of rows that the first round reads from each stripe. That is enough for a few hundred keys. Each
 /// further round reads twice as many, until it reads [`LARGE_ROUND`] rows in all.
@@ -38,7 +37,7 @@ impl Span<'_> {
 /// Entries in the order of their keys.
 #[derive(Debug, Default)]
 pub(crate) struct SortedPage {
-    pub entries: Vec<(Vec<u8>, Entry)>,
+    pub entries: Vec<(Vec<u8>, Listed)>,
     /// The keys and versions of the entries that are still pending.
     pub pending: Vec<(Vec<u8>, i64)>,
     /// The first key that the page does not cover, or `None` if it covers the rest of the span.
@@ -47,20 +46,42 @@ pub(crate) struct SortedPage {
 
 /// A row that a round has selected.
 struct Selected {
-    /// The key with its value. Unlike a copy of the key, this is cheap for a long key too.
-    pair: Value,
-    version: i64,
-    is_tombstone: bool,
+    key: Vec<u8>,
+    listed: Listed,
     is_committed: bool,
     /// The number of bytes that the row adds to the page.
     size: usize,
 }
 
 /// The rows that one round has selected, in the order of their keys.
+#[derive(Default)]
 struct Round {
     rows: Vec<Selected>,
+    /// The total size of `rows`.
+    bytes: usize,
     horizon: Option<Vec<u8>>,
     scanned: usize,
+}
+
+impl Round {
+    /// Sorts the rows, moves the horizon to where they reach `max_bytes`, and drops the rows beyond the horizon.
+    fn cut(&mut self, max_bytes: usize) {
+        // The first stripes were read before the horizon had moved to its present place.
+        if let Some(horizon) = &self.horizon {
+            self.rows.retain(|row| row.key < *horizon);
+        }
+        self.rows
+            .sort_unstable_by(|one, other| one.key.cmp(&other.key));
+        let mut kept = 0;
+        self.bytes = 0;
+        while kept < self.rows.len() && self.bytes < max_bytes {
+            self.bytes += self.rows[kept].size;
+            kept += 1;
+        }
+        if let Some(first_dropped) = self.rows.drain(kept..).next() {
+            self.horizon = Some(first_dropped.key);
+        }
+    }
 }
 
 impl Table {
@@ -82,10 +103,10 @@ impl Table {
             |page: &SortedPage, bytes| page.entries.len() >= max_keys || bytes >= max_bytes;
         loop {
             let first = page.next.as_deref().unwrap_or(span.first.max(span.prefix));
-            let round = self.round(Span { first, ..span }, per_stripe, &select);
+            let round = self.round(Span { first, ..span }, (per_stripe, max_bytes), &select);
             for row in round.rows {
                 if is_full(&page, bytes) {
-                    page.next = Some(row.pair.key().to_vec());
+                    page.next = Some(row.key);
                     return page;
                 }
                 bytes += row.size;
@@ -102,48 +123,45 @@ impl Table {
         }
     }
 
-    /// Reads up to `per_stripe` rows from each stripe. `span.first` must not be smaller than `span.prefix`.
+    /// Reads up to `per_stripe` rows from each stripe, and returns about `max_bytes` of them at most.
+    /// `span.first` must not be smaller than `span.prefix`.
     fn round(
         &self,
         span: Span<'_>,
-        per_stripe: usize,
+        (per_stripe, max_bytes): (usize, usize),
         select: impl Fn(&Row<'_>) -> Option<usize>,
     ) -> Round {
-        let (mut rows, mut scanned) = (Vec::new(), 0);
-        let mut horizon: Option<Vec<u8>> = None;
+        let mut round = Round::default();
         for number in 0..STRIPES {
-            let stripe = self.stripe(number);
+            let (stripe, bytes_before) = (self.stripe(number), round.bytes);
             for (nth, row) in listed_rows(&stripe, span).enumerate() {
                 let key = row.key().bytes;
-                if !span.contains(key) || horizon.as_deref().is_some_and(|end| key >= end) {
+                if !span.contains(key) || round.horizon.as_deref().is_some_and(|end| key >= end) {
                     break;
                 }
-                if nth == per_stripe {
-                    horizon = Some(key.to_vec());
+                if nth == per_stripe || round.bytes - bytes_before >= max_bytes {
+                    round.horizon = Some(key.to_vec());
                     break;
                 }
-                scanned += 1;
+                round.scanned += 1;
                 if let Some(size) = select(&row) {
-                    rows.push(Selected {
-                        pair: row.pair(),
-                        version: row.version,
-                        is_tombstone: row.is_tombstone,
+                    round.bytes += size;
+                    round.rows.push(Selected {
+                        key: key.to_vec(),
+                        listed: Listed::of(&row, size),
                         is_committed: row.is_committed(),
                         size,
                     });
                 }
             }
+            drop(stripe);
+            // The rows are copies, so a few long rows from each stripe would take the memory of hundreds of pages.
+            if round.bytes / 2 > max_bytes {
+                round.cut(max_bytes);
+            }
         }
-        // The first stripes were read before the horizon had moved to its final place.
-        if let Some(horizon) = horizon.as_deref() {
-            rows.retain(|row| row.pair.key() < horizon);
-        }
-        rows.sort_unstable_by(|one, other| one.pair.key().cmp(other.pair.key()));
-        Round {
-            rows,
-            horizon,
-            scanned,
-        }
+        round.cut(max_bytes);
+        round
     }
 }
 
@@ -162,11 +180,9 @@ fn listed_rows<'a>(stripe: &'a Stripe, span: Span<'a>) -> impl Iterator<Item = R
 
 impl SortedPage {
     fn push(&mut self, row: Selected) {
-        let (key, version) = (row.pair.key().to_vec(), row.version);
         if !row.is_committed {
-            self.pending.push((key.clone(), version));
+            self.pending.push((row.key.clone(), row.listed.version));
         }
-        let value = (!row.is_tombstone).then_some(row.pair);
-        self.entries.push((key, Entry { version, value }));
+        self.entries.push((row.key, row.listed));
     }
 }

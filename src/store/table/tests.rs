@@ -293,9 +293,13 @@ fn primary_keys_are_counted_while_keys_come_and_go() {
 fn sorted_entries(table: &Table, span: Span<'_>, max_keys: usize) -> Vec<(Vec<u8>, Entry)> {
     let (mut entries, mut next) = (Vec::new(), Some(span.first.to_vec()));
     while let Some(first) = &next {
-        let page = table.sorted_page(Span { first, ..span }, (max_keys, PAGE), |_| Some(1));
+        let page = table.sorted_page(Span { first, ..span }, (max_keys, PAGE), |row| {
+            Some(row.size())
+        });
         assert!(page.entries.len() <= max_keys);
-        entries.extend(page.entries);
+        for (key, Listed { version, value, .. }) in page.entries {
+            entries.push((key, Entry { version, value }));
+        }
         next = page.next;
     }
     entries
@@ -470,6 +474,29 @@ fn a_sorted_page_reads_as_few_rows_in_a_large_table_as_in_a_small_one() {
         }
         assert_eq!(rows_read(Span::default(), 100, 5), 5);
     }
+}
+
+#[test]
+fn a_sorted_page_copies_few_of_the_values_that_it_does_not_return() {
+    let (table, value) = (Table::default(), "v".repeat(10_000));
+    for number in 0..1_000 {
+        table.apply(Key::new(&numbered_key(number)), entry(1, &value));
+    }
+    let keys = table.sorted_page(Span::default(), (1_000, PAGE), |_| Some(20));
+    assert_eq!(keys.entries.len(), 1_000);
+    assert!(
+        keys.entries
+            .iter()
+            .all(|(_, listed)| listed.value.is_none())
+    );
+    let copied = Cell::new(0);
+    let page = table.sorted_page(Span::default(), (1_000, 3 * value.len()), |row| {
+        copied.set(copied.get() + 1);
+        Some(row.size())
+    });
+    assert_eq!((page.entries.len(), page.next), (3, Some(numbered_key(3))));
+    assert!(copied.get() < 50, "{} values were copied", copied.get());
+    assert_eq!(sorted_entries(&table, Span::default(), 1_000).len(), 1_000);
 }
 
 #[test]
