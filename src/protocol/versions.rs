@@ -9,6 +9,8 @@ use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::sys::Buffer;
+
 /// The number of low bits in a version that identify the writer.
 const WRITER_BITS: u32 = 16;
 
@@ -30,26 +32,64 @@ pub struct Entry {
 #[derive(Clone)]
 pub struct Value {
     /// The key, followed by the value and, if the value expires, the expiry time.
-    bytes: Arc<[u8]>,
+    bytes: Shared,
     /// The length of the key in `bytes`, or 0 if the key is not included.
     key_len: u32,
     expires: bool,
 }
 
+/// Bytes that are cheap to clone.
+#[derive(Clone)]
+enum Shared {
+    Heap(Arc<[u8]>),
+    Large(Arc<Buffer>),
+}
+
+impl Shared {
+    fn concat(parts: &[&[u8]]) -> Shared {
+        let len = parts.iter().map(|part| part.len()).sum();
+        let fill = |bytes: &mut [u8]| {
+            let mut end = 0;
+            for part in parts {
+                bytes[end..end + part.len()].copy_from_slice(part);
+                end += part.len();
+            }
+        };
+        // Most parts are short enough to be joined on the stack, which saves a second allocation.
+        if let Some(bytes) = [0; 256].get_mut(..len) {
+            fill(bytes);
+            return Shared::Heap(bytes.into());
+        }
+        if len < Value::MIN_MAPPED {
+            return Shared::Heap(parts.concat().into());
+        }
+        let mut buffer = Buffer::zeroed(len);
+        buffer.prepare(0..len);
+        fill(&mut buffer);
+        Shared::Large(Arc::new(buffer))
+    }
+}
+
+impl Deref for Shared {
+    type Target = [u8];
+
+    #[inline]
+    fn deref(&self) -> &[u8] {
+        match self {
+            Shared::Heap(bytes) => bytes,
+            Shared::Large(bytes) => bytes,
+        }
+    }
+}
+
 impl Value {
+    /// From this size on, a value with its key gets a mapping of its own, so that it leaves no hole in the heap.
+    pub(crate) const MIN_MAPPED: usize = 256 << 10;
+
     /// Creates a value that shares one allocation with its key. The key must be shorter than 4 GiB.
     pub fn of(key: &[u8], value: &[u8]) -> Value {
-        // Most pairs are short enough to be joined on the stack, which saves a second allocation.
-        let bytes = match [0; 256].get_mut(..key.len() + value.len()) {
-            Some(both) => {
-                both[..key.len()].copy_from_slice(key);
-                both[key.len()..].copy_from_slice(value);
-                Arc::from(both)
-            }
-            None => [key, value].concat().into(),
-        };
         Value {
-            bytes,
+            bytes: Shared::concat(&[key, value]),
             key_len: key.len() as u32,
             expires: false,
         }
@@ -61,7 +101,7 @@ impl Value {
             return self;
         };
         Value {
-            bytes: [self.key(), &self, &time.to_be_bytes()].concat().into(),
+            bytes: Shared::concat(&[self.key(), &self, &time.to_be_bytes()]),
             key_len: self.key_len,
             expires: true,
         }
@@ -106,7 +146,7 @@ impl From<Vec<u8>> for Value {
     /// Creates a value without a key. The table adds the key when it stores the value.
     fn from(value: Vec<u8>) -> Value {
         Value {
-            bytes: value.into(),
+            bytes: Shared::Heap(value.into()),
             key_len: 0,
             expires: false,
         }
