@@ -136,6 +136,20 @@ impl Value {
         }
     }
 
+    /// Returns the key, the value and, if the value expires, the expiry time in big-endian order.
+    pub(crate) fn content(&self) -> &[u8] {
+        &self.bytes
+    }
+
+    /// Creates a value from a copy of its [`content`](Value::content).
+    pub(crate) fn from_content(content: &[u8], key_len: usize, expires: bool) -> Value {
+        Value {
+            bytes: Shared::Heap(content.into()),
+            key_len: key_len as u32,
+            expires,
+        }
+    }
+
     /// Returns the key that shares the allocation, or an empty slice if there is none.
     pub(crate) fn key(&self) -> &[u8] {
         &self.bytes[..self.key_len as usize]

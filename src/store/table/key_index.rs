@@ -2,13 +2,14 @@
 //!
 //! Neighboring keys tend to start with the same bytes, so their first four bytes would make useless ranks. Each
 //! block therefore has a prefix, and the rank of a key is made of the four bytes that follow that prefix. The prefix
-//! is chosen when a block is split. A later key that lacks it gets the smallest or the largest rank, so a poor
-//! prefix makes a search slower but never wrong.
+//! is chosen when blocks are split or merged. A later key that lacks it gets the smallest or the largest rank, so
+//! a poor prefix makes a search slower but never wrong.
 
 use std::ops::Deref;
 
-use super::block::{Block, Item};
-use super::chunks::{Chunks, Slot};
+use super::arena::Arena;
+use super::block::{Block, Item, pair_to_merge, shrink};
+use super::rows::{Rows, Slot};
 
 /// The maximum length of a [`Bound`] that needs no allocation.
 const MAX_INLINE: usize = 30;
@@ -17,6 +18,7 @@ const MAX_INLINE: usize = 30;
 pub(super) struct KeyIndex {
     /// No section is empty.
     sections: Vec<Section>,
+    arena: Arena,
 }
 
 /// The keys from one bound up to the bound of the next section. The first section has all smaller keys too.
@@ -40,50 +42,84 @@ impl KeyIndex {
     pub fn iter_from<'a>(
         &'a self,
         first: &[u8],
-        rows: &Chunks,
+        rows: &Rows,
     ) -> impl Iterator<Item = Slot> + use<'a> {
         let sections = &self.sections[self.section_of(first)..];
-        let offset = sections.first().map_or(0, |found| found.seek(first, rows));
-        let items = sections.iter().flat_map(|section| &section.block.items);
+        let offset = sections
+            .first()
+            .map_or(0, |found| found.seek(&self.arena, first, rows));
+        let items = sections
+            .iter()
+            .flat_map(|section| section.block.items(&self.arena));
         items.skip(offset).map(|item| item.slot)
     }
 
     /// Adds the row in a slot, which must not be in the index yet.
-    pub fn insert(&mut self, slot: Slot, rows: &Chunks) {
+    pub fn insert(&mut self, slot: Slot, rows: &Rows) {
         let key = rows.key(slot);
         if self.sections.is_empty() {
             self.sections = vec![Section {
                 bound: Bound::of(b""),
                 prefix_len: 0,
-                block: Block::default(),
+                block: Block::new(&mut self.arena, &[]),
             }];
         }
         let number = self.section_of(key);
         let section = &mut self.sections[number];
         let rank = rank_of(key, section.prefix());
+        let offset = section.seek(&self.arena, key, rows);
         section
             .block
-            .insert(section.seek(key, rows), Item { rank, slot });
+            .insert(&mut self.arena, offset, Item { rank, slot });
         if section.block.is_full() {
-            let upper = section.block.split();
-            let upper = Section::of(upper, section.prefix(), rows);
-            let lower = std::mem::take(&mut section.block);
+            let full = self.sections.remove(number);
+            let prefix = Some(&full.bound[..full.prefix_len]);
+            let mut lower = full.block.into_items(&mut self.arena);
+            let upper = lower.split_off(lower.len() / 2);
             // The bound of the lower half can move up. The keys below it then belong to the previous section.
-            *section = Section::of(lower, section.prefix(), rows);
-            self.sections.insert(number + 1, upper);
+            let halves =
+                [lower, upper].map(|half| Section::of(&mut self.arena, half, prefix, rows));
+            self.sections.splice(number..number, halves);
         }
     }
 
     /// Removes the row in a slot, which must be in the index.
-    pub fn remove(&mut self, slot: Slot, rows: &Chunks) {
+    pub fn remove(&mut self, slot: Slot, rows: &Rows) {
         let key = rows.key(slot);
         let number = self.section_of(key);
         let section = &mut self.sections[number];
-        let removed = section.block.remove(section.seek(key, rows));
+        let offset = section.seek(&self.arena, key, rows);
+        let removed = section.block.remove(&mut self.arena, offset);
         assert_eq!(removed.slot, slot, "the index by key must match the rows");
-        if section.block.items.is_empty() {
-            self.sections.remove(number);
+        if section.block.len() == 0 {
+            self.take_section(number);
+        } else if let Some(first) = pair_to_merge(&self.sections, number, |it| it.block.len()) {
+            let items = [self.take_section(first), self.take_section(first)].concat();
+            self.sections
+                .insert(first, Section::of(&mut self.arena, items, None, rows));
         }
+    }
+
+    /// Replaces the slot `old` by `new`. Both must hold the same row.
+    pub fn redirect(&mut self, old: Slot, new: Slot, rows: &Rows) {
+        let key = rows.key(old);
+        let section = &self.sections[self.section_of(key)];
+        let offset = section.seek(&self.arena, key, rows);
+        let found = section.block.redirect(&mut self.arena, offset, new);
+        assert_eq!(found, old, "the index by key must match the rows");
+    }
+
+    /// Works like [`Arena::tidy`].
+    pub fn tidy(&mut self) -> bool {
+        shrink(&mut self.sections);
+        self.arena.tidy()
+    }
+
+    fn take_section(&mut self, number: usize) -> Vec<Item> {
+        self.sections
+            .remove(number)
+            .block
+            .into_items(&mut self.arena)
     }
 
     /// Returns the number of the section in which `key` belongs, or 0 if there are no sections.
@@ -95,30 +131,31 @@ impl KeyIndex {
     /// Returns the bytes that the index has allocated, without long bounds.
     #[cfg(test)]
     pub fn allocated(&self) -> usize {
-        let items = self
-            .sections
-            .iter()
-            .map(|section| section.block.allocated());
-        self.sections.capacity() * size_of::<Section>() + items.sum::<usize>()
+        self.sections.capacity() * size_of::<Section>() + self.arena.allocated()
     }
 }
 
 impl Section {
-    /// Creates the section for a block that is not empty, and whose ranks were computed with `old_prefix`.
-    fn of(mut block: Block, old_prefix: &[u8], rows: &Chunks) -> Section {
-        let first = rows.key(block.items[0].slot);
-        let last = rows.key(block.items[block.items.len() - 1].slot);
+    /// Creates the section for at least one item. `old_prefix` is given if all ranks were computed with it.
+    fn of(
+        arena: &mut Arena,
+        mut items: Vec<Item>,
+        old_prefix: Option<&[u8]>,
+        rows: &Rows,
+    ) -> Section {
+        let first = rows.key(items[0].slot);
+        let last = rows.key(items[items.len() - 1].slot);
         let prefix_len = first.iter().zip(last).take_while(|(a, b)| a == b).count();
         let prefix = &first[..prefix_len];
-        if prefix != old_prefix {
-            for item in &mut block.items {
+        if Some(prefix) != old_prefix {
+            for item in &mut items {
                 item.rank = rank_of(rows.key(item.slot), prefix);
             }
         }
         Section {
             bound: Bound::of(first),
             prefix_len,
-            block,
+            block: Block::new(arena, &items),
         }
     }
 
@@ -127,9 +164,9 @@ impl Section {
     }
 
     /// Returns the number of keys in this section that are smaller than `key`.
-    fn seek(&self, key: &[u8], rows: &Chunks) -> usize {
+    fn seek(&self, arena: &Arena, key: &[u8], rows: &Rows) -> usize {
         let rank = rank_of(key, self.prefix());
-        self.block.seek(rank, |slot| rows.key(slot) < key)
+        self.block.seek(arena, rank, |slot| rows.key(slot) < key)
     }
 }
 

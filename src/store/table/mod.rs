@@ -7,19 +7,21 @@
 //! A replicated write is *pending* when it arrives from the primary, and must not be read until it is
 //! committed (see `storage::pending_writes`).
 //!
-//! A `stripe` stores its rows in `chunks`, and has a `point_index` and a `key_index`. Lookups and
-//! `pages` use the first index, and `sorted` pages use the second. Its `census` counts its values.
+//! A `stripe` has `rows`, a `point_index` and a `key_index`. Lookups and
+//! `pages` use the first index, and `sorted` pages use the second. Its `census` counts its values. The rows and
+//! the indexes are each packed into an `arena`, so that the memory of a table follows its size.
 
+mod arena;
 mod block;
-mod capacity;
 mod census;
-mod chunks;
+mod chunk;
 mod digests;
 mod key_index;
 mod pages;
 mod point_index;
 mod recency;
 mod row;
+mod rows;
 mod sorted;
 mod stripe;
 mod sweep;
@@ -29,8 +31,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicI64};
 
-use self::chunks::Slot;
 use self::row::OVERHEAD;
+use self::rows::Slot;
 use self::stripe::Stripe;
 use crate::protocol::databases::DATABASES;
 use crate::protocol::limits::COUNTED;
@@ -238,21 +240,9 @@ impl Table {
         next
     }
 
-    /// Moves the rows of `other` into this table. If both tables have a key, the higher version wins.
-    pub fn merge(&self, other: &Table) {
-        for (own, other) in self.stripes.iter().zip(&other.stripes) {
-            let rows = std::mem::take(&mut *other.lock());
-            let mut own = own.lock();
-            if own.len() == 0 {
-                rows.rows().for_each(|row| self.add(&row, 1));
-                *own = rows;
-                continue;
-            }
-            drop(own);
-            for row in rows.rows() {
-                self.apply_row(row);
-            }
-        }
+    /// Gives back the memory of the rows that have been removed from a stripe, releasing the lock at short intervals.
+    fn tidy(&self, stripe: usize) {
+        while self.stripe(stripe).tidy() {}
     }
 
     /// Visits all rows of a stripe in no particular order, releasing the lock at short intervals.
@@ -265,7 +255,7 @@ impl Table {
     }
 
     /// Locks a stripe once for each short run of its slots. This reads memory sequentially, unlike a walk by point.
-    /// A key keeps its slot, so a key that stays in the table is in exactly one run.
+    /// A key that stays in the table is in exactly one run, unless another thread tidies the stripe meanwhile.
     fn runs_of_slots(
         &self,
         stripe: usize,

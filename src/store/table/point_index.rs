@@ -1,7 +1,8 @@
 //! `PointIndex`: the slots of a stripe, ordered by point and then by key. The rank of an item is its point.
 
-use super::block::{Block, Item};
-use super::chunks::{Chunks, Slot};
+use super::arena::Arena;
+use super::block::{Block, Item, pair_to_merge, shrink};
+use super::rows::{Rows, Slot};
 use crate::protocol::placement::Key;
 
 #[derive(Debug, Default)]
@@ -11,6 +12,7 @@ pub(super) struct PointIndex {
     /// A copy of the last item of each block, so that the search for a block reads little memory.
     lasts: Vec<Item>,
     len: usize,
+    arena: Arena,
 }
 
 /// The position of an item, or the end of the index. Any change of the index invalidates it.
@@ -26,7 +28,7 @@ impl PointIndex {
     }
 
     /// Returns the position at which `key` belongs, and its slot if it has a row.
-    pub fn search(&self, key: Key<'_>, rows: &Chunks) -> (Position, Option<Slot>) {
+    pub fn search(&self, key: Key<'_>, rows: &Rows) -> (Position, Option<Slot>) {
         let is_before = |slot| rows.key(slot) < key.bytes;
         let block = self.lasts.partition_point(|last| {
             last.rank < key.point || last.rank == key.point && is_before(last.slot)
@@ -34,8 +36,8 @@ impl PointIndex {
         let Some(found) = self.blocks.get(block) else {
             return (Position { block, offset: 0 }, None);
         };
-        let offset = found.seek(key.point, is_before);
-        let Item { rank, slot } = found.items[offset];
+        let offset = found.seek(&self.arena, key.point, is_before);
+        let Item { rank, slot } = found.get(&self.arena, offset);
         let is_match = rank == key.point && rows.key(slot) == key.bytes;
         (Position { block, offset }, is_match.then_some(slot))
     }
@@ -43,7 +45,7 @@ impl PointIndex {
     /// Returns the slots from a position on.
     pub fn iter_from(&self, at: Position) -> impl Iterator<Item = Slot> {
         let blocks = self.blocks[at.block..].iter();
-        let items = blocks.flat_map(|block| &block.items);
+        let items = blocks.flat_map(|block| block.items(&self.arena));
         items.skip(at.offset).map(|item| item.slot)
     }
 
@@ -51,21 +53,21 @@ impl PointIndex {
     pub fn insert(&mut self, mut at: Position, point: u32, slot: Slot) {
         let item = Item { rank: point, slot };
         if self.blocks.is_empty() {
-            self.blocks.push(Block::default());
+            self.blocks.push(Block::new(&mut self.arena, &[]));
             self.lasts.push(item);
         } else if at.block == self.blocks.len() {
             at.block -= 1;
-            at.offset = self.blocks[at.block].items.len();
+            at.offset = self.blocks[at.block].len();
             self.lasts[at.block] = item;
         }
         self.len += 1;
         let block = &mut self.blocks[at.block];
-        block.insert(at.offset, item);
+        block.insert(&mut self.arena, at.offset, item);
         if block.is_full() {
-            let upper = block.split();
-            self.lasts
-                .insert(at.block, block.items[block.items.len() - 1]);
-            self.blocks.insert(at.block + 1, upper);
+            let items = self.take_block(at.block);
+            let (lower, upper) = items.split_at(items.len() / 2);
+            self.add_block(at.block, lower);
+            self.add_block(at.block + 1, upper);
         }
     }
 
@@ -73,19 +75,47 @@ impl PointIndex {
     pub fn remove(&mut self, at: Position) {
         self.len -= 1;
         let block = &mut self.blocks[at.block];
-        block.remove(at.offset);
-        if let Some(last) = block.items.last() {
-            self.lasts[at.block] = *last;
-        } else {
-            self.blocks.remove(at.block);
-            self.lasts.remove(at.block);
+        block.remove(&mut self.arena, at.offset);
+        if block.len() == 0 {
+            self.take_block(at.block);
+            return;
         }
+        self.lasts[at.block] = block.get(&self.arena, block.len() - 1);
+        if let Some(first) = pair_to_merge(&self.blocks, at.block, Block::len) {
+            let items = [self.take_block(first), self.take_block(first)].concat();
+            self.add_block(first, &items);
+        }
+    }
+
+    /// Replaces the slot `old` by `new`. Both must hold the same row.
+    pub fn redirect(&mut self, old: Slot, new: Slot, rows: &Rows) {
+        let (at, _) = self.search(rows.get(old).key(), rows);
+        let block = &self.blocks[at.block];
+        let found = block.redirect(&mut self.arena, at.offset, new);
+        assert_eq!(found, old, "the index by point must match the rows");
+        self.lasts[at.block] = block.get(&self.arena, block.len() - 1);
+    }
+
+    /// Works like [`Arena::tidy`].
+    pub fn tidy(&mut self) -> bool {
+        shrink(&mut self.blocks);
+        shrink(&mut self.lasts);
+        self.arena.tidy()
+    }
+
+    fn add_block(&mut self, at: usize, items: &[Item]) {
+        self.lasts.insert(at, items[items.len() - 1]);
+        self.blocks.insert(at, Block::new(&mut self.arena, items));
+    }
+
+    fn take_block(&mut self, at: usize) -> Vec<Item> {
+        self.lasts.remove(at);
+        self.blocks.remove(at).into_items(&mut self.arena)
     }
 
     /// Returns the bytes that the index has allocated.
     #[cfg(test)]
     pub fn allocated(&self) -> usize {
-        let items: usize = self.blocks.iter().map(Block::allocated).sum();
-        items + self.blocks.capacity() * (size_of::<Block>() + size_of::<Item>())
+        self.arena.allocated() + self.blocks.capacity() * (size_of::<Block>() + size_of::<Item>())
     }
 }

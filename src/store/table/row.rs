@@ -4,18 +4,13 @@
 //! |---|---|
 //! | 8 | the version |
 //! | 4 | the key's point |
-//! | 2 | in a small row, the length of the key |
+//! | 1 | in a small row, the length of the key |
 //! | 1 | the flags |
 //! | 4 | the time stamp (`recency`) |
-//! | the rest of a small row | the key, the value and, if the value expires, the expiry time |
-//! | the rest of a large row | the position of its key and value in the stripe's list of large rows |
-//!
-//! A large row keeps its key and value in a [`Value`] of their own. Readers share that allocation, so that no
-//! long copy is made while a stripe is locked.
-//!
-//! The memory of deleted small rows goes back to the operating system when their chunk shrinks (`chunks`), although
-//! the heap may keep the space of their index entries.
+//! | the rest of a small row | the *content*: the key, the value and, if the value expires, the expiry time |
+//! | the rest of any other row | where its content is (see `rows`), and the length of the key, in 4 bytes each |
 
+use super::arena::{Address, Arena};
 use super::recency::Stamp;
 use crate::protocol::placement::Key;
 use crate::protocol::versions::{Entry, Value};
@@ -23,20 +18,42 @@ use crate::protocol::versions::{Entry, Value};
 /// The estimated memory for a row in addition to its key and value, in bytes.
 pub(super) const OVERHEAD: usize = 50;
 
-/// The maximum size of the key and the value of a small row together, in bytes.
-pub(super) const MAX_SMALL: usize = 256;
+/// The maximum size of the content of a small row, in bytes.
+const MAX_SMALL: usize = u8::MAX as usize;
 
 /// The positions of the fields in an encoded row.
 const POINT_AT: usize = 8;
 const KEY_LEN_AT: usize = 12;
-const FLAGS_AT: usize = 14;
-const STAMP_AT: usize = 15;
-const HEADER: usize = 19;
+const FLAGS_AT: usize = 13;
+const STAMP_AT: usize = 14;
+const HEADER: usize = 18;
+const LONG_KEY_LEN_AT: usize = 22;
 
 const TOMBSTONE: u8 = 1;
 const PENDING: u8 = 2;
 const EXPIRES: u8 = 4;
-const LARGE: u8 = 8;
+const MEDIUM: u8 = 8;
+const LARGE: u8 = 16;
+
+/// Where the content of a stored row is.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Home {
+    Slot,
+    Medium(Address),
+    /// A position in the stripe's list of large values.
+    Large(u32),
+}
+
+impl Home {
+    #[inline]
+    pub fn of(encoded: &[u8]) -> Home {
+        match encoded[FLAGS_AT] & (MEDIUM | LARGE) {
+            0 => Home::Slot,
+            MEDIUM => Home::Medium(u32::from_ne_bytes(field(encoded, HEADER))),
+            _ => Home::Large(u32::from_ne_bytes(field(encoded, HEADER))),
+        }
+    }
+}
 
 /// The estimated memory of some rows, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -72,17 +89,19 @@ pub(crate) struct Row<'a> {
     /// Empty for a tombstone.
     value: &'a [u8],
     expires_at: Option<i64>,
+    /// The content in one piece. Only a stored row has it.
+    content: Option<&'a [u8]>,
     /// The allocation that holds the key and the value of a large row.
     shared: Option<&'a Value>,
 }
 
 impl<'a> Row<'a> {
-    pub(super) const MAX_ENCODED_LEN: usize = HEADER + MAX_SMALL + size_of::<i64>();
+    pub(super) const MAX_ENCODED_LEN: usize = HEADER + MAX_SMALL;
 
-    /// Returns the allocation that the row of an entry needs, or `None` if the row is small. The key must be
+    /// Returns the allocation that the row of an entry needs, or `None` unless the row is large. The key must be
     /// shorter than 4 GiB.
     pub(super) fn share(key: Key<'_>, entry: &Entry) -> Option<Value> {
-        if key.bytes.len() + entry.value_len() <= MAX_SMALL {
+        if key.bytes.len() + entry.value_len() < Value::MIN_MAPPED {
             return None;
         }
         Some(match &entry.value {
@@ -102,28 +121,35 @@ impl<'a> Row<'a> {
             key: key.bytes,
             value: entry.value.as_deref().unwrap_or_default(),
             expires_at: entry.expires_at(),
+            content: None,
             shared,
         }
     }
 
-    /// Reverses [`encode`](Row::encode). `large` holds the keys and values of the stripe's large rows.
+    /// Reverses [`encode`](Row::encode). `medium` and `large` hold the contents of the stripe's longer rows.
     #[inline(always)] // Most callers need only the key, and the compiler can then skip the other fields.
-    pub(super) fn decode(bytes: &'a [u8], large: &'a [Option<Value>]) -> Row<'a> {
-        let shared = Row::large_position(bytes).and_then(|at| large[at as usize].as_ref());
+    pub(super) fn decode(
+        bytes: &'a [u8],
+        medium: &'a Arena,
+        large: &'a [Option<Value>],
+    ) -> Row<'a> {
         let (header, rest) = bytes.split_at(HEADER);
         let flags = header[FLAGS_AT];
-        let (key, value, expires_at) = match shared {
-            Some(pair) => (pair.key(), &**pair, pair.expires_at()),
-            None => {
-                let (key, rest) =
-                    rest.split_at(u16::from_ne_bytes(field(header, KEY_LEN_AT)).into());
-                match rest.split_last_chunk() {
-                    Some((value, time)) if flags & EXPIRES != 0 => {
-                        (key, value, Some(i64::from_ne_bytes(*time)))
-                    }
-                    _ => (key, rest, None),
-                }
+        let long_key_len = || u32::from_ne_bytes(field(bytes, LONG_KEY_LEN_AT)) as usize;
+        let (content, key_len, shared) = match Home::of(bytes) {
+            Home::Slot => (rest, header[KEY_LEN_AT].into(), None),
+            Home::Medium(address) => (medium.get(address), long_key_len(), None),
+            Home::Large(position) => {
+                let pair = large[position as usize]
+                    .as_ref()
+                    .expect("a large row has its value");
+                (pair.content(), long_key_len(), Some(pair))
             }
+        };
+        let (key, rest) = content.split_at(key_len);
+        let (value, expires_at) = match rest.split_last_chunk() {
+            Some((value, time)) if flags & EXPIRES != 0 => (value, Some(i64::from_be_bytes(*time))),
+            _ => (rest, None),
         };
         Row {
             point: u32::from_ne_bytes(field(header, POINT_AT)),
@@ -134,26 +160,24 @@ impl<'a> Row<'a> {
             key,
             value,
             expires_at,
+            content: Some(content),
             shared,
         }
     }
 
-    /// Returns the position that an encoded row refers to, or `None` if the row is small.
-    #[inline]
-    pub(super) fn large_position(encoded: &[u8]) -> Option<u32> {
-        (encoded[FLAGS_AT] & LARGE != 0).then(|| u32::from_ne_bytes(field(encoded, HEADER)))
+    pub(super) fn is_medium(&self) -> bool {
+        self.content_len() > MAX_SMALL && self.shared.is_none()
     }
 
     pub(super) fn encoded_len(&self) -> usize {
-        match self.shared {
-            Some(_) => HEADER + size_of::<u32>(),
-            None => HEADER + self.content_len(),
+        match self.content_len() {
+            len @ ..=MAX_SMALL => HEADER + len,
+            _ => LONG_KEY_LEN_AT + size_of::<u32>(),
         }
     }
 
-    /// Writes the row into `bytes`, which must have its [`encoded_len`](Row::encoded_len). A large row refers
-    /// to `large_position`.
-    pub(super) fn encode(&self, bytes: &mut [u8], large_position: u32) {
+    /// Writes the row into `bytes`, which must have its [`encoded_len`](Row::encoded_len).
+    pub(super) fn encode(&self, bytes: &mut [u8], home: Home) {
         let (header, rest) = bytes.split_at_mut(HEADER);
         header[..POINT_AT].copy_from_slice(&self.version.to_ne_bytes());
         header[POINT_AT..KEY_LEN_AT].copy_from_slice(&self.point.to_ne_bytes());
@@ -161,18 +185,30 @@ impl<'a> Row<'a> {
             + u8::from(self.is_pending) * PENDING
             + u8::from(self.expires_at.is_some()) * EXPIRES;
         Row::restamp(header, self.stamp);
-        if self.shared.is_some() {
-            header[FLAGS_AT] |= LARGE;
-            rest.copy_from_slice(&large_position.to_ne_bytes());
-            return;
-        }
-        header[KEY_LEN_AT..FLAGS_AT].copy_from_slice(&(self.key.len() as u16).to_ne_bytes());
-        let (key, rest) = rest.split_at_mut(self.key.len());
+        let (flag, position) = match home {
+            Home::Slot => {
+                header[KEY_LEN_AT] = self.key.len() as u8;
+                return self.encode_content(rest);
+            }
+            Home::Medium(address) => (MEDIUM, address),
+            Home::Large(position) => (LARGE, position),
+        };
+        header[FLAGS_AT] |= flag;
+        rest.copy_from_slice(
+            [position, self.key.len() as u32]
+                .map(u32::to_ne_bytes)
+                .as_flattened(),
+        );
+    }
+
+    /// Writes the content into `bytes` in the form of [`Value::content`].
+    pub(super) fn encode_content(&self, bytes: &mut [u8]) {
+        let (key, rest) = bytes.split_at_mut(self.key.len());
         let (value, rest) = rest.split_at_mut(self.value.len());
         key.copy_from_slice(self.key);
         value.copy_from_slice(self.value);
         if let Some(time) = self.expires_at {
-            rest.copy_from_slice(&time.to_ne_bytes());
+            rest.copy_from_slice(&time.to_be_bytes());
         }
     }
 
@@ -201,10 +237,13 @@ impl<'a> Row<'a> {
     }
 
     /// Returns the key and the value in one allocation. The value is empty for a tombstone.
-    pub(super) fn pair(&self) -> Value {
-        match self.shared {
-            Some(pair) => pair.clone(),
-            None => Value::of(self.key, self.value).until(self.expires_at),
+    fn pair(&self) -> Value {
+        match (self.shared, self.content) {
+            (Some(pair), _) => pair.clone(),
+            (None, Some(content)) => {
+                Value::from_content(content, self.key.len(), self.expires_at.is_some())
+            }
+            (None, None) => Value::of(self.key, self.value).until(self.expires_at),
         }
     }
 
@@ -247,7 +286,7 @@ impl<'a> Row<'a> {
     }
 
     /// Returns the size of the key, the value and the expiry time in bytes.
-    fn content_len(&self) -> usize {
+    pub(super) fn content_len(&self) -> usize {
         let time = self.expires_at.map_or(0, |_| size_of::<i64>());
         self.key.len() + self.value.len() + time
     }

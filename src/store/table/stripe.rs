@@ -2,17 +2,18 @@
 
 use std::sync::Arc;
 
+use super::LOCKED_SCAN;
 use super::census::{Census, Count};
-use super::chunks::{Chunks, Slot};
 use super::key_index::KeyIndex;
 use super::point_index::{PointIndex, Position};
 use super::recency::Stamp;
 use super::row::Row;
+use super::rows::{Rows, Slot};
 use crate::protocol::placement::{Key, Placement, ProcessId};
 
 #[derive(Debug, Default)]
 pub(super) struct Stripe {
-    rows: Chunks,
+    rows: Rows,
     /// All rows, ordered by point and then by key. A lookup usually reads no row but the one that it finds.
     by_point: PointIndex,
     /// The rows that [may have a value](Row::may_have_value), ordered by key. Leaving out the tombstones keeps a
@@ -141,6 +142,7 @@ impl Stripe {
         Some(self.rows.get(slot))
     }
 
+    /// Removes the row of `key`. Its memory stays until [`tidy`](Stripe::tidy) is called.
     pub fn remove(&mut self, key: Key<'_>) {
         let (position, Some(slot)) = self.search(key) else {
             return;
@@ -156,12 +158,30 @@ impl Stripe {
         self.rows.remove(slot);
     }
 
+    /// Does a bounded part of the work that gives unused memory back. Returns false if there was nothing left to do.
+    pub fn tidy(&mut self) -> bool {
+        // A free slot takes memory and the time of scans for as long as a higher slot is in use.
+        for _ in 0..LOCKED_SCAN {
+            if self.end() as usize <= 2 * self.len() {
+                return self.rows.tidy() || self.by_point.tidy() || self.by_key.tidy();
+            }
+            let last = self.end() - 1;
+            self.rows.move_down(last, |rows, lower| {
+                self.by_point.redirect(last, lower, rows);
+                if rows.get(lower).may_have_value() {
+                    self.by_key.redirect(last, lower, rows);
+                }
+            });
+        }
+        true
+    }
+
     /// Returns the position at which `key` belongs in `by_point`, and its slot if it has a row.
     fn search(&self, key: Key<'_>) -> (Position, Option<Slot>) {
         self.by_point.search(key, &self.rows)
     }
 
-    /// Returns the bytes that the stripe has allocated, without the keys and values of large rows.
+    /// Returns the bytes that the stripe has allocated.
     #[cfg(test)]
     pub fn allocated(&self) -> usize {
         self.rows.allocated() + self.by_point.allocated() + self.by_key.allocated()

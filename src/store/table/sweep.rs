@@ -35,6 +35,8 @@ impl Table {
         let mut dropped = 0;
         for (mut rows, slots) in self.runs_of_slots(stripe) {
             if !may_drop() {
+                drop(rows);
+                self.tidy(stripe);
                 return None;
             }
             let (now, elapsed) = (self.stamp(), began.elapsed());
@@ -54,6 +56,7 @@ impl Table {
                 }
             }
         }
+        self.tidy(stripe);
         Some(dropped)
     }
 }

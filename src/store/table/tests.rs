@@ -49,23 +49,6 @@ fn the_larger_version_wins_in_any_order() {
 }
 
 #[test]
-fn a_merged_table_has_the_newer_rows_of_both() {
-    let (table, other) = (Table::default(), Table::default());
-    let names: Vec<String> = (0..1000).map(|i| format!("key{i}")).collect();
-    let keys: Vec<Key<'_>> = names.iter().map(|name| Key::new(name.as_bytes())).collect();
-    for (version, key) in (1..).zip(&keys) {
-        other.apply(*key, entry(version, "value"));
-    }
-    table.apply(keys[2], entry(2, "older"));
-    table.apply(keys[3], entry(9, "newer"));
-    table.merge(&other);
-    assert_eq!((table.keys(), other.read(keys[7])), (1000, None));
-    assert_eq!(table.read(keys[2]), Some(entry(3, "value")));
-    assert_eq!(table.read(keys[3]), Some(entry(9, "newer")));
-    assert_eq!(table.read(keys[7]), Some(entry(8, "value")));
-}
-
-#[test]
 fn pages_cover_the_table_however_small_they_are() {
     let table = Table::default();
     let names: Vec<String> = (0..2000).map(|i| format!("key{i}")).collect();
@@ -328,7 +311,11 @@ fn a_table_agrees_with_a_map_after_any_changes() {
     for version in 1..=15_000 {
         let name = name(below(4_000));
         let key = Key::new(&name);
-        let bytes = vec![version as u8; [0, 7, 100, 224, 225, 1_000][below(6)]];
+        let len = match below(100) {
+            0 => Value::MIN_MAPPED - name.len() - below(10),
+            _ => [0, 7, 100, 223, 224, 1_000][below(6)],
+        };
+        let bytes = vec![version as u8; len];
         let value = Value::from(bytes).until(Some(version * below(2) as i64));
         let value = (below(4) > 0).then_some(value);
         let entry = Entry { version, value };
@@ -538,4 +525,61 @@ fn a_table_takes_no_more_than_its_estimate_and_shrinks_with_its_keys() {
         );
     }
     assert!(allocated() < full / 4, "{} of {full} bytes", allocated());
+}
+
+/// Calls `change` with a numbered key of the first stripe, so that few keys make that stripe large.
+fn with_crowded_key<T>(number: usize, change: impl FnOnce(Key<'_>) -> T) -> T {
+    let bytes = &(number as u32).to_be_bytes();
+    let point = Key::new(bytes).point >> 8;
+    change(Key { point, bytes })
+}
+
+#[test]
+fn a_table_stays_close_to_its_estimate_while_every_other_value_gives_way_to_larger_ones() {
+    const LIMIT: usize = 3 << 20;
+    let (table, mut live, mut next) = (Table::default(), Vec::new(), 0);
+    for len in [1, 100, 300, 1_000, 5_000, 40_000, 200_000, 300_000, 1] {
+        let value = entry(1, &"v".repeat(len));
+        while table.bytes() + len < LIMIT {
+            with_crowded_key(next, |key| table.apply(key, value.clone()));
+            live.push(next);
+            next += 1;
+        }
+        let allocated = table.stripe(0).allocated();
+        assert!(
+            allocated < LIMIT + LIMIT / 4,
+            "{allocated} bytes with values of {len}"
+        );
+        for number in live.iter().step_by(2) {
+            let (version, value) = (2, None);
+            with_crowded_key(*number, |key| table.apply(key, Entry { version, value }));
+        }
+        live = live.into_iter().skip(1).step_by(2).collect();
+        table.sweep(
+            0,
+            Instant::now(),
+            || true,
+            |_, tombstone| tombstone.is_none(),
+        );
+    }
+}
+
+#[test]
+fn a_few_scattered_keys_do_not_keep_the_memory_of_the_keys_that_are_gone() {
+    let table = Table::default();
+    for number in 0..100 * 256 {
+        with_crowded_key(number, |key| table.apply(key, entry(1, "value")));
+    }
+    table.sweep(0, Instant::now(), || true, |key, _| key.bytes[3] == 0);
+    let allocated = table.stripe(0).allocated();
+    assert!(allocated < table.bytes() * 5 / 4, "{allocated} bytes");
+    assert_eq!(sorted_entries(&table, Span::default(), 7).len(), 100);
+    for number in 0..100 {
+        assert_eq!(
+            with_crowded_key(number * 256, |key| table.read(key)),
+            Some(entry(1, "value"))
+        );
+    }
+    table.sweep(0, Instant::now(), || true, |_, _| false);
+    assert_eq!(table.stripe(0).allocated(), 0);
 }
