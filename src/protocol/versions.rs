@@ -9,7 +9,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::sys::Buffer;
+use crate::sys::Recycled;
 
 /// The number of low bits in a version that identify the writer.
 const WRITER_BITS: u32 = 16;
@@ -42,7 +42,7 @@ pub struct Value {
 #[derive(Clone)]
 enum Shared {
     Heap(Arc<[u8]>),
-    Large(Arc<Buffer>),
+    Large(Arc<Recycled>),
 }
 
 impl Shared {
@@ -63,8 +63,7 @@ impl Shared {
         if len < Value::MIN_MAPPED {
             return Shared::Heap(parts.concat().into());
         }
-        let mut buffer = Buffer::zeroed(len);
-        buffer.prepare(0..len);
+        let mut buffer = Recycled::new(len);
         fill(&mut buffer);
         Shared::Large(Arc::new(buffer))
     }

@@ -14,6 +14,7 @@ mod limits;
 mod net;
 mod poll;
 mod random;
+mod recycled;
 mod shares;
 #[cfg(feature = "testing")]
 #[doc(hidden)]
@@ -31,6 +32,7 @@ pub(crate) use limits::{ThreadLimit, memory_limit, raise_thread_limit};
 pub(crate) use parking_lot::{ArcMutexGuard, MutexGuard, RawMutex};
 pub(crate) use poll::Event;
 pub(crate) use random::random_bits;
+pub(crate) use recycled::Recycled;
 pub use shares::Shares;
 pub(crate) use shares::{Share, ThreadPermit, shares};
 pub(crate) use wait::wait_while;

@@ -39,7 +39,7 @@ use crate::protocol::limits::COUNTED;
 use crate::protocol::placement::{Key, Placement, ProcessId};
 pub(crate) use crate::protocol::stripes::points_of;
 use crate::protocol::versions::Entry;
-use crate::sys::{Instant, Mutex, MutexGuard};
+use crate::sys::{Instant, Mutex, MutexGuard, Recycled};
 
 pub(crate) use self::census::Count;
 pub(crate) use self::digests::DIGESTED_ROWS;
@@ -243,6 +243,7 @@ impl Table {
     /// Gives back the memory of the rows that have been removed from a stripe, releasing the lock at short intervals.
     fn tidy(&self, stripe: usize) {
         while self.stripe(stripe).tidy() {}
+        Recycled::release_spare();
     }
 
     /// Visits all rows of a stripe in no particular order, releasing the lock at short intervals.
