@@ -177,6 +177,7 @@ fn cache_prefix(text: &str) -> Result<String, &'static str> {
 
 /// Runs the command and returns its exit status.
 pub fn main() -> ExitCode {
+    cli::allocator::tune("storeserver");
     cli::run(false, |options: Options| run(&options, Directory::open))
 }
 

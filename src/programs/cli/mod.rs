@@ -2,6 +2,7 @@
 //!
 //! `-h` is short for `--host`, as it was in the Python program of 2009. Only `--help` prints the help.
 
+pub(crate) mod allocator;
 mod arguments;
 mod common;
 mod delivery;

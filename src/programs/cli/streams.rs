@@ -11,6 +11,7 @@ use std::os::fd::AsFd;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
+use nix::fcntl::{FcntlArg, FdFlag, fcntl};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
 use crate::base::error::Error;
@@ -22,6 +23,13 @@ static NO_STDOUT: AtomicBool = AtomicBool::new(false);
 fn look() {
     NO_STDIN.store(is_closed(&io::stdin()), Relaxed);
     NO_STDOUT.store(is_closed(&io::stdout()), Relaxed);
+}
+
+/// If stdout was closed at the start, lets a program that this process executes find it closed too.
+pub(super) fn keep_stdout_closed() {
+    if NO_STDOUT.load(Relaxed) {
+        let _ = fcntl(io::stdout(), FcntlArg::F_SETFD(FdFlag::FD_CLOEXEC));
+    }
 }
 
 fn is_closed(stream: &impl AsFd) -> bool {
