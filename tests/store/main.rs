@@ -20,6 +20,8 @@ mod full_disks;
 mod joins;
 mod leaves;
 mod listing;
+#[cfg(target_os = "linux")]
+mod memory;
 mod placement;
 mod power_cuts;
 mod ring_client;
