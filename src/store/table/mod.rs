@@ -31,6 +31,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicI64};
 
+use self::recency::Stamp;
 use self::row::OVERHEAD;
 use self::rows::Slot;
 use self::stripe::Stripe;
@@ -354,6 +355,10 @@ impl Table {
         if row.expires_at().is_some() {
             self.expiring.fetch_add(sign, Relaxed);
         }
+    }
+
+    fn stamp(&self) -> Stamp {
+        self.created.elapsed().as_millis() as Stamp
     }
 
     /// Locks one stripe. The lock guards the stripe's rows, and is held for at most a bounded scan.

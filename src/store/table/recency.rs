@@ -19,10 +19,6 @@ pub(super) fn time_between(stamp: Stamp, now: Stamp) -> Duration {
 }
 
 impl Table {
-    pub(super) fn stamp(&self) -> Stamp {
-        self.created.elapsed().as_millis() as Stamp
-    }
-
     /// Lets every later lookup of a value count as a use.
     pub fn track_reads(&self) {
         self.tracks_reads.store(true, Relaxed);
