@@ -34,9 +34,6 @@ pub(crate) const OPERATION_TIMEOUT: Duration = crate::protocol::types::CALL_TIME
 /// The most writes that are started together.
 const MAX_WRITES: usize = 4096;
 
-/// The table is sure to share a value of at least this length with its readers, so reading it takes no memory.
-const SHARED_VALUE: usize = 256 * 1024;
-
 /// One write, deletion or update.
 pub(crate) struct ClientWrite {
     pub key: Vec<u8>,
@@ -120,7 +117,8 @@ impl<'a> Calls<'a> {
             let (key, slot) = (Key::new(key), found.add_slot());
             match fetcher.direct_route(key) {
                 ReadRoute::Local => {
-                    let has_room = |length| length >= SHARED_VALUE || has_room(length);
+                    // The table shares a large value with its readers.
+                    let has_room = |length| length >= Value::MIN_MAPPED || has_room(length);
                     slot.fill(
                         fetcher
                             .dated_entry_at_hand(key)

@@ -20,8 +20,8 @@ pub struct WorkMemory {
     limit: Option<usize>,
     /// For the requests that this node routes, and their replies.
     pub(crate) requests: Arc<Budget>,
-    /// For the writes that are sent to this node as their primary. If they shared a budget with the requests, two
-    /// nodes that forward writes to each other could each hold the memory that the other is waiting for.
+    /// For the writes and watches that reach this node as their primary. If they shared a budget with the requests, two
+    /// nodes that forward them to each other could each hold the memory that the other is waiting for.
     pub(crate) primary: Arc<Budget>,
     /// For subscriptions and their messages, which can be kept for any time and cannot wait.
     pub(crate) subscribers: Arc<Budget>,

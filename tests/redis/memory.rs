@@ -2,14 +2,15 @@
 
 use std::io::Write;
 use std::net::TcpStream;
-use std::process::Command;
 use std::thread;
 
 use thrifty_p2p::client::{RingClient, StoreClient};
 
-use crate::common::network::free_high_port;
+use thrifty_p2p::diststore::{StoreSyncClient, TStoreSyncClient};
+use thrifty_p2p::rpc::dialer::call;
+
 use crate::common::stores::{Stores, settle};
-use crate::common::{NodeProcess, SOON, command_path, ended, eventually, peak_kilobytes, run};
+use crate::common::{NodeProcess, SOON, ended, eventually, peak_kilobytes, run};
 use crate::resp::{Resp, encode, eval};
 use crate::{REDIS, connect};
 
@@ -24,15 +25,8 @@ const DEFAULT_MIB: u64 = 32 + 324;
 const TIGHT: [&str; 2] = ["--max-work-memory=67108864", "--max-value=2097152"];
 const TIGHT_MIB: u64 = 64;
 
-/// Starts a node whose allocator returns large blocks at once, so that the peak shows the memory that was in use.
 fn start_with(options: &[&str]) -> NodeProcess {
-    let mut command = Command::new(command_path("storeserver"));
-    command.env("MALLOC_MMAP_THRESHOLD_", "131072");
-    command.args(["--port", &free_high_port().to_string()]);
-    command.args(REDIS).args(options);
-    let mut node = NodeProcess::spawn_command(command, format!("storeserver {options:?}"));
-    node.wait_until_it_serves();
-    node
+    NodeProcess::start("storeserver", &[&REDIS, options].concat())
 }
 
 fn start(options: &[&str]) -> NodeProcess {
@@ -357,4 +351,30 @@ fn subscribers_that_do_not_read_share_one_budget() {
             .call(&format!("SUBSCRIBE{channels}"))
             .contains("--max-work-memory")
     );
+}
+
+#[test]
+fn a_call_that_names_many_keys_does_not_copy_all_their_values() {
+    let node = start(&TIGHT);
+    let mut client = patient(&node);
+    let keys = Vec::from_iter((0..600).map(|number| format!("k{number}")));
+    for key in &keys {
+        assert_eq!(client.call(&format!("SETRANGE {key} 249999 x")), ":250000");
+    }
+    assert_within([&node], TIGHT_MIB, || {
+        let fetched = call(StoreSyncClient::new, &node.location, |node| {
+            node.fetch_many(vec![b"k0".into(); 2_000])
+        });
+        assert_eq!(fetched.unwrap().len(), 4);
+        in_parallel(400, |_| {
+            let waited = call(StoreSyncClient::new, &node.location, |node| {
+                let version = node.held_copy(b"k0".into())?.version.unwrap();
+                node.wait_for_change(b"k0".into(), version, 1_000)
+            });
+            assert_eq!(waited.unwrap().value.unwrap().len(), 250_000);
+        });
+    });
+    assert_within([&node], TIGHT_MIB / 2, || {
+        assert_eq!(client.call(&format!("DEL {}", keys.join(" "))), ":600")
+    });
 }

@@ -29,14 +29,13 @@ use super::dedup::result_cache::WriteStatus;
 use super::rebalance::Routing;
 use super::storage::Storage;
 use super::storage::memory::Relief;
-use super::table::points_of;
 use super::writing::primary::Primary;
 use crate::base::parallel::parallel_map;
 use crate::diststore::TStoreSyncClient;
 use crate::protocol::features::Feature;
 use crate::protocol::placement::{Key, ProcessId};
 use crate::protocol::request::{Condition, WriteIds, WriteRequest};
-use crate::protocol::stripes::STRIPES;
+use crate::protocol::stripes::{STRIPES, points_of};
 use crate::protocol::types::CALL_TIMEOUT;
 use crate::sys::Mutex;
 

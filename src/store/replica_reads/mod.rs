@@ -16,7 +16,6 @@
 
 mod forwarder;
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,10 +25,9 @@ pub(crate) use self::forwarder::ForwardedRead;
 use self::forwarder::{ReadForwarder, ReadReply, ReadRequest};
 use crate::base::batches::fitting;
 use crate::base::refusal::{RefusalKind, StoreError};
-use crate::base::retry::until_done;
 use crate::diststore::TStoreSyncClient;
 use crate::protocol::placement::{Key, ProcessId};
-use crate::protocol::versions::Entry;
+use crate::protocol::versions::{Entry, Value};
 use crate::rpc::batcher::SendMode;
 use crate::store::cluster::peers::Peers;
 use crate::store::cluster::throttle::Throttle;
@@ -106,11 +104,7 @@ impl Lookup {
         deadline: Instant,
         asks_legacy: bool,
     ) -> Result<Vec<Option<Entry>>, StoreError> {
-        let results = self.read_available(keys, deadline, asks_legacy);
-        let results = results.into_iter().collect::<Option<Vec<_>>>();
-        results.ok_or_else(|| {
-            RefusalKind::Unavailable.because("no replica of the key answered in time")
-        })
+        all_answered(self.read_available(keys, deadline, asks_legacy, usize::MAX))
     }
 
     /// Works like [`read_latest`](Lookup::read_latest) for as many of the first keys as fit in one reply, and at
@@ -121,13 +115,13 @@ impl Lookup {
         deadline: Instant,
     ) -> Result<Vec<Option<Entry>>, StoreError> {
         let mut results = vec![None; keys.len()];
-        let mut remote = self.read_local_keys(keys, &mut results, true);
+        let mut remote = self.read_local_keys(keys, &mut results, true, MAX_REPLY);
         let mut at_once = keys.len();
         loop {
             let mut entries: Vec<_> = results.iter().map_while(Answer::clone).collect();
             let answered = entries.len();
             cut_to_reply(&mut entries);
-            if answered == keys.len() || entries.len() < answered {
+            if answered == results.len() || entries.len() < answered {
                 return Ok(entries);
             }
             if remote.is_empty() || Instant::now() >= deadline {
@@ -145,29 +139,33 @@ impl Lookup {
             remote.extend(later);
         }
         // Some read has failed, and needs retries.
-        let mut entries = self.read_latest(keys, deadline, true)?;
+        let mut entries = all_answered(self.read_available(keys, deadline, true, MAX_REPLY))?;
         cut_to_reply(&mut entries);
         Ok(entries)
     }
 
     /// Works like [`read_latest`](Lookup::read_latest), but does not fail. The answer for a key is None if no
     /// replica answered before the deadline.
+    ///
+    /// Once it has copied more than `max_copied` bytes of values, it leaves the remaining keys out of the result.
     pub fn read_available(
         &self,
         keys: &[Key<'_>],
         deadline: Instant,
         asks_legacy: bool,
+        max_copied: usize,
     ) -> Vec<Answer> {
+        let mut results = vec![None; keys.len()];
         // Each attempt routes the unanswered keys again, so a read follows a failover or a rebalance.
-        let attempt = |results: &mut [_]| {
-            let mut remote = self.read_local_keys(keys, results, asks_legacy);
+        loop {
+            let mut remote = self.read_local_keys(keys, &mut results, asks_legacy, max_copied);
             while !remote.is_empty() && Instant::now() < deadline {
-                remote = self.read_remote_keys(remote, results);
+                remote = self.read_remote_keys(remote, &mut results);
             }
-            Ok::<_, Infallible>(())
-        };
-        let Ok(results) = until_done(keys.len(), attempt, |_| self.view.pause_until(deadline));
-        results
+            if results.iter().all(Option::is_some) || !self.view.pause_until(deadline) {
+                return results;
+            }
+        }
     }
 
     /// Starts reads that [`prepare_read`](Lookup::prepare_read) has returned.
@@ -201,16 +199,22 @@ impl Lookup {
     }
 
     /// Finds the replica to read from for each key that has no answer in `results` yet. Reads the key at once
-    /// if that replica is this node. Returns the keys that must be read from other nodes.
+    /// if that replica is this node. Returns the keys that must be read from other nodes. Shortens `results` to
+    /// the keys that it has reached when it has copied more than `max_copied` bytes.
     fn read_local_keys<'a>(
         &self,
         keys: &[Key<'a>],
-        results: &mut [Answer],
+        results: &mut Vec<Answer>,
         asks_legacy: bool,
+        max_copied: usize,
     ) -> Vec<RemoteKey<'a>> {
         let mut remote = Vec::new();
-        let mut local = Vec::new();
-        for (index, key) in keys.iter().enumerate() {
+        let (mut local, mut copied) = (Vec::new(), 0);
+        for (index, key) in keys.iter().enumerate().take(results.len()) {
+            if copied > max_copied {
+                results.truncate(index);
+                break;
+            }
             if results[index].is_some() {
                 continue;
             }
@@ -218,6 +222,7 @@ impl Lookup {
                 ReadRoute::Local => {
                     let is_local = || self.view.read_route(*key) == ReadRoute::Local;
                     results[index] = self.read_local(*key, is_local);
+                    copied += results[index].as_ref().map_or(0, copied_bytes);
                     if asks_legacy && results[index].is_some() {
                         local.push(index);
                     }
@@ -299,7 +304,7 @@ impl Lookup {
         keys: &[Key<'_>],
     ) -> Option<Vec<Option<Entry>>> {
         self.throttle.record_call();
-        let mut entries = Vec::with_capacity(keys.len());
+        let (mut entries, mut copied) = (Vec::with_capacity(keys.len()), 0);
         for key in keys {
             // This node must check for itself that it may answer. If it has lost its lease or its contact
             // with the cluster, the other members may have committed writes without it.
@@ -310,9 +315,15 @@ impl Lookup {
             if !may_answer() {
                 return None;
             }
-            entries.push(self.read_local(*key, may_answer)?);
+            let entry = self.read_local(*key, may_answer)?;
+            copied += copied_bytes(&entry);
+            entries.push(entry);
+            if copied > MAX_REPLY {
+                break;
+            }
         }
-        self.legacy.read_from_legacy(keys, &mut entries, true);
+        self.legacy
+            .read_from_legacy(&keys[..entries.len()], &mut entries, true);
         cut_to_reply(&mut entries);
         Some(entries)
     }
@@ -425,6 +436,22 @@ impl Lookup {
         debug!("the write of {key} stays pending until it has been replayed to all replicas");
         self.view.rest(REPLAY_PAUSE);
         false
+    }
+}
+
+fn all_answered(answers: Vec<Answer>) -> Result<Vec<Option<Entry>>, StoreError> {
+    let entries = answers.into_iter().collect::<Option<_>>();
+    entries
+        .ok_or_else(|| RefusalKind::Unavailable.because("no replica of the key answered in time"))
+}
+
+/// Returns the memory that an entry from the table takes. The table shares a large value instead of copying it.
+fn copied_bytes(entry: &Option<Entry>) -> usize {
+    let length = entry.as_ref().map_or(0, Entry::value_len);
+    if length < Value::MIN_MAPPED {
+        length
+    } else {
+        0
     }
 }
 

@@ -38,7 +38,7 @@ use self::stripe::Stripe;
 use crate::protocol::databases::DATABASES;
 use crate::protocol::limits::COUNTED;
 use crate::protocol::placement::{Key, Placement, ProcessId};
-pub(crate) use crate::protocol::stripes::points_of;
+use crate::protocol::stripes::points_of;
 use crate::protocol::versions::Entry;
 use crate::sys::{Instant, Mutex, MutexGuard, Recycled};
 

@@ -7,7 +7,7 @@ use log::debug;
 use super::StoreHandler;
 use super::fast_path::fetch_within;
 use super::monitoring::node_stats;
-use super::tariffs::{self, REPLY_COPIES};
+use super::tariffs;
 use crate::diststore::{self as wire, StoreSyncHandler};
 use crate::protocol::lifetime::Lifetime;
 use crate::protocol::placement::{Key, ProcessId};
@@ -193,10 +193,10 @@ impl StoreSyncHandler for StoreHandler {
         version: i64,
         timeout: i32,
     ) -> thrift::Result<wire::ReadResult> {
-        Ok(self.tariff().read_within(
-            || self.watches.wait_for_change(&key, version, timeout),
-            |result| REPLY_COPIES * result.value.as_ref().map_or(0, Vec::len),
-        )?)
+        let wait = || self.watches.wait_for_change(&key, version, timeout);
+        Ok(to_read_result(
+            self.tariff().read_within(wait, tariffs::of_entry)?,
+        ))
     }
 
     fn handle_wait_for_prefix(
@@ -325,7 +325,9 @@ impl StoreSyncHandler for StoreHandler {
         version: i64,
         timeout: i32,
     ) -> thrift::Result<wire::ReadResult> {
-        Ok(self.watches.wait_as_replica(&key, version, timeout)?)
+        let wait = || self.watches.wait_as_replica(&key, version, timeout);
+        let tariff = tariffs::ordinary(&self.work_memory.primary);
+        Ok(to_read_result(tariff.read_within(wait, tariffs::of_entry)?))
     }
 
     fn handle_wait_for_commits(

@@ -18,7 +18,7 @@ const PRIMARY_WAIT: Duration = Duration::from_secs(1);
 const PUT_WAIT: Duration = Duration::from_secs(60);
 
 /// A reply exists as a result and as an encoded message.
-pub(super) const REPLY_COPIES: usize = 2;
+const REPLY_COPIES: usize = 2;
 
 /// Returns the tariff of a method. The methods that only nodes call have none.
 pub(super) fn of_method<'a>(memory: &'a WorkMemory, method: &str) -> Option<Tariff<'a>> {

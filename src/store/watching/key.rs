@@ -10,12 +10,12 @@ use std::time::Duration;
 use super::admission::Admission;
 use crate::base::refusal::{RefusalKind, StoreError};
 use crate::base::retry::jittered;
-use crate::diststore::{ReadResult, TStoreSyncClient};
+use crate::diststore::TStoreSyncClient;
 use crate::protocol::features::Feature;
 use crate::protocol::placement::{Key, ProcessId};
 use crate::protocol::types::{Client, MAX_WAIT, in_millis, wait_millis};
 use crate::protocol::versions::Entry;
-use crate::protocol::wire::to_read_result;
+use crate::protocol::wire::from_read_result;
 use crate::store::client_reads::fetch::Fetcher;
 use crate::store::cluster::peers::Peers;
 use crate::store::cluster::view::View;
@@ -30,6 +30,9 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// The least time between two reads of a value that should have expired. Its primary's clock may be behind.
 const EXPIRY_RETRY_MS: i64 = 10;
+
+/// The longest value of which each of thousands of watchers may keep a copy while it waits.
+const MAX_KEPT: usize = 16 * 1024;
 
 /// Shared between threads.
 pub(super) struct KeyWaits {
@@ -61,7 +64,12 @@ impl KeyWaits {
     }
 
     /// Waits at the replica that serves the reads of `key`, and follows a failover of that replica.
-    pub fn wait(&self, key: &[u8], version: i64, until: Instant) -> Result<ReadResult, StoreError> {
+    pub fn wait(
+        &self,
+        key: &[u8],
+        version: i64,
+        until: Instant,
+    ) -> Result<Option<Entry>, StoreError> {
         let give_up_at = Instant::now() + MAX_WAIT;
         loop {
             self.admission.check_open()?;
@@ -86,7 +94,7 @@ impl KeyWaits {
         key: &[u8],
         version: i64,
         until: Instant,
-    ) -> Result<ReadResult, StoreError> {
+    ) -> Result<Option<Entry>, StoreError> {
         let is_local = || self.view.read_route(Key::new(key)) == ReadRoute::Local;
         // The subscription begins before the first read, so that a write in between leaves a hint.
         let mut hints = self.storage.hints.subscribe(key);
@@ -98,13 +106,15 @@ impl KeyWaits {
             self.admission.check_open()?;
             let entry = self.fetcher.fetch_for_watcher(key)?;
             if visible_version(entry.as_ref()) != version || Instant::now() >= until {
-                return Ok(to_read_result(entry));
+                return Ok(entry);
             }
             // The next read deletes an expired value. Otherwise it would stay until the sweep finds it.
             let expiry = self.expiry_of(entry.as_ref());
+            let is_short = entry.as_ref().map_or(0, Entry::value_len) <= MAX_KEPT;
+            let kept = is_short.then_some(entry);
             hints.wait(expiry.map_or(until, |expiry| expiry.min(until)));
             if !is_local() {
-                return Ok(to_read_result(entry));
+                return kept.map_or_else(|| self.fetcher.fetch_for_watcher(key), Ok);
             }
         }
     }
@@ -124,14 +134,14 @@ impl KeyWaits {
         key: &[u8],
         version: i64,
         until: Instant,
-    ) -> Result<ReadResult, StoreError> {
+    ) -> Result<Option<Entry>, StoreError> {
         let _permit = self.admission.admit_forwarding(&replica.location)?;
         let wait = |node: &mut Client| {
             let time_left = until.saturating_duration_since(Instant::now());
             node.wait_as_owner(key.to_vec(), version, wait_millis(time_left))
         };
         let reply = self.admission.long_polls.call(&replica.location, wait);
-        reply.map_err(|error| {
+        reply.map(from_read_result).map_err(|error| {
             if error.is_unknown_method() {
                 return Feature::Watches.refusal_by_cluster();
             }

@@ -26,9 +26,10 @@ use self::key::KeyWaits;
 use self::monitor::Monitor;
 use self::prefix::PrefixWaits;
 use crate::base::refusal::{RefusalKind, StoreError};
-use crate::diststore::{ChangedKeys, CommittedKeys, ReadResult};
+use crate::diststore::{ChangedKeys, CommittedKeys};
 use crate::protocol::features::Feature;
 use crate::protocol::types::MAX_WAIT;
+use crate::protocol::versions::Entry;
 use crate::store::client_reads::fetch::Fetcher;
 use crate::store::cluster::peers::Peers;
 use crate::store::cluster::view::View;
@@ -78,7 +79,7 @@ impl Watches {
         key: &[u8],
         version: i64,
         timeout: i32,
-    ) -> Result<ReadResult, StoreError> {
+    ) -> Result<Option<Entry>, StoreError> {
         let _permit = self.admit(key)?;
         self.keys.wait(key, version, deadline_after(timeout)?)
     }
@@ -89,7 +90,7 @@ impl Watches {
         key: &[u8],
         version: i64,
         timeout: i32,
-    ) -> Result<ReadResult, StoreError> {
+    ) -> Result<Option<Entry>, StoreError> {
         let _permit = self.admit(key)?;
         self.keys.wait_here(key, version, deadline_after(timeout)?)
     }

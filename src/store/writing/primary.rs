@@ -51,6 +51,9 @@ const PASSES_TIMEOUT: Duration = Duration::from_millis(20);
 /// How long a batch waits for the latest entries of its keys, which may have to come from other nodes.
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// The bytes of previous values that a batch copies, for its conditions and rollbacks. Further keys wait for a retry.
+const MAX_REPLACED: usize = 16 << 20;
+
 /// Executes writes as the primary of their keys. It is shared between threads.
 pub(crate) struct Primary {
     view: Arc<View>,
@@ -330,7 +333,10 @@ impl Primary {
         let deadline = Instant::now() + READ_TIMEOUT;
         // The local table is not enough. During a rebalance, a new primary accepts writes of a key before
         // it has copied that key.
-        let results = self.lookup.read_available(&keys, deadline, false);
+        let mut results = self
+            .lookup
+            .read_available(&keys, deadline, false, MAX_REPLACED);
+        results.resize(keys.len(), None);
         let mut readable = Vec::with_capacity(ticketed.len());
         let mut latest = Vec::with_capacity(ticketed.len());
         for ((locked, ticket), result) in ticketed.into_iter().zip(results) {
