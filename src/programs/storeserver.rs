@@ -104,7 +104,8 @@ struct Options {
     /// Maximum memory for the keys and values on this node [default: no limit]
     ///
     /// At the limit, the node evicts the keys that --evict-prefix and --evict-db name. If there are none, it refuses
-    /// writes until keys are deleted or expire.
+    /// writes until keys are deleted or expire. The whole process can take 1.6 times this limit, plus
+    /// --max-work-memory, 350 MiB, 8 MiB for each processor and 128 KiB for each connection.
     #[arg(long, value_name = "BYTES", help_heading = "Limits")]
     max_memory: Option<usize>,
 
@@ -221,7 +222,6 @@ fn run(
     refuse_to_convert_original(options)?;
     let redis = options.redis.bind(&mut bind, &options.node.limits)?;
     cli::fit_to_threads(&mut bind, redis.is_some());
-    cli::warn_about_memory(options.max_memory, options.max_memory);
     let sync = match options.sync.as_str() {
         "interval" => SyncMode::Interval,
         _ => SyncMode::Always,
@@ -260,10 +260,10 @@ fn run(
     let limits = limits.within(options.node.limits.max_message());
     let mut store = Store::new(node.clone(), options.replicas.map(usize::from), limits);
     store.declare_cache(options.cache_keys()?);
-
     if let Some(bytes) = options.max_work_memory {
         store.limit_work_memory(bytes)?;
     }
+    cli::warn_about_memory(store.max_resident_memory());
     if let Some(choice) = &options.on_split {
         store.require_stop_on_split(choice == "stop");
     }

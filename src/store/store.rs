@@ -47,6 +47,7 @@ use crate::protocol::request::{Terms, WriteOutcome};
 use crate::protocol::types::{Mutation, Refusal, call_deadline};
 use crate::protocol::versions::Entry;
 use crate::store::client_reads::lister::Lister;
+use crate::sys::processors;
 
 /// One node's part of the key-value store: its table of keys, its rebalance state, and its connections to
 /// other nodes.
@@ -185,6 +186,18 @@ impl Store {
     /// Returns the memory for the requests that the node is working on.
     pub fn work_memory(&self) -> &WorkMemory {
         &self.work_memory
+    }
+
+    /// Returns the resident memory that a `storeserver` with these limits can reach, without its connections. This is
+    /// the formula of `guide/memory.md`.
+    pub(crate) fn max_resident_memory(&self) -> Option<usize> {
+        let table = (self.storage.memory.limit()? / 5).saturating_mul(8);
+        let fixed = (350 + 8 * processors()) << 20;
+        Some(
+            table
+                .saturating_add(self.work_memory.limit()?)
+                .saturating_add(fixed),
+        )
     }
 
     /// Makes the store persist its entries in `directory`, and recovers the entries that are already there.

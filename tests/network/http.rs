@@ -281,6 +281,16 @@ fn full_memory_is_shown_until_keys_are_deleted() {
     client.put(b"first", &[0; 2_000]).unwrap();
     assert!(client.put(b"second", &[0; 2_000]).is_err());
     assert_eq!(shown(), (Some(1), 503, 1.0));
+    let work = |name: &str| {
+        metric(
+            &get(&http, "/metrics").body,
+            &format!("thrifty_store_work_memory_{name}_bytes"),
+        )
+    };
+    assert_eq!(
+        (work("used"), work("limit")),
+        (0.0, f64::from((320 << 20) + 3000 / 8))
+    );
     assert_eq!(get(&http, "/servingz").status, 200);
     let verdict = format!("memory full at {}: writes are refused", node.at());
     assert_eq!(get_json(&http, "/status.json")["verdict"], verdict);

@@ -136,27 +136,21 @@ pub(crate) fn fit_to_threads(options: &mut BindOptions, has_redis: bool) {
     }
 }
 
-/// Warns if a store node can outgrow its container. `worst_case` is the most resident memory that the node can have
-/// with its `max_memory`, if that is known.
-pub(crate) fn warn_about_memory(max_memory: Option<usize>, worst_case: Option<usize>) {
-    if let Some(warning) =
-        memory_limit().and_then(|limit| memory_warning(limit, max_memory, worst_case))
-    {
+/// Warns if a store node can outgrow its container. `worst_case` is the most resident memory that the node can have,
+/// or None without `--max-memory`.
+pub(crate) fn warn_about_memory(worst_case: Option<usize>) {
+    if let Some(warning) = memory_limit().and_then(|limit| memory_warning(limit, worst_case)) {
         warn!("{warning}");
     }
 }
 
-fn memory_warning(
-    limit: u64,
-    max_memory: Option<usize>,
-    worst_case: Option<usize>,
-) -> Option<String> {
-    let problem = match (max_memory, worst_case) {
-        (None, _) => "the node has no limit of its own; set --max-memory".into(),
-        (Some(max), Some(worst)) if worst as u64 > limit => format!(
-            "with --max-memory {max} the node can take {worst} bytes; lower --max-memory or raise the container's limit"
+fn memory_warning(limit: u64, worst_case: Option<usize>) -> Option<String> {
+    let problem = match worst_case {
+        None => "the node has no limit of its own; set --max-memory".into(),
+        Some(worst) if worst as u64 > limit => format!(
+            "the node can take {worst} bytes; lower --max-memory or --max-work-memory, or raise the container's limit"
         ),
-        (Some(_), _) => return None,
+        Some(_) => return None,
     };
     Some(format!(
         "this node is killed if its container (cgroup) exceeds {limit} bytes of memory, and {problem}"
@@ -209,14 +203,9 @@ mod tests {
 
     #[test]
     fn only_a_node_that_can_outgrow_its_container_gets_a_warning() {
-        let warning = |max, worst| memory_warning(1000, max, worst);
-        assert!(warning(None, None).unwrap().ends_with("set --max-memory"));
-        assert!(
-            warning(Some(500), Some(1001))
-                .unwrap()
-                .contains("can take 1001 bytes")
-        );
-        assert_eq!(warning(Some(500), Some(1000)), None);
-        assert_eq!(warning(Some(500), None), None);
+        let warning = |worst| memory_warning(1000, worst);
+        assert!(warning(None).unwrap().ends_with("set --max-memory"));
+        assert!(warning(Some(1001)).unwrap().contains("can take 1001 bytes"));
+        assert_eq!(warning(Some(1000)), None);
     }
 }

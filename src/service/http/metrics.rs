@@ -88,6 +88,8 @@ store_memory_full gauge 1 if this node refuses writes because it has reached its
 store_memory_limit_bytes gauge Limit on the memory for keys and values on this node
 store_memory_used_bytes gauge Estimated memory that counts towards the limit of this node
 store_evicted_keys counter Keys of the cache that this node has evicted as their primary
+store_work_memory_limit_bytes gauge Limit on the memory for requests in progress on this node
+store_work_memory_used_bytes gauge Memory that large requests in progress have reserved
 store_replicas gauge Configured number of replicas for each key
 store_settled gauge 1 if this node has completed the most recent rebalance, otherwise 0
 store_rebalance_phase gauge Phase of the current rebalance, from 0 (started) to 4 (settled)

@@ -84,6 +84,10 @@ impl Source for VisibleStore {
         if let Some(count) = store.evictor.evicted() {
             metrics.add("store_evicted_keys", count);
         }
+        metrics.add("store_work_memory_used_bytes", store.work_memory.used());
+        if let Some(limit) = store.work_memory.limit() {
+            metrics.add("store_work_memory_limit_bytes", limit);
+        }
         metrics.add("store_replicas", routing.replicas().unwrap_or(0));
         metrics.add("store_settled", u8::from(routing.is_settled()));
         metrics.add("store_rebalance_phase", routing.phase() as u8);
