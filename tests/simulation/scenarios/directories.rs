@@ -83,7 +83,8 @@ fn a_node_whose_sync_fails_does_not_save_that_it_has_its_keys() {
         let (mut scene, [joins, old]) = Scene::before_join("--data --sync interval");
         scene.spoil(&[joins], &[old], DelaysCalls("pull", ms(100)));
         scene.start(joins);
-        next_call("pull");
+        // By the end of its first pull, the node has saved its roster. The next sync is then the one for its keys.
+        while next_call("pull_writes") != (joins, old) {}
         scene.set_disk(joins, Health::Stalled);
         let state = || fs::read(format!("{joins}/node.json")).ok();
         let before = state();

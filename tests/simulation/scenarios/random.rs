@@ -132,8 +132,8 @@ fn run_with_deletions(seed: u64, options: &str, faults: &[Fault]) {
     }
     for some in keys.chunks(4) {
         scenario.strike(any(faults));
-        for key in some.iter().cloned() {
-            let node = client(any(&scenario.members));
+        for key in some {
+            let (node, key) = (client(any(&scenario.members)), key.clone());
             workload.spawn(any(&CLIENTS), move |it| _ = it.judge().delete(&node, &key));
         }
         sleep(up_to(any(&[30, 6_000])));

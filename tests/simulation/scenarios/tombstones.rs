@@ -183,6 +183,8 @@ fn a_deletion_that_one_disk_has_not_synced_keeps_its_tombstone() {
         sleep(ms(2_100));
         drop(trap);
         sleep(ms(2_500));
+        let held = call(1, |node| node.held_copy(b"key".into())).unwrap();
+        assert_ne!(held.version, Some(0));
         (1..=2).for_each(|host| cluster.cut_power(host));
         cluster.set_disk(2, Health::Good);
         (1..=2).for_each(|host| cluster.start(host));
