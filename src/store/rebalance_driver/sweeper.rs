@@ -67,6 +67,8 @@ const SLOW_INTERVAL: Duration = Duration::from_secs(60);
 pub(crate) struct LastSweep {
     /// When this node was first settled.
     first: Option<Instant>,
+    /// When it last asked for a clearance, and when it last got one.
+    asked: Option<Instant>,
     cleared: Option<Instant>,
     swept: Option<Instant>,
 }
@@ -131,7 +133,11 @@ impl Sweeper {
         let is_due =
             |at: Option<Instant>, interval: Duration| at.is_none_or(|at| began - at >= interval);
         let mut cleared_before = None;
-        if has_tombstones && is_due(last.cleared, pace.interval) {
+        if has_tombstones
+            && is_due(last.cleared, pace.interval)
+            && is_due(last.asked, HURRIED.interval)
+        {
+            last.asked = Some(began);
             cleared_before = self.clearance.request();
         }
         if cleared_before.is_some() {

@@ -41,7 +41,7 @@ const PAUSE: Duration = Duration::from_millis(500);
 const BATCH: usize = 1_024;
 
 /// The scan is behind if the expired values take more than the memory of all values divided by this number.
-const BEHIND_DIVISOR: usize = 10;
+const BEHIND_DIVISOR: usize = 50;
 
 /// The maximum number of values in one page of the scan.
 const PAGE_VALUES: usize = 50_000;

@@ -230,13 +230,14 @@ fn a_client_that_outruns_the_sweeps_is_slowed_down_and_not_refused() {
 #[test]
 fn a_client_that_outruns_the_expiry_is_slowed_down_and_not_refused() {
     simulate_seeds(2, |seed| {
-        Cluster::of(3, &format!("--max-memory 20000 {}", mode(seed)));
+        Cluster::of(3, &format!("--max-memory 250000 {}", mode(seed)));
         let client = client(1);
+        client.put(b"lasting", &[0; 230_000]).unwrap();
         for number in 0..200 {
             client
                 .put_expiring(&[number], &[0; 1_000], ms(50), None)
                 .unwrap();
-            sleep(ms(if number < 10 { 100 } else { 10 }));
+            sleep(ms(if number < 25 { 50 } else { 10 }));
         }
     });
 }

@@ -3,7 +3,6 @@
 use smallvec::smallvec;
 
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
 
 use super::Primary;
 use super::batch::{LockedKey, WriteBatch};
@@ -18,9 +17,6 @@ use crate::store::replication::execution::{Appended, Execution};
 use crate::store::replication::key_writes::KeyWrites;
 use crate::store::table::Usage;
 use crate::sys::Instant;
-
-/// A write stops waiting for room this long before its deadline, so that its client learns the reason.
-const REFUSAL_MARGIN: Duration = Duration::from_millis(500);
 
 const NO_ROOM_IN_TIME: &str = "the memory for keys and values is full, and no room could be made in time; try again \
                                later, add nodes or raise --max-memory";
@@ -83,7 +79,7 @@ impl Primary {
             && self.is_room_being_made(&writes, batch.used_bytes)
         {
             for index in locked.indexes {
-                if requests[index].deadline < Instant::now() + REFUSAL_MARGIN {
+                if is_running_out_of_time(&requests[index]) {
                     let error = RefusalKind::OutOfSpace.because(NO_ROOM_IN_TIME);
                     batch.replies[index] = self.refuse(locked.key, &requests[index], error);
                 }
@@ -243,6 +239,12 @@ impl Primary {
         }
         self.storage.check_room(used_bytes, writes.entries())
     }
+}
+
+/// Returns true in the last quarter of a write's time. It then stops waiting for room, because otherwise its client
+/// would only learn that the outcome is unknown.
+fn is_running_out_of_time(request: &WriteRequest) -> bool {
+    request.deadline < Instant::now() + request.started.elapsed() / 3
 }
 
 /// Returns the execution that tells all replicas that the request at `index` cannot be applied to `entry`.
