@@ -532,6 +532,14 @@ struct Saved {
     3: i64 settlement,
 }
 
+/** A data directory that has been in the cluster, but that no present member uses. */
+struct MissingDirectory {
+    /** Its `NodeStats.node_id`, or 0 for directories whose ids are not known. */
+    1: i64 id,
+    /** For how many more milliseconds it may offer its keys. It is absent if that time has not begun to run. */
+    2: optional i64 time_left,
+}
+
 /** A node's report on its progress in the rebalance. */
 struct RebalanceStatus {
     1: NodeId sender,
@@ -580,6 +588,8 @@ struct RebalanceStatus {
     19: optional list<NodeId> synced_as,
     /** The id in the sender's data directory, as in `NodeStats.node_id`. Nodes below level 2 do not send it. */
     20: optional i64 node_id,
+    /** The directories for which the sender keeps its tombstones. */
+    21: optional list<MissingDirectory> missing_directories,
 }
 
 /** How far a node has finished the writes that it coordinates. */

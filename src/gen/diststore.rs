@@ -3994,6 +3994,88 @@ impl Default for Saved {
 }
 
 //
+// MissingDirectory
+//
+
+/// A data directory that has been in the cluster, but that no present member uses.
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct MissingDirectory {
+  /// Its `NodeStats.node_id`, or 0 for directories whose ids are not known.
+  pub id: Option<i64>,
+  /// For how many more milliseconds it may offer its keys. It is absent if that time has not begun to run.
+  pub time_left: Option<i64>,
+}
+
+impl MissingDirectory {
+  pub fn new<F1, F2>(id: F1, time_left: F2) -> MissingDirectory where F1: Into<Option<i64>>, F2: Into<Option<i64>> {
+    MissingDirectory {
+      id: id.into(),
+      time_left: time_left.into(),
+    }
+  }
+}
+
+impl TSerializable for MissingDirectory {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<MissingDirectory> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<i64> = Some(0);
+    let mut f_2: Option<i64> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let val = i_prot.read_i64()?;
+          f_1 = Some(val);
+        },
+        2 => {
+          let val = i_prot.read_i64()?;
+          f_2 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = MissingDirectory {
+      id: f_1,
+      time_left: f_2,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    if let Some(fld_var) = self.id {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 1))?;
+      o_prot.write_i64(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.time_left {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 2))?;
+      o_prot.write_i64(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+impl Default for MissingDirectory {
+  fn default() -> Self {
+    MissingDirectory{
+      id: Some(0),
+      time_left: Some(0),
+    }
+  }
+}
+
+//
 // RebalanceStatus
 //
 
@@ -4040,6 +4122,8 @@ pub struct RebalanceStatus {
   pub synced_as: Option<Vec<NodeId>>,
   /// The id in the sender's data directory, as in `NodeStats.node_id`. Nodes below level 2 do not send it.
   pub node_id: Option<i64>,
+  /// The directories for which the sender keeps its tombstones.
+  pub missing_directories: Option<Vec<MissingDirectory>>,
 }
 
 impl RebalanceStatus {
@@ -4065,6 +4149,7 @@ impl RebalanceStatus {
       brings_writes: None,
       synced_as: None,
       node_id: None,
+      missing_directories: None,
     }
   }
 }
@@ -4092,6 +4177,7 @@ impl TSerializable for RebalanceStatus {
     let mut f_18: Option<bool> = None;
     let mut f_19: Option<Vec<NodeId>> = None;
     let mut f_20: Option<i64> = None;
+    let mut f_21: Option<Vec<MissingDirectory>> = None;
     loop {
       let field_ident = i_prot.read_field_begin()?;
       if field_ident.field_type == TType::Stop {
@@ -4191,6 +4277,16 @@ impl TSerializable for RebalanceStatus {
           let val = i_prot.read_i64()?;
           f_20 = Some(val);
         },
+        21 => {
+          let list_ident = i_prot.read_list_begin()?;
+          let mut val: Vec<MissingDirectory> = Vec::with_capacity(list_ident.size as usize);
+          for _ in 0..list_ident.size {
+            let list_elem_21 = MissingDirectory::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_21);
+          }
+          i_prot.read_list_end()?;
+          f_21 = Some(val);
+        },
         _ => {
           i_prot.skip(field_ident.field_type)?;
         },
@@ -4219,6 +4315,7 @@ impl TSerializable for RebalanceStatus {
       brings_writes: f_18,
       synced_as: f_19,
       node_id: f_20,
+      missing_directories: f_21,
     };
     Ok(ret)
   }
@@ -4333,6 +4430,15 @@ impl TSerializable for RebalanceStatus {
       o_prot.write_i64(fld_var)?;
       o_prot.write_field_end()?
     }
+    if let Some(ref fld_var) = self.missing_directories {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 21))?;
+      o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
+      for e in fld_var {
+        e.write_to_out_protocol(o_prot)?;
+      }
+      o_prot.write_list_end()?;
+      o_prot.write_field_end()?
+    }
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
   }
@@ -4361,6 +4467,7 @@ impl Default for RebalanceStatus {
       brings_writes: Some(false),
       synced_as: Some(Vec::new()),
       node_id: Some(0),
+      missing_directories: Some(Vec::new()),
     }
   }
 }
@@ -4491,8 +4598,8 @@ impl TSerializable for Gap {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_21 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_21);
+            let list_elem_22 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_22);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -4501,8 +4608,8 @@ impl TSerializable for Gap {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_22 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_22);
+            let list_elem_23 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_23);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -4511,8 +4618,8 @@ impl TSerializable for Gap {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_23 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_23);
+            let list_elem_24 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_24);
           }
           i_prot.read_list_end()?;
           f_3 = Some(val);
@@ -4649,13 +4756,13 @@ impl TSerializable for PlacementHistory {
           let mut val: Vec<Vec<NodeId>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
             let list_ident = i_prot.read_list_begin()?;
-            let mut list_elem_24: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
+            let mut list_elem_25: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
             for _ in 0..list_ident.size {
-              let list_elem_25 = NodeId::read_from_in_protocol(i_prot)?;
-              list_elem_24.push(list_elem_25);
+              let list_elem_26 = NodeId::read_from_in_protocol(i_prot)?;
+              list_elem_25.push(list_elem_26);
             }
             i_prot.read_list_end()?;
-            val.push(list_elem_24);
+            val.push(list_elem_25);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -4680,8 +4787,8 @@ impl TSerializable for PlacementHistory {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_26 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_26);
+            let list_elem_27 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_27);
           }
           i_prot.read_list_end()?;
           f_6 = Some(val);
@@ -4698,8 +4805,8 @@ impl TSerializable for PlacementHistory {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Gap> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_27 = Gap::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_27);
+            let list_elem_28 = Gap::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_28);
           }
           i_prot.read_list_end()?;
           f_9 = Some(val);
@@ -5041,9 +5148,9 @@ impl TSerializable for RangeDigests {
           let map_ident = i_prot.read_map_begin()?;
           let mut val: BTreeMap<i32, i64> = BTreeMap::new();
           for _ in 0..map_ident.size {
-            let map_key_28 = i_prot.read_i32()?;
-            let map_val_29 = i_prot.read_i64()?;
-            val.insert(map_key_28, map_val_29);
+            let map_key_29 = i_prot.read_i32()?;
+            let map_val_30 = i_prot.read_i64()?;
+            val.insert(map_key_29, map_val_30);
           }
           i_prot.read_map_end()?;
           f_2 = Some(val);
@@ -5161,8 +5268,8 @@ impl TSerializable for Pull {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_30 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_30);
+            let list_elem_31 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_31);
           }
           i_prot.read_list_end()?;
           f_4 = Some(val);
@@ -5175,8 +5282,8 @@ impl TSerializable for Pull {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_31 = i_prot.read_i64()?;
-            val.push(list_elem_31);
+            let list_elem_32 = i_prot.read_i64()?;
+            val.push(list_elem_32);
           }
           i_prot.read_list_end()?;
           f_6 = Some(val);
@@ -5317,8 +5424,8 @@ impl TSerializable for Page {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<KeyValue> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_32 = KeyValue::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_32);
+            let list_elem_33 = KeyValue::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_33);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -5335,8 +5442,8 @@ impl TSerializable for Page {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i32> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_33 = i_prot.read_i32()?;
-            val.push(list_elem_33);
+            let list_elem_34 = i_prot.read_i32()?;
+            val.push(list_elem_34);
           }
           i_prot.read_list_end()?;
           f_4 = Some(val);
@@ -5345,8 +5452,8 @@ impl TSerializable for Page {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i32> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_34 = i_prot.read_i32()?;
-            val.push(list_elem_34);
+            let list_elem_35 = i_prot.read_i32()?;
+            val.push(list_elem_35);
           }
           i_prot.read_list_end()?;
           f_5 = Some(val);
@@ -5641,8 +5748,8 @@ impl TSerializable for RecentWrites {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<RecentWrite> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_35 = RecentWrite::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_35);
+            let list_elem_36 = RecentWrite::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_36);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -5765,8 +5872,8 @@ impl TSerializable for CommittedKeys {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_36 = i_prot.read_bytes()?;
-            val.push(list_elem_36);
+            let list_elem_37 = i_prot.read_bytes()?;
+            val.push(list_elem_37);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -6089,8 +6196,8 @@ impl TSerializable for Configuration {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Seat> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_37 = Seat::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_37);
+            let list_elem_38 = Seat::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_38);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -6099,8 +6206,8 @@ impl TSerializable for Configuration {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Seat> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_38 = Seat::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_38);
+            let list_elem_39 = Seat::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_39);
           }
           i_prot.read_list_end()?;
           f_3 = Some(val);
@@ -6387,8 +6494,8 @@ impl TSerializable for Relayed {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_39 = i_prot.read_i64()?;
-            val.push(list_elem_39);
+            let list_elem_40 = i_prot.read_i64()?;
+            val.push(list_elem_40);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -6588,8 +6695,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_40 = i_prot.read_i64()?;
-            val.push(list_elem_40);
+            let list_elem_41 = i_prot.read_i64()?;
+            val.push(list_elem_41);
           }
           i_prot.read_list_end()?;
           f_9 = Some(val);
@@ -6598,8 +6705,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_41 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_41);
+            let list_elem_42 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_42);
           }
           i_prot.read_list_end()?;
           f_10 = Some(val);
@@ -6608,8 +6715,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_42 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_42);
+            let list_elem_43 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_43);
           }
           i_prot.read_list_end()?;
           f_11 = Some(val);
@@ -6618,8 +6725,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_43 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_43);
+            let list_elem_44 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_44);
           }
           i_prot.read_list_end()?;
           f_12 = Some(val);
@@ -6628,8 +6735,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_44 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_44);
+            let list_elem_45 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_45);
           }
           i_prot.read_list_end()?;
           f_13 = Some(val);
@@ -12509,8 +12616,8 @@ impl StoreWriteManyArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Write> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_45 = Write::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_45);
+            let list_elem_46 = Write::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_46);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -12585,8 +12692,8 @@ impl StoreWriteManyResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_46 = WriteResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_46);
+            let list_elem_47 = WriteResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_47);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -12654,8 +12761,8 @@ impl StoreUpdateManyArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Update> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_47 = Update::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_47);
+            let list_elem_48 = Update::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_48);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -12730,8 +12837,8 @@ impl StoreUpdateManyResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_48 = WriteResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_48);
+            let list_elem_49 = WriteResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_49);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -12799,8 +12906,8 @@ impl StoreFetchManyArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_49 = i_prot.read_bytes()?;
-            val.push(list_elem_49);
+            let list_elem_50 = i_prot.read_bytes()?;
+            val.push(list_elem_50);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -12875,8 +12982,8 @@ impl StoreFetchManyResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<ReadResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_50 = ReadResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_50);
+            let list_elem_51 = ReadResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_51);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -13816,8 +13923,8 @@ impl StoreWriteAsPrimaryArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Write> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_51 = Write::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_51);
+            let list_elem_52 = Write::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_52);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -13962,8 +14069,8 @@ impl StoreUpdateAsPrimaryArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Update> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_52 = Update::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_52);
+            let list_elem_53 = Update::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_53);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -14338,8 +14445,8 @@ impl StoreReplicateArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Copy> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_53 = Copy::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_53);
+            let list_elem_54 = Copy::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_54);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -14618,8 +14725,8 @@ impl StoreRecallWritesArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_54 = WriteId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_54);
+            let list_elem_55 = WriteId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_55);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -14694,8 +14801,8 @@ impl StoreRecallWritesResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_55 = WriteResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_55);
+            let list_elem_56 = WriteResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_56);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -14765,8 +14872,8 @@ impl StoreFetchAsOwnerArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_56 = i_prot.read_bytes()?;
-            val.push(list_elem_56);
+            let list_elem_57 = i_prot.read_bytes()?;
+            val.push(list_elem_57);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -14850,8 +14957,8 @@ impl StoreFetchAsOwnerResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<ReadResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_57 = ReadResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_57);
+            let list_elem_58 = ReadResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_58);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -15937,8 +16044,8 @@ impl StoreCountKeysResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<KeyCount> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_58 = KeyCount::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_58);
+            let list_elem_59 = KeyCount::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_59);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -16449,8 +16556,8 @@ impl StoreDeliverArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<BusMessage> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_59 = BusMessage::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_59);
+            let list_elem_60 = BusMessage::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_60);
           }
           i_prot.read_list_end()?;
           f_4 = Some(val);
@@ -16536,8 +16643,8 @@ impl StoreDeliverResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<BusAnswer> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_60 = BusAnswer::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_60);
+            let list_elem_61 = BusAnswer::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_61);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -16726,8 +16833,8 @@ impl StoreClearTombstonesArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_61 = i_prot.read_i64()?;
-            val.push(list_elem_61);
+            let list_elem_62 = i_prot.read_i64()?;
+            val.push(list_elem_62);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);

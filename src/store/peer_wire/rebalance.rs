@@ -79,6 +79,7 @@ impl From<&RebalanceStatus> for wire::RebalanceStatus {
             holds_store: Some(status.holds_store),
             brings_writes: Some(status.brings_writes),
             node_id: None,
+            missing_directories: None,
             synced_as: Some(status.synced_as.iter().map(Into::into).collect()),
         }
     }

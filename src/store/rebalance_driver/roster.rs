@@ -3,7 +3,8 @@
 //! The directory of a missing member may have keys that were deleted since, and it can offer them to the cluster for
 //! up to 50 minutes (`rebalance::restore`). The membership does not show who is missing: a restart of the whole
 //! cluster forgets the former members, and a directory can change its address. So each node lists the directories by
-//! their ids, and saves a new id before it lets the directory's node take part in a rebalance.
+//! their ids, and saves a new id before it lets the directory's node take part in a rebalance. Nodes also
+//! tell each other which directories are missing, because all members that knew a directory may be replaced.
 //!
 //! The file `roster` has the JSON `{"format":1,"directories":[ID,…]}`. It is safe to lose: a node that cannot read
 //! the file assumes that some directory is missing.
@@ -18,6 +19,7 @@ use std::time::Duration;
 use log::debug;
 use serde_json::{Value, json};
 
+use crate::diststore::MissingDirectory;
 use crate::protocol::placement::{Placement, ProcessId};
 use crate::sys::{Instant, Mutex, sync_all, sync_directory};
 
@@ -57,8 +59,8 @@ struct List {
 struct Listed {
     /// The processes that have most recently reported the directory, the latest first.
     processes: Vec<ProcessId>,
-    /// When this node was first settled without any of those processes.
-    missing_since: Option<Instant>,
+    /// An hour after the cluster was first settled without the directory.
+    forget_at: Option<Instant>,
 }
 
 impl Roster {
@@ -98,13 +100,55 @@ impl Roster {
         self.mark_seen(&mut self.list.lock(), UNKNOWN);
     }
 
+    /// Returns the directories that no member of `placement` uses.
+    pub fn missing(&self, placement: &Placement, now: Instant) -> Vec<MissingDirectory> {
+        let list = self.list.lock();
+        let missing = list
+            .by_id
+            .iter()
+            .filter(|(_, listed)| !listed.is_in(placement));
+        let time_left = |listed: &Listed| {
+            Some(listed.forget_at?.saturating_duration_since(now).as_millis() as i64)
+        };
+        missing
+            .map(|(id, listed)| MissingDirectory::new(*id, time_left(listed)))
+            .collect()
+    }
+
+    /// Adds the directories that a peer is [`missing`](Roster::missing). If an id is new, this blocks while the file
+    /// is saved.
+    pub fn add_missing(&self, directories: &[MissingDirectory], now: Instant) {
+        let mut list = self.list.lock();
+        let before = list.by_id.len();
+        for directory in directories
+            .iter()
+            .filter(|directory| directory.id != self.own_id())
+        {
+            let id = match directory.id {
+                Some(id) if list.by_id.len() < MAX_LISTED => id,
+                _ => UNKNOWN,
+            };
+            let listed = list.by_id.entry(id).or_default();
+            // Without the peer's time, each restart of a member would begin the hour again.
+            if let Some(millis) = directory.time_left
+                && listed.processes.is_empty()
+            {
+                let time_left = Duration::from_millis(millis.max(0) as u64).min(LONG_RETENTION);
+                listed.forget_at = listed.forget_at.max(Some(now + time_left));
+            }
+        }
+        if list.by_id.len() > before {
+            self.save(&mut list);
+        }
+    }
+
     fn mark_seen<'a>(&self, list: &'a mut List, id: i64) -> &'a mut Listed {
         if !list.by_id.contains_key(&id) {
             list.by_id.entry(id).or_default();
             self.save(list);
         }
         let listed = list.by_id.entry(id).or_default();
-        listed.missing_since = None;
+        listed.forget_at = None;
         listed
     }
 
@@ -115,10 +159,10 @@ impl Roster {
         let before = list.by_id.len();
         list.by_id.retain(|_, listed| {
             if listed.is_in(placement) {
-                listed.missing_since = None;
+                listed.forget_at = None;
                 return true;
             }
-            now - *listed.missing_since.get_or_insert(now) < LONG_RETENTION
+            now < *listed.forget_at.get_or_insert(now + LONG_RETENTION)
         });
         if !list.is_saved || list.by_id.len() < before {
             self.save(&mut list);
@@ -214,6 +258,24 @@ mod tests {
         roster.add(8, &replaced);
         assert!(!is_complete_with(&replaced));
         assert_eq!(read_ids(directory.path()), Some(vec![-7, 8]));
+    }
+
+    #[test]
+    fn a_node_waits_for_a_directory_that_it_has_never_seen_for_as_long_as_its_peers_do() {
+        let (peer, joiner, placement) = (
+            Roster::default(),
+            Roster::default(),
+            Placement::new([process(1, 1)]),
+        );
+        let began = Instant::now();
+        let after = |minutes: u64| began + Duration::from_secs(60 * minutes);
+        peer.add(7, &process(2, 1));
+        peer.update(&placement, began);
+        joiner.add_missing(&peer.missing(&placement, after(40)), after(40));
+        for (minutes, is_complete) in [(59, false), (60, true)] {
+            joiner.update(&placement, after(minutes));
+            assert_eq!(joiner.is_complete(&placement), is_complete);
+        }
     }
 
     #[test]

@@ -165,16 +165,22 @@ impl StatusExchange {
     }
 
     fn encode(&self, status: &RebalanceStatus) -> wire::RebalanceStatus {
+        let placement = self.view.routing().current().clone();
         wire::RebalanceStatus {
+            missing_directories: Some(self.roster.missing(&placement, Instant::now())),
             node_id: self.roster.own_id(),
             ..status.into()
         }
     }
 
-    /// Decodes a peer's status, and adds the peer's data directory to the roster.
-    fn receive(&self, status: wire::RebalanceStatus) -> Result<RebalanceStatus, String> {
-        let node_id = status.node_id;
+    /// Decodes a peer's status, and adds the data directories that it names to the roster.
+    fn receive(&self, mut status: wire::RebalanceStatus) -> Result<RebalanceStatus, String> {
+        let (node_id, missing) = (
+            status.node_id,
+            status.missing_directories.take().unwrap_or_default(),
+        );
         let status = RebalanceStatus::try_from(status)?;
+        self.roster.add_missing(&missing, Instant::now());
         if let Some(id) = node_id {
             self.roster.add(id, &status.sender);
         } else if !Feature::Reclaiming.is_in(status.feature_level) {

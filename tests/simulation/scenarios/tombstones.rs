@@ -144,6 +144,26 @@ fn a_missing_directory_is_remembered_through_a_restart_of_everything() {
 }
 
 #[test]
+fn members_that_have_never_seen_a_missing_directory_keep_tombstones_for_it() {
+    simulate_seeds(2, |seed| {
+        let (mut scene, [away, first, second]) = Scene::before_join(mode(seed));
+        let with_directory = format!("--data {away} -h {}", location(first));
+        scene.start_with(away, &with_directory);
+        sleep(ms(5_000));
+        scene.leave(away);
+        scene.delete(first);
+        for host in [first, second] {
+            scene.leave(host);
+            scene.start(host);
+            scene.settle();
+        }
+        sleep(A_MINUTE);
+        scene.start_with(away, &with_directory);
+        scene.finish();
+    });
+}
+
+#[test]
 fn a_former_replica_that_is_slow_to_sweep_does_not_bring_a_deleted_key_back() {
     simulate_seeds(2, |seed| {
         let (mut scene, [joins, stays, former, _]) =

@@ -1032,6 +1032,27 @@ class Saved(TBase):
         self.settlement = settlement
 
 
+class MissingDirectory(TBase):
+    """
+    A data directory that has been in the cluster, but that no present member uses.
+
+    Attributes:
+     - id: Its `NodeStats.node_id`, or 0 for directories whose ids are not known.
+     - time_left: For how many more milliseconds it may offer its keys. It is absent if that time has not begun to run.
+
+    """
+
+    __slots__ = (
+        'id',
+        'time_left',
+    )
+
+
+    def __init__(self, id=None, time_left=None,):
+        self.id = id
+        self.time_left = time_left
+
+
 class RebalanceStatus(TBase):
     """
     A node's report on its progress in the rebalance.
@@ -1060,6 +1081,7 @@ class RebalanceStatus(TBase):
      - brings_writes: True if the sender may have writes from another side of a network partition that are not merged yet.
      - synced_as: The latest processes whose keys the sender holds. They include the sender once it is synced.
      - node_id: The id in the sender's data directory, as in `NodeStats.node_id`. Nodes below level 2 do not send it.
+     - missing_directories: The directories for which the sender keeps its tombstones.
 
     """
 
@@ -1084,10 +1106,11 @@ class RebalanceStatus(TBase):
         'brings_writes',
         'synced_as',
         'node_id',
+        'missing_directories',
     )
 
 
-    def __init__(self, sender=None, placement_id=None, phase=None, admitted=None, read_placement_id=None, placement_ids=None, seen_generation=None, replicas=None, sequence=None, gave_up=None, stops_on_split=None, settlement=None, saved=None, is_forced=None, saved_in_join=None, feature_level=None, holds_store=None, brings_writes=None, synced_as=None, node_id=None,):
+    def __init__(self, sender=None, placement_id=None, phase=None, admitted=None, read_placement_id=None, placement_ids=None, seen_generation=None, replicas=None, sequence=None, gave_up=None, stops_on_split=None, settlement=None, saved=None, is_forced=None, saved_in_join=None, feature_level=None, holds_store=None, brings_writes=None, synced_as=None, node_id=None, missing_directories=None,):
         self.sender = sender
         self.placement_id = placement_id
         self.phase = phase
@@ -1108,6 +1131,7 @@ class RebalanceStatus(TBase):
         self.brings_writes = brings_writes
         self.synced_as = synced_as
         self.node_id = node_id
+        self.missing_directories = missing_directories
 
 
 class FinishedWrites(TBase):
@@ -1948,6 +1972,12 @@ Saved.thrift_spec = (
     (2, TType.LIST, 'placement', (TType.STRUCT, [NodeId, None], False), None, ),  # 2
     (3, TType.I64, 'settlement', None, None, ),  # 3
 )
+all_structs.append(MissingDirectory)
+MissingDirectory.thrift_spec = (
+    None,  # 0
+    (1, TType.I64, 'id', None, None, ),  # 1
+    (2, TType.I64, 'time_left', None, None, ),  # 2
+)
 all_structs.append(RebalanceStatus)
 RebalanceStatus.thrift_spec = (
     None,  # 0
@@ -1971,6 +2001,7 @@ RebalanceStatus.thrift_spec = (
     (18, TType.BOOL, 'brings_writes', None, None, ),  # 18
     (19, TType.LIST, 'synced_as', (TType.STRUCT, [NodeId, None], False), None, ),  # 19
     (20, TType.I64, 'node_id', None, None, ),  # 20
+    (21, TType.LIST, 'missing_directories', (TType.STRUCT, [MissingDirectory, None], False), None, ),  # 21
 )
 all_structs.append(FinishedWrites)
 FinishedWrites.thrift_spec = (
