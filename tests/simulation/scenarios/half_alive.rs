@@ -19,6 +19,7 @@ use crate::long::amount;
 use crate::meter::{Meter, RECOVERY_TIME};
 use crate::run::{simulate, simulate_seeds};
 use crate::scene::Scene;
+use crate::scene::next_call;
 use crate::story::{has_logged, hosts_that_logged};
 use crate::trial::{
     CLOSED_PORT, RETURN, SLOW_DISK, Trial, WITHDRAWAL, assert_nobody_was_removed, in_both_modes,
@@ -138,6 +139,10 @@ fn a_node_that_is_only_just_too_slow_does_not_return_because_it_is_idle() {
     long_test!();
     in_both_modes(|mode, nodes| {
         let trial = Trial::start(nodes, mode);
+        // An examiner that has never probed the node while it was fast would take its slowness for distance.
+        for examiner in (1..=nodes).filter(|host| *host != trial.bad) {
+            while next_call("exchange") != (examiner, trial.bad) {}
+        }
         trial.take_out(CLOSED_PORT);
         Defect::repair(&trial.cluster, trial.bad);
         Defect::Processor(ProcessorFault::Slow(ms(10))).inflict(&trial.cluster, trial.bad);
