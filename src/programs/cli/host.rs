@@ -12,6 +12,9 @@ const FIXED_THREADS: usize = 32;
 /// The fewest threads that can be divided into useful shares.
 const MIN_THREADS: usize = 96;
 
+/// With this many threads, a node that has lowered no limit keeps to the original's log lines.
+const AMPLE_THREADS: usize = 10_000;
+
 /// The ports that a node has besides its Thrift port.
 #[derive(Clone, Copy)]
 struct Ports {
@@ -118,8 +121,10 @@ pub(crate) fn fit_to_threads(options: &mut BindOptions, has_redis: bool) {
     // The defaults of Linux cost a node with all three ports a quarter of its connections, which deserves no warning.
     let level = if connections < wanted * 2 / 3 {
         Level::Warn
-    } else {
+    } else if connections < wanted || threads < AMPLE_THREADS {
         Level::Info
+    } else {
+        Level::Debug
     };
     let mut line = format!(
         "{setting} leaves this node {threads} threads: up to {}",
