@@ -272,9 +272,11 @@ fn set_up(site: &mut Site) {
     let [prometheus] = blocks("Set up three alerts");
     let prometheus = edited(&edited(&prometheus, "15s", "2s"), "for: 5m", "for: 0s");
     site.run(ADMIN, &prometheus);
-    // A rule with a misspelled metric is valid, but never fires. Only a faulty member has a `member_fault`.
+    // A rule with a misspelled metric is valid, but never fires. Only a faulty member has a `member_fault`, and
+    // only a cache counts evictions.
+    let absent = ["thrifty_member_fault", "thrifty_store_evicted_keys_total"];
     for word in prometheus.split_whitespace() {
-        if word.starts_with("thrifty_") && word != "thrifty_member_fault" {
+        if word.starts_with("thrifty_") && !absent.contains(&word) {
             site.wait_for_series(word, NODES.len());
         }
     }
