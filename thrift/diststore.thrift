@@ -437,6 +437,8 @@ struct NodeStats {
     42: optional i64 evicted_keys,
     /** As in `ReplicateResult`. */
     43: optional bool is_making_room,
+    /** If tombstones pile up for missing data directories, for how many more milliseconds they are kept. */
+    44: optional i64 keeps_tombstones_for,
 }
 
 /** What one node holds for a key. */
@@ -948,6 +950,11 @@ service Store extends locator.Locator {
     NodeStats stats(1: bool count_primary),
     /** Returns what this node holds for a key, whether or not it is one of the key's replicas. */
     HeldCopy held_copy(1: binary key),
+    /**
+     * Stops keeping tombstones for the data directories that are missing. The operator promises that none of them
+     * will be used again. The node refuses unless it is settled.
+     */
+    void forget_directories() throws (1: Refused refused),
 
     /* ---------- Part 3: methods that nodes call on each other ---------- */
 

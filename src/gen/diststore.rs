@@ -2682,6 +2682,8 @@ pub struct NodeStats {
   pub evicted_keys: Option<i64>,
   /// As in `ReplicateResult`.
   pub is_making_room: Option<bool>,
+  /// If tombstones pile up for missing data directories, for how many more milliseconds they are kept.
+  pub keeps_tombstones_for: Option<i64>,
 }
 
 impl NodeStats {
@@ -2718,6 +2720,7 @@ impl NodeStats {
       lacks_keys: None,
       evicted_keys: None,
       is_making_room: None,
+      keeps_tombstones_for: None,
     }
   }
 }
@@ -2756,6 +2759,7 @@ impl TSerializable for NodeStats {
     let mut f_41: Option<bool> = None;
     let mut f_42: Option<i64> = None;
     let mut f_43: Option<bool> = None;
+    let mut f_44: Option<i64> = None;
     loop {
       let field_ident = i_prot.read_field_begin()?;
       if field_ident.field_type == TType::Stop {
@@ -2924,6 +2928,10 @@ impl TSerializable for NodeStats {
           let val = i_prot.read_bool()?;
           f_43 = Some(val);
         },
+        44 => {
+          let val = i_prot.read_i64()?;
+          f_44 = Some(val);
+        },
         _ => {
           i_prot.skip(field_ident.field_type)?;
         },
@@ -2963,6 +2971,7 @@ impl TSerializable for NodeStats {
       lacks_keys: f_41,
       evicted_keys: f_42,
       is_making_room: f_43,
+      keeps_tombstones_for: f_44,
     };
     Ok(ret)
   }
@@ -3149,6 +3158,11 @@ impl TSerializable for NodeStats {
       o_prot.write_bool(fld_var)?;
       o_prot.write_field_end()?
     }
+    if let Some(fld_var) = self.keeps_tombstones_for {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 44))?;
+      o_prot.write_i64(fld_var)?;
+      o_prot.write_field_end()?
+    }
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
   }
@@ -3188,6 +3202,7 @@ impl Default for NodeStats {
       lacks_keys: Some(false),
       evicted_keys: Some(0),
       is_making_room: Some(false),
+      keeps_tombstones_for: Some(0),
     }
   }
 }
@@ -7176,6 +7191,12 @@ pub trait TStoreSyncClient : locator::TLocatorSyncClient {
   fn stats(&mut self, count_primary: bool) -> thrift::Result<NodeStats>;
   /// Returns what this node holds for a key, whether or not it is one of the key's replicas.
   fn held_copy(&mut self, key: Vec<u8>) -> thrift::Result<HeldCopy>;
+  /// Stops keeping tombstones for the data directories that are missing. The operator promises that none of them
+  /// will be used again. The node refuses unless it is settled.
+  #[allow(unused_variables)]
+  fn forget_directories(&mut self) -> thrift::Result<()> {
+    Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method forget_directories"))
+  }
   /// Stores writes at a replica. `placement_id` is the primary's current placement. All writes of the
   /// primary with a sequence number below `finished` are committed, so the replica may serve them.
   fn replicate(&mut self, primary: NodeId, copies: Vec<Copy>, placement_id: i64, finished: i64) -> thrift::Result<ReplicateResult>;
@@ -7894,6 +7915,33 @@ impl <C: TThriftClient + TStoreSyncClientMarker + locator::TLocatorSyncClientMar
       result.ok_or()
     }
   }
+  fn forget_directories(&mut self) -> thrift::Result<()> {
+    (
+      {
+        self.increment_sequence_number();
+        let message_ident = TMessageIdentifier::new("forget_directories", TMessageType::Call, self.sequence_number());
+        let call_args = StoreForgetDirectoriesArgs {  };
+        self.o_prot_mut().write_message_begin(&message_ident)?;
+        call_args.write_to_out_protocol(self.o_prot_mut())?;
+        self.o_prot_mut().write_message_end()?;
+        self.o_prot_mut().flush()
+      }
+    )?;
+    {
+      let message_ident = self.i_prot_mut().read_message_begin()?;
+      verify_expected_sequence_number(self.sequence_number(), message_ident.sequence_number)?;
+      verify_expected_service_call("forget_directories", &message_ident.name)?;
+      if message_ident.message_type == TMessageType::Exception {
+        let remote_error = thrift::Error::read_application_error_from_in_protocol(self.i_prot_mut())?;
+        self.i_prot_mut().read_message_end()?;
+        return Err(thrift::Error::Application(remote_error))
+      }
+      verify_expected_message_type(TMessageType::Reply, message_ident.message_type)?;
+      let result = StoreForgetDirectoriesResult::read_from_in_protocol(self.i_prot_mut())?;
+      self.i_prot_mut().read_message_end()?;
+      result.ok_or()
+    }
+  }
   fn replicate(&mut self, primary: NodeId, copies: Vec<Copy>, placement_id: i64, finished: i64) -> thrift::Result<ReplicateResult> {
     (
       {
@@ -8519,6 +8567,12 @@ pub trait StoreSyncHandler : locator::LocatorSyncHandler {
   fn handle_stats(&self, count_primary: bool) -> thrift::Result<NodeStats>;
   /// Returns what this node holds for a key, whether or not it is one of the key's replicas.
   fn handle_held_copy(&self, key: Vec<u8>) -> thrift::Result<HeldCopy>;
+  /// Stops keeping tombstones for the data directories that are missing. The operator promises that none of them
+  /// will be used again. The node refuses unless it is settled.
+  #[allow(unused_variables)]
+  fn handle_forget_directories(&self) -> thrift::Result<()> {
+    Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method forget_directories"))
+  }
   /// Stores writes at a replica. `placement_id` is the primary's current placement. All writes of the
   /// primary with a sequence number below `finished` are committed, so the replica may serve them.
   fn handle_replicate(&self, primary: NodeId, copies: Vec<Copy>, placement_id: i64, finished: i64) -> thrift::Result<ReplicateResult>;
@@ -8681,6 +8735,9 @@ impl <H: StoreSyncHandler> StoreSyncProcessor<H> {
   }
   fn process_held_copy(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     TStoreProcessFunctions::process_held_copy(&self.handler, incoming_sequence_number, i_prot, o_prot)
+  }
+  fn process_forget_directories(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    TStoreProcessFunctions::process_forget_directories(&self.handler, incoming_sequence_number, i_prot, o_prot)
   }
   fn process_replicate(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     TStoreProcessFunctions::process_replicate(&self.handler, incoming_sequence_number, i_prot, o_prot)
@@ -10079,6 +10136,66 @@ impl TStoreProcessFunctions {
       },
     }
   }
+  pub fn process_forget_directories<H: StoreSyncHandler>(handler: &H, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let _ = StoreForgetDirectoriesArgs::read_from_in_protocol(i_prot)?;
+    match handler.handle_forget_directories() {
+      Ok(_) => {
+        let message_ident = TMessageIdentifier::new("forget_directories", TMessageType::Reply, incoming_sequence_number);
+        o_prot.write_message_begin(&message_ident)?;
+        let ret = StoreForgetDirectoriesResult { refused: None };
+        ret.write_to_out_protocol(o_prot)?;
+        o_prot.write_message_end()?;
+        o_prot.flush()
+      },
+      Err(e) => {
+        match e {
+          thrift::Error::User(usr_err) => {
+            if usr_err.downcast_ref::<Refused>().is_some() {
+              let err = usr_err.downcast::<Refused>().expect("downcast already checked");
+              let ret_err = StoreForgetDirectoriesResult{ refused: Some(*err) };
+              let message_ident = TMessageIdentifier::new("forget_directories", TMessageType::Reply, incoming_sequence_number);
+              o_prot.write_message_begin(&message_ident)?;
+              ret_err.write_to_out_protocol(o_prot)?;
+              o_prot.write_message_end()?;
+              o_prot.flush()
+            } else {
+              let ret_err = {
+                ApplicationError::new(
+                  ApplicationErrorKind::Unknown,
+                  usr_err.to_string()
+                )
+              };
+              let message_ident = TMessageIdentifier::new("forget_directories", TMessageType::Exception, incoming_sequence_number);
+              o_prot.write_message_begin(&message_ident)?;
+              thrift::Error::write_application_error_to_out_protocol(&ret_err, o_prot)?;
+              o_prot.write_message_end()?;
+              o_prot.flush()
+            }
+          },
+          thrift::Error::Application(app_err) => {
+            let message_ident = TMessageIdentifier::new("forget_directories", TMessageType::Exception, incoming_sequence_number);
+            o_prot.write_message_begin(&message_ident)?;
+            thrift::Error::write_application_error_to_out_protocol(&app_err, o_prot)?;
+            o_prot.write_message_end()?;
+            o_prot.flush()
+          },
+          _ => {
+            let ret_err = {
+              ApplicationError::new(
+                ApplicationErrorKind::Unknown,
+                e.to_string()
+              )
+            };
+            let message_ident = TMessageIdentifier::new("forget_directories", TMessageType::Exception, incoming_sequence_number);
+            o_prot.write_message_begin(&message_ident)?;
+            thrift::Error::write_application_error_to_out_protocol(&ret_err, o_prot)?;
+            o_prot.write_message_end()?;
+            o_prot.flush()
+          },
+        }
+      },
+    }
+  }
   pub fn process_replicate<H: StoreSyncHandler>(handler: &H, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     let args = StoreReplicateArgs::read_from_in_protocol(i_prot)?;
     match handler.handle_replicate(args.primary, args.copies, args.placement_id, args.finished) {
@@ -11201,6 +11318,9 @@ impl <H: StoreSyncHandler> TProcessor for StoreSyncProcessor<H> {
       },
       "held_copy" => {
         self.process_held_copy(message_ident.sequence_number, i_prot, o_prot)
+      },
+      "forget_directories" => {
+        self.process_forget_directories(message_ident.sequence_number, i_prot, o_prot)
       },
       "replicate" => {
         self.process_replicate(message_ident.sequence_number, i_prot, o_prot)
@@ -14403,6 +14523,98 @@ impl StoreHeldCopyResult {
     o_prot.write_struct_begin(&struct_ident)?;
     if let Some(ref fld_var) = self.result_value {
       o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 0))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
+// StoreForgetDirectoriesArgs
+//
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+struct StoreForgetDirectoriesArgs {
+}
+
+impl StoreForgetDirectoriesArgs {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<StoreForgetDirectoriesArgs> {
+    i_prot.read_struct_begin()?;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = StoreForgetDirectoriesArgs {};
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
+// StoreForgetDirectoriesResult
+//
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+struct StoreForgetDirectoriesResult {
+  refused: Option<Refused>,
+}
+
+impl StoreForgetDirectoriesResult {
+  fn ok_or(self) -> thrift::Result<()> {
+    if self.refused.is_some() {
+      Err(thrift::Error::User(Box::new(self.refused.unwrap())))
+    } else {
+      Ok(())
+    }
+  }
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<StoreForgetDirectoriesResult> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<Refused> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let val = Refused::read_from_in_protocol(i_prot)?;
+          f_1 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = StoreForgetDirectoriesResult {
+      refused: f_1,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    if let Some(ref fld_var) = self.refused {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
       fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }

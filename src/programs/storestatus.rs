@@ -83,6 +83,14 @@ struct Options {
     #[arg(long, value_name = "HOST:PORT")]
     declare_gone: Option<Location>,
 
+    /// Tell all nodes that the data directories of the former members will never be used again
+    ///
+    /// For an hour after a member with --data has gone, and after an upgrade from version 0.1.1 or earlier, the
+    /// cluster remembers every deleted, expired and evicted key. Use this option to free that memory after you have
+    /// removed a node or replaced its disk. If such a directory is used anyway, deleted keys can come back.
+    #[arg(long)]
+    forget_directories: bool,
+
     #[command(flatten)]
     client: ClientOptions,
 }
@@ -102,6 +110,10 @@ pub fn main() -> ExitCode {
                 let status = StoreStatus::ask_once(&dialer, &peer, None)?;
                 return Err(nothing_to_declare(&status, gone));
             }
+        }
+        if options.forget_directories {
+            let (dialer, peer) = options.client.store_peer()?;
+            StoreStatus::forget_directories(&dialer, &peer)?;
         }
         if options.watch || options.explain.is_some() {
             return options.look();

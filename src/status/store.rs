@@ -124,6 +124,25 @@ impl StoreStatus {
         Ok(declared.into_iter().filter(|declared| *declared).count())
     }
 
+    /// Tells all nodes that the data directories of the former members will never be used again, so that no
+    /// tombstones have to be kept for them.
+    ///
+    /// # Errors
+    /// Fails if a node cannot be called, is not settled, or runs an older release.
+    pub fn forget_directories(dialer: &Dialer, peer: &Location) -> Result<(), Error> {
+        for location in ring(dialer, peer)?.nodes() {
+            match call(dialer, location, |node| node.forget_directories()) {
+                Err(e) if e.is_unknown_method() => {
+                    return Err(Error::Usage(format!(
+                        "{location} runs an older release; upgrade all nodes first"
+                    )));
+                }
+                forgotten => forgotten?,
+            }
+        }
+        Ok(())
+    }
+
     /// Returns true if all store nodes are serving, have finished rebalancing, and hold up no writes. A key then
     /// survives the simultaneous failure of all but one of its replicas.
     pub fn is_settled(&self) -> bool {

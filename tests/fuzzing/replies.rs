@@ -148,6 +148,7 @@ impl Replies {
             "finish_writes" => client.finish_writes(0).map(drop),
             "clear_tombstones" => client.clear_tombstones(0, Vec::new()),
             "evict" => client.evict(Default::default(), 0).map(drop),
+            "forget_directories" => client.forget_directories(),
             "deliver" => client.deliver(0, 0, 0, Vec::new()).map(drop),
             "wait_for_commits" => client.wait_for_commits(Vec::new(), 0, 0).map(drop),
             "list_keys" => client.list_keys(Vec::new(), Vec::new(), 1).map(drop),

@@ -367,6 +367,7 @@ fn requests() -> Vec<Seed> {
         request("finish_writes", |c| c.finish_writes(7)),
         request("clear_tombstones", |c| c.clear_tombstones(7, vec![1])),
         request("evict", |c| c.evict(Default::default(), 7)),
+        request("forget_directories", |c| c.forget_directories()),
         request("deliver", |c| {
             c.deliver(
                 OWN_GENERATION,
@@ -540,6 +541,7 @@ fn replies() -> Vec<Seed> {
     vec![
         empty_reply("ping"),
         empty_reply("end_turn"),
+        empty_reply("forget_directories"),
         reply("evict", TType::I32, &|o| o.write_i32(7)),
         empty_reply("clear_tombstones"),
         reply("finish_writes", TType::Struct, &|o| {

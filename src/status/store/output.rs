@@ -51,6 +51,7 @@ impl StoreStatus {
             .map(|(member, fault)| format!("{member} is out of service: {fault}\n"))
             .collect();
         let notes = self.evictions()
+            + &self.tombstones()
             + &special
             + &faults
             + &self
@@ -69,6 +70,21 @@ impl StoreStatus {
             ..=0 => String::new(),
             count => format!("evicted {} from the cache\n", counted(count, "key")),
         }
+    }
+
+    /// Returns a warning if tombstones pile up for missing data directories.
+    fn tombstones(&self) -> String {
+        let times = self
+            .nodes
+            .iter()
+            .filter_map(|node| node.stat(|stats| stats.keeps_tombstones_for));
+        times.max().map_or_else(String::new, |millis| {
+            format!(
+                "tombstones pile up for another {}, because a former member may return with its data directory; \
+                 start that member, or see --forget-directories\n",
+                counted(millis / 60_000 + 1, "minute")
+            )
+        })
     }
 
     /// Describes the node that is the primary of far more keys than its share of the ring explains, if there is one.

@@ -183,10 +183,47 @@ impl Clearance {
                 "this node has yet to drop the keys that have moved away",
             ));
         }
+        // An old row that reached the disk after its tombstone had gone would stay there.
+        if !self
+            .receiver
+            .wait_until_queued(Instant::now() + FINISH_TIMEOUT)
+        {
+            return Err(refused("a write has yet to reach the disk of this node"));
+        }
         if !self.storage.disk().sync() {
             return Err(refused("the disk of this node has failed"));
         }
         Ok(())
+    }
+
+    /// Handles an operator's promise that the missing directories will not return.
+    pub fn forget_directories(&self) -> thrift::Result<()> {
+        let routing = self.view.routing().clone();
+        // The directory of a node that is joining would count as missing.
+        if !routing.is_settled() {
+            return Err(refused(
+                "this node is not settled; try again after `storestatus --wait`",
+            ));
+        }
+        self.roster.forget_missing(routing.current());
+        Ok(())
+    }
+
+    /// If tombstones pile up for missing directories, returns for how many more milliseconds they are kept.
+    pub fn holdup(&self) -> Option<i64> {
+        if !self
+            .storage
+            .memory
+            .has_many_tombstones(self.storage.table.usage())
+        {
+            return None;
+        }
+        let placement = self.view.routing().current().clone();
+        let missing = self.roster.missing(&placement, Instant::now());
+        missing
+            .iter()
+            .filter_map(|directory| directory.time_left)
+            .max()
     }
 
     /// Returns the routing if this node is settled in the given placement, and nobody else can have keys.

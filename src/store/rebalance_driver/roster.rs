@@ -169,6 +169,13 @@ impl Roster {
         }
     }
 
+    /// Forgets the directories that no member of `placement` uses.
+    pub fn forget_missing(&self, placement: &Placement) {
+        let mut list = self.list.lock();
+        list.by_id.retain(|_, listed| listed.is_in(placement));
+        self.save(&mut list);
+    }
+
     /// Returns true if the members of `placement` use all listed directories.
     pub fn is_complete(&self, placement: &Placement) -> bool {
         self.list

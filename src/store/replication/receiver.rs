@@ -18,6 +18,7 @@ use crate::store::dedup::skipped::Skipped;
 use crate::store::durable::row::RowWrite;
 use crate::store::partitions::losses::PartitionLosses;
 use crate::store::peer_wire::decode_replicated;
+use crate::store::rebalance::sequence::WriteSequence;
 use crate::store::replicated_write::ids_of;
 use crate::store::storage::Storage;
 use crate::store::storage::pending_writes::{PendingEntry, PendingFromPrimary};
@@ -37,6 +38,8 @@ pub(crate) struct ReplicaReceiver {
     /// only to read or set the time.
     stale_write_at: Mutex<Option<Instant>>,
     leftovers: AtomicU64,
+    /// Numbers the calls whose writes are in the table, and counts them as pending until they are queued for the disk.
+    unqueued: WriteSequence,
 }
 
 impl ReplicaReceiver {
@@ -53,6 +56,7 @@ impl ReplicaReceiver {
             dedup: dedup.clone(),
             stale_write_at: Mutex::default(),
             leftovers: AtomicU64::default(),
+            unqueued: WriteSequence::new(view.routing().me().clone()),
         })
     }
 
@@ -121,13 +125,16 @@ impl ReplicaReceiver {
             }
         }
         self.commit_before(&mut pending, committed_before);
-        // The rows are queued under the lock, so that they cannot reach the disk after `close_before` has returned.
-        let receipt = self.storage.disk().append(row_writes);
+        let unqueued = (!row_writes.is_empty()).then(|| self.unqueued.begin());
         // `forget` locks the list of every coordinator in turn, so this list must be unlocked first.
         drop(pending);
         self.dedup.forget(&skipped);
         self.view.notify_if_memory_is_tight();
 
+        let receipt = self.storage.disk().append(row_writes);
+        if let Some(number) = unqueued {
+            self.unqueued.commit(number);
+        }
         // The reply lets the coordinator commit, so the writes must be on disk before it is sent. If the
         // disk has failed, the reply says "fenced", which does not count as an acknowledgement.
         let is_durable = self.storage.disk().wait(receipt);
@@ -153,6 +160,11 @@ impl ReplicaReceiver {
         for other in &others {
             self.storage.pending.of(other).closed_before = None;
         }
+    }
+
+    /// Waits until all writes that have been stored so far are queued for the disk. Returns false at the deadline.
+    pub fn wait_until_queued(&self, deadline: Instant) -> bool {
+        self.unqueued.finish_begun(deadline).is_some()
     }
 
     fn commit_before(&self, pending: &mut PendingGuard, sequence: i64) {

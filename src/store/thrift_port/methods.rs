@@ -448,6 +448,10 @@ impl StoreSyncHandler for StoreHandler {
         Ok(node_stats(self, count_primary))
     }
 
+    fn handle_forget_directories(&self) -> thrift::Result<()> {
+        self.clearance.forget_directories()
+    }
+
     fn handle_held_copy(&self, key: Vec<u8>) -> thrift::Result<wire::HeldCopy> {
         let held = self.storage.table.look_up(Key::new(&key));
         let value = held.as_ref().and_then(|held| held.entry.value.as_ref());

@@ -163,6 +163,7 @@ pub(super) fn node_stats(store: &Store, count_primary: bool) -> wire::NodeStats 
         full_memory: store.storage.full_memory().map(String::from),
         is_making_room: Some(store.storage.is_making_room()),
         evicted_keys: store.evictor.evicted().map(|count| count as i64),
+        keeps_tombstones_for: store.clearance.holdup(),
         out_of_service: Some(
             faults
                 .into_iter()

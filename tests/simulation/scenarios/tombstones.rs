@@ -4,10 +4,12 @@ use std::time::Duration;
 
 use thrifty_p2p::diststore::{Copy, TStoreSyncClient};
 use thrifty_p2p::protocol::versions::{next_version, written_at};
+use thrifty_p2p::rpc::dialer::Dialer;
+use thrifty_p2p::status::store::StoreStatus;
 
 use crate::cluster::{Cluster, call, client, location, stats};
 use crate::judge::Judge;
-use crate::kernel::{Health, Host, Link, Trap, ms, sleep};
+use crate::kernel::{Health, Host, Link, Trap, eventually, ms, sleep};
 use crate::run::{simulate, simulate_seeds};
 use crate::scene::{Scene, next_call};
 
@@ -103,6 +105,23 @@ fn a_write_that_arrives_minutes_late_does_not_bring_a_deleted_key_back() {
 }
 
 #[test]
+fn a_row_that_reaches_a_disk_minutes_late_does_not_bring_a_deleted_key_back() {
+    simulate_seeds(2, |seed| {
+        let (mut scene, [primary, next, _]) = Scene::of(&format!("--data {}", mode(seed)));
+        let receiver = Trap::set(next, "connection", "committer::Queue");
+        scene.begin(&[primary], Judge::put);
+        receiver.catch();
+        scene.wait_for_calls();
+        scene.delete(primary);
+        sleep(A_MINUTE);
+        drop(receiver);
+        sleep(ms(100));
+        scene.black_out();
+        scene.finish();
+    });
+}
+
+#[test]
 fn a_member_that_is_away_for_minutes_does_not_bring_a_deleted_key_back() {
     simulate_seeds(6, |seed| {
         let (scene, [away, stays, _]) = Scene::of(mode(seed));
@@ -160,6 +179,24 @@ fn members_that_have_never_seen_a_missing_directory_keep_tombstones_for_it() {
         sleep(A_MINUTE);
         scene.start_with(away, &with_directory);
         scene.finish();
+    });
+}
+
+#[test]
+fn an_operator_is_told_of_tombstones_that_pile_up_and_can_let_them_go() {
+    simulate_seeds(2, |seed| {
+        let cluster = Cluster::of(2, &format!("--data --max-memory 1000000 {}", mode(seed)));
+        cluster.leave(2);
+        delete_long_keys(1, 540);
+        sleep(ms(15_000));
+        let (dialer, peer) = (Dialer::default(), location(1));
+        let table = StoreStatus::ask(&dialer, &peer).unwrap().table();
+        assert!(
+            table.contains("tombstones pile up for another 60 minutes"),
+            "{table}"
+        );
+        StoreStatus::forget_directories(&dialer, &peer).unwrap();
+        assert!(eventually(ms(10_000), || bytes(1) == 0));
     });
 }
 

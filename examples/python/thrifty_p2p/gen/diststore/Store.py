@@ -306,6 +306,14 @@ class Iface(thrifty_p2p.gen.locator.Locator.Iface):
         """
         pass
 
+    def forget_directories(self):
+        """
+        Stops keeping tombstones for the data directories that are missing. The operator promises that none of them
+        will be used again. The node refuses unless it is settled.
+
+        """
+        pass
+
     def replicate(self, primary, copies, placement_id, finished):
         """
         Stores writes at a replica. `placement_id` is the primary's current placement. All writes of the
@@ -1421,6 +1429,37 @@ class Client(thrifty_p2p.gen.locator.Locator.Client, Iface):
             return result.success
         raise TApplicationException(TApplicationException.MISSING_RESULT, "held_copy failed: unknown result")
 
+    def forget_directories(self):
+        """
+        Stops keeping tombstones for the data directories that are missing. The operator promises that none of them
+        will be used again. The node refuses unless it is settled.
+
+        """
+        self.send_forget_directories()
+        self.recv_forget_directories()
+
+    def send_forget_directories(self):
+        self._oprot.writeMessageBegin('forget_directories', TMessageType.CALL, self._seqid)
+        args = forget_directories_args()
+        args.write(self._oprot)
+        self._oprot.writeMessageEnd()
+        self._oprot.trans.flush()
+
+    def recv_forget_directories(self):
+        iprot = self._iprot
+        (fname, mtype, rseqid) = iprot.readMessageBegin()
+        if mtype == TMessageType.EXCEPTION:
+            x = TApplicationException()
+            x.read(iprot)
+            iprot.readMessageEnd()
+            raise x
+        result = forget_directories_result()
+        result.read(iprot)
+        iprot.readMessageEnd()
+        if result.refused is not None:
+            raise result.refused
+        return
+
     def replicate(self, primary, copies, placement_id, finished):
         """
         Stores writes at a replica. `placement_id` is the primary's current placement. All writes of the
@@ -2184,6 +2223,7 @@ class Processor(thrifty_p2p.gen.locator.Locator.Processor, Iface, TProcessor):
         self._processMap["update_as_primary"] = Processor.process_update_as_primary
         self._processMap["stats"] = Processor.process_stats
         self._processMap["held_copy"] = Processor.process_held_copy
+        self._processMap["forget_directories"] = Processor.process_forget_directories
         self._processMap["replicate"] = Processor.process_replicate
         self._processMap["wait_until_finished"] = Processor.process_wait_until_finished
         self._processMap["recall_writes"] = Processor.process_recall_writes
@@ -2795,6 +2835,32 @@ class Processor(thrifty_p2p.gen.locator.Locator.Processor, Iface, TProcessor):
             msg_type = TMessageType.EXCEPTION
             result = TApplicationException(TApplicationException.INTERNAL_ERROR, 'Internal error')
         oprot.writeMessageBegin("held_copy", msg_type, seqid)
+        result.write(oprot)
+        oprot.writeMessageEnd()
+        oprot.trans.flush()
+
+    def process_forget_directories(self, seqid, iprot, oprot):
+        args = forget_directories_args()
+        args.read(iprot)
+        iprot.readMessageEnd()
+        result = forget_directories_result()
+        try:
+            self._handler.forget_directories()
+            msg_type = TMessageType.REPLY
+        except TTransport.TTransportException:
+            raise
+        except Refused as refused:
+            msg_type = TMessageType.REPLY
+            result.refused = refused
+        except TApplicationException as ex:
+            logging.exception('TApplication exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = ex
+        except Exception:
+            logging.exception('Unexpected exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = TApplicationException(TApplicationException.INTERNAL_ERROR, 'Internal error')
+        oprot.writeMessageBegin("forget_directories", msg_type, seqid)
         result.write(oprot)
         oprot.writeMessageEnd()
         oprot.trans.flush()
@@ -4361,6 +4427,37 @@ class held_copy_result(TBase):
 all_structs.append(held_copy_result)
 held_copy_result.thrift_spec = (
     (0, TType.STRUCT, 'success', [HeldCopy, None], None, ),  # 0
+)
+
+
+class forget_directories_args(TBase):
+
+    __slots__ = (
+    )
+
+all_structs.append(forget_directories_args)
+forget_directories_args.thrift_spec = (
+)
+
+
+class forget_directories_result(TBase):
+    """
+    Attributes:
+     - refused
+
+    """
+
+    __slots__ = (
+        'refused',
+    )
+
+
+    def __init__(self, refused=None,):
+        self.refused = refused
+all_structs.append(forget_directories_result)
+forget_directories_result.thrift_spec = (
+    None,  # 0
+    (1, TType.STRUCT, 'refused', [Refused, None], None, ),  # 1
 )
 
 

@@ -776,6 +776,7 @@ class NodeStats(TBase):
      - lacks_keys: True if the node refuses the keys that only `silent` members may hold.
      - evicted_keys: The number of keys that this process has evicted as their primary. It is absent if no cache is declared.
      - is_making_room: As in `ReplicateResult`.
+     - keeps_tombstones_for: If tombstones pile up for missing data directories, for how many more milliseconds they are kept.
 
     """
 
@@ -811,10 +812,11 @@ class NodeStats(TBase):
         'lacks_keys',
         'evicted_keys',
         'is_making_room',
+        'keeps_tombstones_for',
     )
 
 
-    def __init__(self, keys=None, primary_keys=None, bytes=None, replicas=None, phase=None, serving=None, keys_received=None, placement_id=None, server=None, silent=None, silent_for=None, superseded=None, cut_links=None, is_stopped=None, stops_on_split=None, program=None, missing=None, full_disk=None, out_of_service=None, fault=None, stalled_by=None, certificate_expires_at=None, tls_warnings=None, full_memory=None, node_id=None, node_age=None, outdated=None, side_keys=None, lacks_keys=None, evicted_keys=None, is_making_room=None,):
+    def __init__(self, keys=None, primary_keys=None, bytes=None, replicas=None, phase=None, serving=None, keys_received=None, placement_id=None, server=None, silent=None, silent_for=None, superseded=None, cut_links=None, is_stopped=None, stops_on_split=None, program=None, missing=None, full_disk=None, out_of_service=None, fault=None, stalled_by=None, certificate_expires_at=None, tls_warnings=None, full_memory=None, node_id=None, node_age=None, outdated=None, side_keys=None, lacks_keys=None, evicted_keys=None, is_making_room=None, keeps_tombstones_for=None,):
         self.keys = keys
         self.primary_keys = primary_keys
         self.bytes = bytes
@@ -846,6 +848,7 @@ class NodeStats(TBase):
         self.lacks_keys = lacks_keys
         self.evicted_keys = evicted_keys
         self.is_making_room = is_making_room
+        self.keeps_tombstones_for = keeps_tombstones_for
 
 
 class HeldCopy(TBase):
@@ -1917,6 +1920,7 @@ NodeStats.thrift_spec = (
     (41, TType.BOOL, 'lacks_keys', None, None, ),  # 41
     (42, TType.I64, 'evicted_keys', None, None, ),  # 42
     (43, TType.BOOL, 'is_making_room', None, None, ),  # 43
+    (44, TType.I64, 'keeps_tombstones_for', None, None, ),  # 44
 )
 all_structs.append(HeldCopy)
 HeldCopy.thrift_spec = (
