@@ -28,6 +28,8 @@ use crate::protocol::placement::{Key, ProcessId};
 use crate::store::consensus::Agreement;
 use crate::store::rebalance::{ReadRoute, Rebalance, Routing, WriteTicket};
 use crate::store::storage::Storage;
+use crate::store::storage::memory::Relief;
+use crate::store::table::BRIEF_LIFE;
 use crate::sys::{ArcSwap, Instant, Mutex, UnfairCondvar, UnfairGuard, UnfairMutex};
 
 /// The pause between two attempts of a call. A change to the rebalance ends the pause early.
@@ -283,9 +285,15 @@ impl View {
         self.changes.notify();
     }
 
-    /// Wakes the eviction thread if the writes that were just stored have made the memory tight.
-    pub fn notify_if_memory_is_tight(&self) {
-        if self.storage.memory.take_alarm(self.storage.table.usage()) {
+    /// Arranges for room after writes have been stored. If the memory is tight, it wakes the eviction thread. If much
+    /// is about to expire, it lets later writes wait for that.
+    pub fn review_memory(&self) {
+        let (memory, table) = (&self.storage.memory, &self.storage.table);
+        if memory.is_worth_a_wait(table.brief_bytes()) && self.require(Feature::Reclaiming).is_ok()
+        {
+            memory.promise(Relief::Expiry, BRIEF_LIFE);
+        }
+        if memory.take_alarm(table.usage()) {
             self.notify();
         }
     }

@@ -129,7 +129,7 @@ impl ReplicaReceiver {
         // `forget` locks the list of every coordinator in turn, so this list must be unlocked first.
         drop(pending);
         self.dedup.forget(&skipped);
-        self.view.notify_if_memory_is_tight();
+        self.view.review_memory();
 
         let receipt = self.storage.disk().append(row_writes);
         if let Some(number) = unqueued {

@@ -32,6 +32,9 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// Eviction keeps the memory limit divided by this number free, so that writes seldom have to wait.
 const HEADROOM_DIVISOR: usize = 16;
 
+/// No write waits for the expiry of less than the memory divided by this number.
+pub(crate) const TRICKLE_DIVISOR: usize = 50;
+
 /// The ways in which memory becomes free without a client's help.
 #[derive(Clone, Copy)]
 pub(crate) enum Relief {
@@ -74,6 +77,12 @@ impl MemoryBudget {
     /// Promises that memory will be freed in the given way during the next `time`, if that is needed.
     pub fn promise(&self, relief: Relief, time: Duration) {
         self.reliefs.lock()[relief as usize] = Some(Instant::now() + time);
+    }
+
+    /// Returns true if writes should wait for this many bytes to become free. If they waited for a trickle, a node that
+    /// is full would stall its clients instead of telling them.
+    pub fn is_worth_a_wait(&self, bytes: usize) -> bool {
+        bytes > self.limits.memory / TRICKLE_DIVISOR
     }
 
     pub fn is_promised(&self, relief: Relief) -> bool {

@@ -30,6 +30,7 @@ use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicI64};
+use std::time::Duration;
 
 use self::recency::Stamp;
 use self::row::OVERHEAD;
@@ -39,7 +40,7 @@ use crate::protocol::databases::DATABASES;
 use crate::protocol::limits::COUNTED;
 use crate::protocol::placement::{Key, Placement, ProcessId};
 use crate::protocol::stripes::points_of;
-use crate::protocol::versions::Entry;
+use crate::protocol::versions::{Entry, written_at};
 use crate::sys::{Instant, Mutex, MutexGuard, Recycled};
 
 pub(crate) use self::census::Count;
@@ -57,6 +58,9 @@ const PROBES: usize = 64;
 
 /// The maximum number of keys scanned while a stripe is locked.
 const LOCKED_SCAN: usize = 512;
+
+/// A write can afford to wait for the expiry of values that live no longer than this.
+pub(crate) const BRIEF_LIFE: Duration = Duration::from_secs(4);
 
 /// A key's entry in the table, and whether it is committed.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -90,6 +94,8 @@ pub struct Table {
     expiring: AtomicI64,
     /// The estimated memory of the keys with a value, including their values.
     value_bytes: AtomicI64,
+    /// The part of `value_bytes` that was written to expire within [`BRIEF_LIFE`].
+    brief_bytes: AtomicI64,
     tombstone_bytes: AtomicI64,
     /// The instant from which the time stamps of the rows count.
     created: Instant,
@@ -106,6 +112,7 @@ impl Default for Table {
             tombstones: AtomicI64::new(0),
             expiring: AtomicI64::new(0),
             value_bytes: AtomicI64::new(0),
+            brief_bytes: AtomicI64::new(0),
             tombstone_bytes: AtomicI64::new(0),
             created: Instant::now(),
             tracks_reads: AtomicBool::new(false),
@@ -323,6 +330,11 @@ impl Table {
         self.expiring.load(Relaxed) > 0
     }
 
+    /// Returns the memory of the values that were written to expire within [`BRIEF_LIFE`].
+    pub(crate) fn brief_bytes(&self) -> usize {
+        self.brief_bytes.load(Relaxed).max(0) as usize
+    }
+
     /// Returns the estimated size of the table in bytes.
     pub fn bytes(&self) -> usize {
         let usage = self.usage();
@@ -352,8 +364,12 @@ impl Table {
         };
         bytes.fetch_add(sign * row.size() as i64, Relaxed);
         count.fetch_add(sign, Relaxed);
-        if row.expires_at().is_some() {
+        if let Some(time) = row.expires_at() {
             self.expiring.fetch_add(sign, Relaxed);
+            if time <= written_at(row.version) + BRIEF_LIFE.as_millis() as i64 {
+                self.brief_bytes
+                    .fetch_add(sign * row.size() as i64, Relaxed);
+            }
         }
     }
 

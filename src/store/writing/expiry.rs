@@ -30,8 +30,8 @@ use crate::protocol::types::call_deadline;
 use crate::store::cluster::view::View;
 use crate::store::rebalance::ReadRoute;
 use crate::store::storage::Storage;
-use crate::store::storage::memory::Relief;
-use crate::store::table::Table;
+use crate::store::storage::memory::{Relief, TRICKLE_DIVISOR};
+use crate::store::table::{BRIEF_LIFE, Table};
 use crate::sys::Instant;
 
 /// The pause between two pages of the scan, unless many values have expired.
@@ -39,9 +39,6 @@ const PAUSE: Duration = Duration::from_millis(500);
 
 /// The number of expired values that the scan deletes together. Clients' writes wait for at most one such batch.
 const BATCH: usize = 1_024;
-
-/// The scan is behind if the expired values take more than the memory of all values divided by this number.
-const BEHIND_DIVISOR: usize = 50;
 
 /// The maximum number of values in one page of the scan.
 const PAGE_VALUES: usize = 50_000;
@@ -116,9 +113,9 @@ impl Expiry {
         let (table, now, began) = (&self.storage.table, self.view.node.time(), Instant::now());
         // The scan goes on even if a deletion fails. Otherwise one key could keep all later keys from expiring.
         let page = scan.next_page(table, now);
-        let is_behind = page.expired_bytes > page.value_bytes / BEHIND_DIVISOR;
+        let is_behind = page.expired_bytes > page.value_bytes / TRICKLE_DIVISOR;
         if is_behind && self.view.require(Feature::Reclaiming).is_ok() {
-            self.storage.memory.promise(Relief::Expiry, 4 * PAUSE);
+            self.storage.memory.promise(Relief::Expiry, BRIEF_LIFE);
         }
         // Every replica finds the same expired values. To avoid duplicate deletions, only the replica that
         // answers the reads of a key requests its deletion.

@@ -154,7 +154,7 @@ impl Primary {
         batch.has_read_own_table = routing.is_settled() && self.view.is_latest(&routing);
         let executions = self.prepare(keys, latest, &mut batch);
         self.coordinator.replicate(executions, batch.replies);
-        self.view.notify_if_memory_is_tight();
+        self.view.review_memory();
         batch.deferred
     }
 

@@ -294,7 +294,6 @@ fn a_client_that_outruns_the_expiry_is_slowed_down_and_not_refused() {
             client
                 .put_expiring(&[number], &[0; 1_000], ms(50), None)
                 .unwrap();
-            sleep(ms(if number < 25 { 50 } else { 10 }));
         }
     });
 }
