@@ -471,10 +471,10 @@ impl Routing {
         !self.is_gone(node) && placements.any(|placement| placement.owns(node, key, replicas))
     }
 
-    /// Returns true if this node is a replica of `key` in the current placement.
+    /// Returns true if this node is a replica of `key` in the current placement, or cannot tell yet.
     pub(crate) fn is_current_replica(&self, key: Key<'_>) -> bool {
-        self.current()
-            .owns(&self.me, key, self.replicas.unwrap_or(0))
+        self.replicas
+            .is_none_or(|replicas| self.current().owns(&self.me, key, replicas))
     }
 
     /// Returns true if this node is the replica that counts a value in the statistics of values lost in a
