@@ -78,7 +78,7 @@ impl StoreStatus {
             .nodes
             .iter()
             .filter_map(|node| node.stat(|stats| stats.keeps_tombstones_for));
-        times.max().map_or_else(String::new, |millis| {
+        times.filter(|millis| *millis > 0).max().map_or_else(String::new, |millis| {
             format!(
                 "tombstones pile up for another {}, because a former member may return with its data directory; \
                  start that member, or see --forget-directories\n",
