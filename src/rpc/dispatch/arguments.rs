@@ -136,12 +136,8 @@ impl<'a> Arguments<'a> {
     /// Reads a string once there is memory for it. Skips the string if there is none.
     fn read_metered_bytes(&mut self) -> thrift::Result<Vec<u8>> {
         let length = self.value(TType::String, read_length)?;
-        let skip = |input: &mut Input| {
-            let mut string = (&mut input.transport).take(length as u64);
-            Ok(io::copy(&mut string, &mut io::sink())?)
-        };
         if let Err(error) = self.reserve(|meter| meter.add(1, length)) {
-            self.head(skip)?;
+            self.head(|input| skip_bytes(input, length))?;
             return Err(error);
         }
         let mut bytes = vec![0; length];
@@ -284,6 +280,12 @@ impl TInputProtocol for Arguments<'_> {
 fn read_field_header(input: &mut Input) -> thrift::Result<(TType, Option<i16>)> {
     let field = input.read_field_begin()?;
     Ok((field.field_type, field.id))
+}
+
+#[inline(never)] // The buffer of `io::copy` would otherwise enlarge the stack of every connection.
+fn skip_bytes(input: &mut Input, length: usize) -> thrift::Result<u64> {
+    let mut bytes = (&mut input.transport).take(length as u64);
+    Ok(io::copy(&mut bytes, &mut io::sink())?)
 }
 
 /// Reads the length of a string, and checks it as the Thrift crate does.
