@@ -128,7 +128,8 @@ fn gossip_does_not_bring_back_a_member_that_is_being_declared_gone() {
 
 #[test]
 fn a_member_is_declared_gone_also_at_a_node_that_still_suspects_it() {
-    simulate(1, || {
+    // With most seeds, gossip tells the second node in time.
+    simulate(24, || {
         let cluster = Cluster::of(3, "");
         // Its timers do not run.
         let driver = kernel::Trap::set(2, "driver", "");

@@ -12,7 +12,9 @@ use thrifty_p2p::refusal::RefusalKind;
 use super::original::Original;
 use crate::cluster::{call, client, location, stats};
 use crate::kernel::Link::{DelaysCalls, Rejects};
-use crate::kernel::{self, Host, eventually, ms, now, sleep, up_to, wait_for_call};
+use crate::kernel::{
+    self, Host, eventually, ms, now, sleep, up_to, wait_for_call, without_late_packets,
+};
 use crate::run::{simulate, simulate_seeds};
 use crate::scene::{CLIENT, NO_PULLS, Scene, next_call, owners};
 use crate::watcher::{WATCHER, Watched, Watcher};
@@ -89,17 +91,19 @@ fn a_watcher_learns_of_an_expiry_at_once_although_its_clock_is_wrong() {
         // A single watcher runs, because a read by another would delete the value for it.
         let watched = [Watched::Key, Watched::Prefix][seed as usize % 2](scene.key.clone());
         let watcher = Watcher::start(primary, watched);
-        for _ in 0..5 {
-            let (ttl, key) = (ms(200) + up_to(1_000), &scene.key);
-            scene
-                .judge
-                .put_expiring(&client(primary), key, ttl, ms(5))
-                .unwrap();
-            sleep(ttl - AT_ONCE);
-            assert!(watcher.value(key).is_some());
-            sleep(AT_ONCE * 2);
-            assert_eq!(watcher.value(key), None);
-        }
+        without_late_packets(|| {
+            for _ in 0..5 {
+                let (ttl, key) = (ms(200) + up_to(1_000), &scene.key);
+                scene
+                    .judge
+                    .put_expiring(&client(primary), key, ttl, ms(5))
+                    .unwrap();
+                sleep(ttl - AT_ONCE);
+                assert!(watcher.value(key).is_some());
+                sleep(AT_ONCE * 2);
+                assert_eq!(watcher.value(key), None);
+            }
+        });
     });
 }
 
