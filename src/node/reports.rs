@@ -1,4 +1,4 @@
-//! Takes the reports of a service about calls that are slow or have failed.
+//! Takes the reports of a service about its calls to and from other members.
 
 use super::Node;
 use crate::base::error::Error;
@@ -22,5 +22,12 @@ impl Node {
         }
         let failure = Failure::NoReply;
         self.decide(|membership, now| membership.report_unreachable(now, location, failure));
+    }
+
+    /// Reports that `caller` has called the service. Members do not probe a node that has left, so only such calls
+    /// show a leaving node that it is [unheard](Node::is_unheard) and that its peers are alive. Does not block.
+    pub(crate) fn report_call(&self, caller: &Location) {
+        let membership = &mut self.shared.state.lock().membership;
+        membership.note_call(self.shared.now().monotonic, caller);
     }
 }

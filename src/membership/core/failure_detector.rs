@@ -53,6 +53,13 @@ impl Membership {
         }
     }
 
+    /// Records that `caller` has called this node at the monotonic time `now`.
+    pub(crate) fn note_call(&mut self, now: Duration, caller: &Location) {
+        if self.ring.contains(caller) {
+            self.local_health.on_call(now);
+        }
+    }
+
     /// Handles a failed call.
     pub(super) fn on_failure(&mut self, call: &Call, failure: Failure) {
         if self.ring.contains(&call.peer) {

@@ -37,9 +37,7 @@ impl Membership {
         }
         let result = self.merge_gossip(&request);
         self.record_contact(&request.sender, Some(request.digest));
-        if self.ring.contains(&request.sender) {
-            self.local_health.on_call(self.now.monotonic);
-        }
+        self.note_call(self.now.monotonic, &request.sender);
         let members = self.reply_records(&request, result.newer);
         Gossip {
             learned: result.learned,

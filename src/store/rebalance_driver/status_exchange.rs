@@ -119,6 +119,7 @@ impl StatusExchange {
     ) -> thrift::Result<wire::StatusReply> {
         let status = self.receive(status).map_err(invalid)?;
         let sender = status.sender.clone();
+        self.view.node.report_call(&sender.location);
         // The rebalance must first catch up with the latest membership changes. Otherwise the reply could
         // confirm a process that this node has already declared down.
         let is_up_to_date = self.view.node.wait_until_published(MEMBERS_TIMEOUT)

@@ -13,7 +13,7 @@ use crate::long::amount;
 use crate::meter::{Meter, RECOVERY_TIME};
 use crate::run::simulate_seeds;
 use crate::scene::{NO_PULLS, NO_REPLICATION, Scene, next_call};
-use crate::story::has_logged;
+use crate::story::{has_logged, hosts_that_logged};
 use crate::trial::{CLOSED_PORT, MODES, RETURN, Trial, WITHDRAWAL};
 
 /// A disk that is slow enough for a verdict, but on which a vote can still be saved in time.
@@ -286,6 +286,21 @@ fn a_faulty_node_that_is_told_to_leave_before_its_verdict_stalls_nobody() {
             sleep(up_to(2_000));
             cluster.interrupt(bad);
         });
+        assert!(trial.cluster.end(trial.bad).is_some());
+        trial.finish();
+    });
+}
+
+#[test]
+fn a_leaving_node_that_cannot_call_out_declares_no_member_down() {
+    simulate_seeds(amount(4, 8), |seed| {
+        let mut trial = Trial::start(3, MODES[seed as usize % 2]);
+        trial.assert_recovery_from(|cluster, bad| {
+            // The members learn of the leave, and stop probing the node, before any of its calls has failed.
+            Defect::Network(NoOutgoing(Firewall::Drops)).inflict(cluster, bad);
+            cluster.interrupt(bad);
+        });
+        assert!(!hosts_that_logged("it is down").contains(&trial.bad));
         assert!(trial.cluster.end(trial.bad).is_some());
         trial.finish();
     });
