@@ -32,7 +32,7 @@ use crate::store::replica_reads::Lookup;
 use crate::store::replication::receiver::ReplicaReceiver;
 use crate::store::storage::Storage;
 use crate::store::storage::memory::Relief;
-use crate::store::table::Tombstone;
+use crate::store::table::Deletion;
 use crate::sys::Instant;
 
 /// How long the sweeper drops nothing after a write has arrived from a primary with a different placement.
@@ -156,7 +156,7 @@ impl Sweeper {
         let may_expire = settled_for >= LONG_RETENTION && !self.clearance.awaits_member(&routing);
         // A legacy node that has missed a deletion still holds the old value, so the tombstone must stay.
         let oldest_missed = self.legacy.doubts.lock().oldest().unwrap_or(i64::MAX);
-        let is_obsolete = |Tombstone { age, deleted_at }: Tombstone| {
+        let is_obsolete = |Deletion { age, deleted_at }: Deletion| {
             let is_cleared = cleared_before.is_some_and(|time| deleted_at < time);
             let is_old_enough =
                 (is_cleared && age >= pace.age) || (may_expire && age >= LONG_RETENTION);
@@ -175,7 +175,7 @@ impl Sweeper {
         &self,
         routing: &Routing,
         began: Instant,
-        is_obsolete: impl Fn(Tombstone) -> bool,
+        is_obsolete: impl Fn(Deletion) -> bool,
     ) -> bool {
         let may_drop = || {
             let latest = self.view.routing();
@@ -187,7 +187,7 @@ impl Sweeper {
         for stripe in 0..STRIPES {
             // The table calls `keep` under the stripe's lock, so the removals are written to disk afterwards.
             let mut removals = Vec::new();
-            let keep = |key: Key<'_>, tombstone: Option<Tombstone>| {
+            let keep = |key: Key<'_>, tombstone: Option<Deletion>| {
                 let is_kept =
                     !tombstone.is_some_and(&is_obsolete) && routing.is_current_replica(key);
                 if !is_kept && self.storage.disk().is_durable() {
@@ -195,7 +195,7 @@ impl Sweeper {
                 }
                 is_kept
             };
-            let swept = self.storage.table.sweep(stripe, began, may_drop, keep);
+            let swept = self.storage.table.retain(stripe, began, may_drop, keep);
             self.storage.disk().append(removals);
             let Some(count) = swept else {
                 debug!("stopped sweeping old keys, because the placement may be changing");

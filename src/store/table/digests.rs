@@ -158,7 +158,7 @@ pub fn bucket_at(point: u32) -> usize {
 }
 
 /// Returns the numbers of the buckets in a stripe.
-fn buckets_of(stripe: usize) -> Range<usize> {
+pub(super) fn buckets_of(stripe: usize) -> Range<usize> {
     stripe * BUCKETS..(stripe + 1) * BUCKETS
 }
 

@@ -20,6 +20,7 @@ mod key_index;
 mod pages;
 mod point_index;
 mod recency;
+mod released;
 mod row;
 mod rows;
 mod sorted;
@@ -48,9 +49,10 @@ pub(crate) use self::digests::DIGESTED_ROWS;
 pub use self::digests::{BUCKETS, Digests, bucket_at};
 pub(crate) use self::pages::Listed;
 pub use self::pages::Page;
+pub use self::released::Tombstone;
 pub(crate) use self::row::{Row, Usage};
 pub(crate) use self::sorted::Span;
-pub use self::sweep::Tombstone;
+pub(crate) use self::sweep::Deletion;
 pub use crate::protocol::stripes::{Cursor, STRIPES, stripe_at, stripe_of};
 
 /// The number of points sampled per stripe to estimate a count.
@@ -101,6 +103,8 @@ pub struct Table {
     created: Instant,
     /// True if a lookup renews the time stamp of a value.
     tracks_reads: AtomicBool,
+    /// Only [`sweep`](Table::sweep) takes this lock.
+    sweep_ages: Mutex<released::Ages>,
 }
 
 impl Default for Table {
@@ -116,6 +120,7 @@ impl Default for Table {
             tombstone_bytes: AtomicI64::new(0),
             created: Instant::now(),
             tracks_reads: AtomicBool::new(false),
+            sweep_ages: Mutex::default(),
         }
     }
 }

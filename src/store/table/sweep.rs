@@ -10,7 +10,7 @@ use crate::sys::Instant;
 
 /// The details of a tombstone that a sweep uses to decide whether to drop it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Tombstone {
+pub(crate) struct Deletion {
     /// When the key was deleted, in milliseconds since 1970 on the primary's clock.
     pub deleted_at: i64,
     /// For how long the table had held the tombstone when the sweep began. It is zero if the tombstone came later.
@@ -25,12 +25,12 @@ impl Table {
     ///
     /// `may_drop` is called whenever the stripe has been locked, so no entry can be added between its answer and
     /// a drop. Both `may_drop` and `keep` must be quick.
-    pub fn sweep(
+    pub(crate) fn retain(
         &self,
         stripe: usize,
         began: Instant,
         may_drop: impl Fn() -> bool,
-        mut keep: impl FnMut(Key<'_>, Option<Tombstone>) -> bool,
+        mut keep: impl FnMut(Key<'_>, Option<Deletion>) -> bool,
     ) -> Option<usize> {
         let mut dropped = 0;
         for (mut rows, slots) in self.runs_of_slots(stripe) {
@@ -44,7 +44,7 @@ impl Table {
                 let Some(row) = rows.row_in(slot).filter(|row| row.is_committed()) else {
                     continue;
                 };
-                let tombstone = row.is_tombstone.then(|| Tombstone {
+                let tombstone = row.is_tombstone.then(|| Deletion {
                     deleted_at: written_at(row.version),
                     age: time_between(row.stamp, now).saturating_sub(elapsed),
                 });

@@ -49,6 +49,23 @@ fn the_larger_version_wins_in_any_order() {
 }
 
 #[test]
+fn a_merged_table_has_the_newer_rows_of_both() {
+    let (table, other) = (Table::default(), Table::default());
+    let names: Vec<String> = (0..1000).map(|i| format!("key{i}")).collect();
+    let keys: Vec<Key<'_>> = names.iter().map(|name| Key::new(name.as_bytes())).collect();
+    for (version, key) in (1..).zip(&keys) {
+        other.apply(*key, entry(version, "value"));
+    }
+    table.apply(keys[2], entry(2, "older"));
+    table.apply(keys[3], entry(9, "newer"));
+    table.merge(&other);
+    assert_eq!((table.keys(), other.read(keys[7])), (1000, None));
+    assert_eq!(table.read(keys[2]), Some(entry(3, "value")));
+    assert_eq!(table.read(keys[3]), Some(entry(9, "newer")));
+    assert_eq!(table.read(keys[7]), Some(entry(8, "value")));
+}
+
+#[test]
 fn pages_cover_the_table_however_small_they_are() {
     let table = Table::default();
     let names: Vec<String> = (0..2000).map(|i| format!("key{i}")).collect();
@@ -90,7 +107,7 @@ fn keys_of_one_point_are_distinguished_and_swept_in_parts() {
     let is_kept = |key: Key<'_>, _| key.bytes.ends_with(b"0");
     let kept = count.div_ceil(16);
     assert_eq!(
-        table.sweep(0, Instant::now(), || true, is_kept),
+        table.retain(0, Instant::now(), || true, is_kept),
         Some(count - kept)
     );
     assert_eq!(table.keys(), kept);
@@ -105,7 +122,7 @@ fn a_sweep_stops_when_it_may_not_drop() {
     table.apply(key, entry(1, "value"));
     let stripe = stripe_of(key);
     assert_eq!(
-        table.sweep(stripe, Instant::now(), || false, |_, _| false),
+        table.retain(stripe, Instant::now(), || false, |_, _| false),
         None
     );
     assert_eq!(table.keys(), 1);
@@ -115,7 +132,7 @@ fn a_sweep_stops_when_it_may_not_drop() {
 fn a_sweep_keeps_a_replicated_write_until_it_is_committed() {
     let table = Table::default();
     let key = Key::new(b"key");
-    let sweep = || table.sweep(stripe_of(key), Instant::now(), || true, |_, _| false);
+    let sweep = || table.retain(stripe_of(key), Instant::now(), || true, |_, _| false);
     table.apply_replicated(key, entry(1, "value"));
     assert_eq!(sweep(), Some(0));
     table.mark_committed(key, 1);
@@ -152,6 +169,22 @@ fn a_replicated_write_is_pending_until_it_is_committed() {
 }
 
 #[test]
+fn a_tombstone_becomes_older_with_the_sweeps_that_count() {
+    let table = Table::default();
+    let key = Key::new(b"key");
+    let value = None;
+    table.apply(key, Entry { version: 7, value });
+    let stripe = stripe_of(key);
+    for (counts_age, age) in [(true, 1), (false, 1), (true, 2)] {
+        let keep = |_: Key<'_>, tombstone: Option<Tombstone>| {
+            assert_eq!(tombstone.unwrap().age, age);
+            true
+        };
+        assert_eq!(table.sweep(stripe, counts_age, || true, keep), Some(0));
+    }
+}
+
+#[test]
 fn a_tombstone_has_the_age_that_it_had_when_the_sweep_began() {
     let (table, before) = (Table::default(), Instant::now());
     let (key, value) = (Key::new(b"key"), None);
@@ -164,7 +197,7 @@ fn a_tombstone_has_the_age_that_it_had_when_the_sweep_began() {
     table.look_up(key);
     let age_at = |began| {
         let mut age = None;
-        table.sweep(
+        table.retain(
             stripe_of(key),
             began,
             || true,
@@ -191,7 +224,7 @@ fn a_transfer_resumes_after_a_key_that_is_gone() {
     let next = page(&Cursor::default()).next.unwrap();
     let after = next.after.as_deref();
     assert_eq!(after, Some(keys[1].bytes), "in the order of points");
-    table.sweep(0, Instant::now(), || true, |key, _| key != keys[1]);
+    table.retain(0, Instant::now(), || true, |key, _| key != keys[1]);
     let rest = page(&next).entries;
     let rest: Vec<_> = rest.iter().map(|(key, _)| Key::new(key)).collect();
     assert_eq!(rest, keys[2..]);
@@ -266,7 +299,7 @@ fn primary_keys_are_counted_while_keys_come_and_go() {
     let four = placement(4);
     assert_eq!(counted(&four), expected(&four, &names));
     for number in 0..STRIPES {
-        table.sweep(number, Instant::now(), || true, |_, _| false);
+        table.retain(number, Instant::now(), || true, |_, _| false);
     }
     assert_eq!(counted(&four), 0);
     assert_eq!((table.keys(), table.bytes()), (0, 0));
@@ -336,7 +369,7 @@ fn a_table_agrees_with_a_map_after_any_changes() {
         if version % 4_000 == 0 {
             let keep = |key: Key<'_>| key.bytes.ends_with(b"2");
             for stripe in 0..STRIPES {
-                table.sweep(stripe, Instant::now(), || true, |key, _| keep(key));
+                table.retain(stripe, Instant::now(), || true, |key, _| keep(key));
             }
             model.retain(|name, held| !held.is_committed || keep(Key::new(name)));
         }
@@ -517,7 +550,7 @@ fn a_table_takes_no_more_than_its_estimate_and_shrinks_with_its_keys() {
     }
     assert_eq!(allocated(), full);
     for stripe in 0..STRIPES {
-        table.sweep(
+        table.retain(
             stripe,
             Instant::now(),
             || true,
@@ -555,7 +588,7 @@ fn a_table_stays_close_to_its_estimate_while_every_other_value_gives_way_to_larg
             with_crowded_key(*number, |key| table.apply(key, Entry { version, value }));
         }
         live = live.into_iter().skip(1).step_by(2).collect();
-        table.sweep(
+        table.retain(
             0,
             Instant::now(),
             || true,
@@ -570,7 +603,7 @@ fn a_few_scattered_keys_do_not_keep_the_memory_of_the_keys_that_are_gone() {
     for number in 0..100 * 256 {
         with_crowded_key(number, |key| table.apply(key, entry(1, "value")));
     }
-    table.sweep(0, Instant::now(), || true, |key, _| key.bytes[3] == 0);
+    table.retain(0, Instant::now(), || true, |key, _| key.bytes[3] == 0);
     let allocated = table.stripe(0).allocated();
     assert!(allocated < table.bytes() * 5 / 4, "{allocated} bytes");
     assert_eq!(sorted_entries(&table, Span::default(), 7).len(), 100);
@@ -580,6 +613,6 @@ fn a_few_scattered_keys_do_not_keep_the_memory_of_the_keys_that_are_gone() {
             Some(entry(1, "value"))
         );
     }
-    table.sweep(0, Instant::now(), || true, |_, _| false);
+    table.retain(0, Instant::now(), || true, |_, _| false);
     assert_eq!(table.stripe(0).allocated(), 0);
 }
