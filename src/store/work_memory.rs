@@ -1,7 +1,7 @@
 //! `WorkMemory`: the memory that a node allows for the requests of its clients, on both ports.
 //!
-//! It has three shares, because three kinds of work must not wait for each other. The calls that only nodes make, such
-//! as replication and gossip, are not charged.
+//! It has three shares, because three kinds of work must not wait for each other. Replication, rebalances and gossip
+//! are not charged.
 
 use std::sync::Arc;
 

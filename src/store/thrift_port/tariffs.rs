@@ -20,7 +20,7 @@ const PUT_WAIT: Duration = Duration::from_secs(60);
 /// A reply exists as a result and as an encoded message.
 const REPLY_COPIES: usize = 2;
 
-/// Returns the tariff of a method. The methods that only nodes call have none.
+/// Returns the tariff for the arguments of a method. Calls between nodes have none, except for forwarded writes.
 pub(super) fn of_method<'a>(memory: &'a WorkMemory, method: &str) -> Option<Tariff<'a>> {
     let mut tariff = ordinary(&memory.requests);
     match method {
