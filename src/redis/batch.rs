@@ -277,7 +277,7 @@ impl Batch {
         move |length| room.take(length, Use::Buffer).is_ok()
     }
 
-    /// Gives back all memory except that of the replies.
+    /// Gives back all memory that the replies do not keep.
     pub fn release(&self) {
         self.room.set(self.reply_bytes);
     }

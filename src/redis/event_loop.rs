@@ -280,11 +280,8 @@ impl EventLoop {
         };
         match handed {
             // Lent connections could keep their workers from a waiting job for ever.
-            Ok(()) => {
-                _ = self
-                    .is_crowded
-                    .fetch_or(self.workers.has_backlog(), Relaxed)
-            }
+            Ok(()) if self.workers.has_backlog() => self.is_crowded.store(true, Relaxed),
+            Ok(()) => (),
             Err(Job::Meet(mut served, _)) => {
                 let closing = Closing::new(CloseReason::NoThread, "no thread could be started");
                 served.connection.fail(&closing);

@@ -2,7 +2,7 @@
 //!
 //! A job should not wait for another job, which might be waiting for a failover. If no worker is idle, a new one
 //! therefore starts, up to a limit. Each pool has a limit of its own, because the workers of an event loop wait for
-//! those of the updater.
+//! the updater's workers.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
