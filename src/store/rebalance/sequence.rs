@@ -131,6 +131,8 @@ impl WriteSequence {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::thread;
+    use std::time::Duration;
 
     #[test]
     fn the_begun_writes_are_finished_only_when_the_first_is_committed_too() {
@@ -143,8 +145,6 @@ mod tests {
         assert_eq!(sequence.finish_begun(Instant::now()), Some(second + 1));
         assert!(sequence.successor(process).begin() > sequence.begin());
     }
-    use std::thread;
-    use std::time::Duration;
 
     use crate::base::location::Location;
 

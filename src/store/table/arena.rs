@@ -123,16 +123,12 @@ fn split(address: Address) -> (usize, usize) {
 mod tests {
     use super::super::chunk::MAX_LEN;
     use super::*;
+    use crate::base::rng::Rng;
 
     #[test]
     fn records_of_any_length_keep_their_content_and_waste_at_most_a_fifth() {
-        let mut state = 1_u64;
-        let mut below = |bound: usize| {
-            state = state
-                .wrapping_mul(6_364_136_223_846_793_005)
-                .wrapping_add(1);
-            (state >> 33) as usize % bound
-        };
+        let mut rng = Rng::new(1);
+        let mut below = |bound: usize| rng.below(bound);
         let (mut arena, mut model) = (Arena::default(), Vec::<(Address, Vec<u8>)>::new());
         for (count, max_len) in [
             (5_000, 40),

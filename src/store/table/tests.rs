@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use super::row::OVERHEAD;
 use super::*;
 use crate::base::location::Location;
+use crate::base::rng::Rng;
 use crate::protocol::placement::{Placement, ProcessId};
 use crate::protocol::scan::pages::PAGE;
 use crate::protocol::versions::Value;
@@ -334,13 +335,8 @@ fn a_table_agrees_with_a_map_after_any_changes() {
         _ => format!("{number:032x}").into_bytes(),
     };
     let (table, mut model) = (Table::default(), BTreeMap::new());
-    let mut state = 1_u64;
-    let mut below = |bound: usize| {
-        state = state
-            .wrapping_mul(6_364_136_223_846_793_005)
-            .wrapping_add(1);
-        (state >> 33) as usize % bound
-    };
+    let mut rng = Rng::new(1);
+    let mut below = |bound: usize| rng.below(bound);
     for version in 1..=15_000 {
         let name = name(below(4_000));
         let key = Key::new(&name);
