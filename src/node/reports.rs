@@ -28,6 +28,6 @@ impl Node {
     /// show a leaving node that it is [unheard](Node::is_unheard) and that its peers are alive. Does not block.
     pub(crate) fn report_call(&self, caller: &Location) {
         let membership = &mut self.shared.state.lock().membership;
-        membership.note_call(self.shared.now().monotonic, caller);
+        membership.note_service_call(self.shared.now().monotonic, caller);
     }
 }

@@ -53,9 +53,10 @@ impl Membership {
         }
     }
 
-    /// Records that `caller` has called this node at the monotonic time `now`.
-    pub(crate) fn note_call(&mut self, now: Duration, caller: &Location) {
-        if self.ring.contains(caller) {
+    /// Records that `caller` has called this node's service at the monotonic time `now`. That counts only after a
+    /// leave. Such calls use old connections, so if no node could open new ones, each would otherwise blame itself.
+    pub(crate) fn note_service_call(&mut self, now: Duration, caller: &Location) {
+        if self.leaving_since.is_some() && self.ring.contains(caller) {
             self.local_health.on_call(now);
         }
     }

@@ -37,7 +37,9 @@ impl Membership {
         }
         let result = self.merge_gossip(&request);
         self.record_contact(&request.sender, Some(request.digest));
-        self.note_call(self.now.monotonic, &request.sender);
+        if self.ring.contains(&request.sender) {
+            self.local_health.on_call(self.now.monotonic);
+        }
         let members = self.reply_records(&request, result.newer);
         Gossip {
             learned: result.learned,

@@ -293,16 +293,21 @@ fn a_faulty_node_that_is_told_to_leave_before_its_verdict_stalls_nobody() {
 
 #[test]
 fn a_leaving_node_that_cannot_call_out_declares_no_member_down() {
-    simulate_seeds(amount(4, 8), |seed| {
-        let mut trial = Trial::start(3, MODES[seed as usize % 2]);
-        trial.assert_recovery_from(|cluster, bad| {
-            // The members learn of the leave, and stop probing the node, before any of its calls has failed.
-            Defect::Network(NoOutgoing(Firewall::Drops)).inflict(cluster, bad);
-            cluster.interrupt(bad);
-        });
-        assert!(!hosts_that_logged("it is down").contains(&trial.bad));
-        assert!(trial.cluster.end(trial.bad).is_some());
-        trial.finish();
+    simulate_seeds(4, |seed| {
+        let (scene, [leaves, second, third]) = Scene::of(MODES[seed as usize % 2]);
+        Defect::Network(NoOutgoing(Firewall::Drops)).inflict(&scene, leaves);
+        // This write cannot be replicated, so it holds up the handoff.
+        scene.begin(&[leaves], |judge, client, key| judge.put(client, key));
+        sleep(ms(100));
+        scene.interrupt(leaves);
+        assert!(eventually(ms(5_000), || hosts_that_logged("it left").len() == 2));
+        // Members do not probe a node that has left, but they may still gossip with it by chance.
+        let no_gossip = Link::DelaysCalls("exchange", ms(1_000_000));
+        scene.spoil(&[second, third], &[leaves], no_gossip);
+        scene.wait_for_end(leaves);
+        assert!(!has_logged(leaves, "it is down"));
+        scene.heal();
+        scene.finish();
     });
 }
 
