@@ -919,6 +919,15 @@ service Store extends locator.Locator {
      * when `ChangedKeys.date` has reached its expiry time.
      */
     ChangedKeys wait_for_prefix(1: binary prefix, 2: binary cursor, 3: i32 timeout) throws (1: Refused refused),
+    /**
+     * Waits in the queue of a lock. Returns true when the key has no value and the caller is next. The
+     * caller must then take the lock with a conditional write, which can still fail. After false, call again.
+     *
+     * The queue is ordered by `waited`, the milliseconds since the caller began to wait for the lock. The
+     * timeout and the refusals are as in `wait_for_change`. Only nodes set `is_forwarded`.
+     */
+    bool wait_for_lock(1: binary key, 2: i64 waited, 3: i32 timeout, 4: bool is_forwarded)
+        throws (1: Refused refused),
 
     /* ---------- Part 2: methods for routing clients and status commands ---------- */
 

@@ -7165,6 +7165,15 @@ pub trait TStoreSyncClient : locator::TLocatorSyncClient {
   fn wait_for_prefix(&mut self, prefix: Vec<u8>, cursor: Vec<u8>, timeout: i32) -> thrift::Result<ChangedKeys> {
     Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method wait_for_prefix"))
   }
+  /// Waits in the queue of a lock. Returns true when the key has no value and the caller is next. The
+  /// caller must then take the lock with a conditional write, which can still fail. After false, call again.
+  /// 
+  /// The queue is ordered by `waited`, the milliseconds since the caller began to wait for the lock. The
+  /// timeout and the refusals are as in `wait_for_change`. Only nodes set `is_forwarded`.
+  #[allow(unused_variables)]
+  fn wait_for_lock(&mut self, key: Vec<u8>, waited: i64, timeout: i32, is_forwarded: bool) -> thrift::Result<bool> {
+    Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method wait_for_lock"))
+  }
   /// Returns the members of the cluster. A node that has not joined its cluster yet refuses the call.
   fn topology(&mut self) -> thrift::Result<Topology>;
   /// Returns the next page of the keys in `range` for which this node is the primary. The call is
@@ -7722,6 +7731,33 @@ impl <C: TThriftClient + TStoreSyncClientMarker + locator::TLocatorSyncClientMar
       }
       verify_expected_message_type(TMessageType::Reply, message_ident.message_type)?;
       let result = StoreWaitForPrefixResult::read_from_in_protocol(self.i_prot_mut())?;
+      self.i_prot_mut().read_message_end()?;
+      result.ok_or()
+    }
+  }
+  fn wait_for_lock(&mut self, key: Vec<u8>, waited: i64, timeout: i32, is_forwarded: bool) -> thrift::Result<bool> {
+    (
+      {
+        self.increment_sequence_number();
+        let message_ident = TMessageIdentifier::new("wait_for_lock", TMessageType::Call, self.sequence_number());
+        let call_args = StoreWaitForLockArgs { key, waited, timeout, is_forwarded };
+        self.o_prot_mut().write_message_begin(&message_ident)?;
+        call_args.write_to_out_protocol(self.o_prot_mut())?;
+        self.o_prot_mut().write_message_end()?;
+        self.o_prot_mut().flush()
+      }
+    )?;
+    {
+      let message_ident = self.i_prot_mut().read_message_begin()?;
+      verify_expected_sequence_number(self.sequence_number(), message_ident.sequence_number)?;
+      verify_expected_service_call("wait_for_lock", &message_ident.name)?;
+      if message_ident.message_type == TMessageType::Exception {
+        let remote_error = thrift::Error::read_application_error_from_in_protocol(self.i_prot_mut())?;
+        self.i_prot_mut().read_message_end()?;
+        return Err(thrift::Error::Application(remote_error))
+      }
+      verify_expected_message_type(TMessageType::Reply, message_ident.message_type)?;
+      let result = StoreWaitForLockResult::read_from_in_protocol(self.i_prot_mut())?;
       self.i_prot_mut().read_message_end()?;
       result.ok_or()
     }
@@ -8541,6 +8577,15 @@ pub trait StoreSyncHandler : locator::LocatorSyncHandler {
   fn handle_wait_for_prefix(&self, prefix: Vec<u8>, cursor: Vec<u8>, timeout: i32) -> thrift::Result<ChangedKeys> {
     Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method wait_for_prefix"))
   }
+  /// Waits in the queue of a lock. Returns true when the key has no value and the caller is next. The
+  /// caller must then take the lock with a conditional write, which can still fail. After false, call again.
+  /// 
+  /// The queue is ordered by `waited`, the milliseconds since the caller began to wait for the lock. The
+  /// timeout and the refusals are as in `wait_for_change`. Only nodes set `is_forwarded`.
+  #[allow(unused_variables)]
+  fn handle_wait_for_lock(&self, key: Vec<u8>, waited: i64, timeout: i32, is_forwarded: bool) -> thrift::Result<bool> {
+    Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method wait_for_lock"))
+  }
   /// Returns the members of the cluster. A node that has not joined its cluster yet refuses the call.
   fn handle_topology(&self) -> thrift::Result<Topology>;
   /// Returns the next page of the keys in `range` for which this node is the primary. The call is
@@ -8714,6 +8759,9 @@ impl <H: StoreSyncHandler> StoreSyncProcessor<H> {
   }
   fn process_wait_for_prefix(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     TStoreProcessFunctions::process_wait_for_prefix(&self.handler, incoming_sequence_number, i_prot, o_prot)
+  }
+  fn process_wait_for_lock(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    TStoreProcessFunctions::process_wait_for_lock(&self.handler, incoming_sequence_number, i_prot, o_prot)
   }
   fn process_topology(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     TStoreProcessFunctions::process_topology(&self.handler, incoming_sequence_number, i_prot, o_prot)
@@ -9753,6 +9801,66 @@ impl TStoreProcessFunctions {
               )
             };
             let message_ident = TMessageIdentifier::new("wait_for_prefix", TMessageType::Exception, incoming_sequence_number);
+            o_prot.write_message_begin(&message_ident)?;
+            thrift::Error::write_application_error_to_out_protocol(&ret_err, o_prot)?;
+            o_prot.write_message_end()?;
+            o_prot.flush()
+          },
+        }
+      },
+    }
+  }
+  pub fn process_wait_for_lock<H: StoreSyncHandler>(handler: &H, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let args = StoreWaitForLockArgs::read_from_in_protocol(i_prot)?;
+    match handler.handle_wait_for_lock(args.key, args.waited, args.timeout, args.is_forwarded) {
+      Ok(handler_return) => {
+        let message_ident = TMessageIdentifier::new("wait_for_lock", TMessageType::Reply, incoming_sequence_number);
+        o_prot.write_message_begin(&message_ident)?;
+        let ret = StoreWaitForLockResult { result_value: Some(handler_return), refused: None };
+        ret.write_to_out_protocol(o_prot)?;
+        o_prot.write_message_end()?;
+        o_prot.flush()
+      },
+      Err(e) => {
+        match e {
+          thrift::Error::User(usr_err) => {
+            if usr_err.downcast_ref::<Refused>().is_some() {
+              let err = usr_err.downcast::<Refused>().expect("downcast already checked");
+              let ret_err = StoreWaitForLockResult{ result_value: None, refused: Some(*err) };
+              let message_ident = TMessageIdentifier::new("wait_for_lock", TMessageType::Reply, incoming_sequence_number);
+              o_prot.write_message_begin(&message_ident)?;
+              ret_err.write_to_out_protocol(o_prot)?;
+              o_prot.write_message_end()?;
+              o_prot.flush()
+            } else {
+              let ret_err = {
+                ApplicationError::new(
+                  ApplicationErrorKind::Unknown,
+                  usr_err.to_string()
+                )
+              };
+              let message_ident = TMessageIdentifier::new("wait_for_lock", TMessageType::Exception, incoming_sequence_number);
+              o_prot.write_message_begin(&message_ident)?;
+              thrift::Error::write_application_error_to_out_protocol(&ret_err, o_prot)?;
+              o_prot.write_message_end()?;
+              o_prot.flush()
+            }
+          },
+          thrift::Error::Application(app_err) => {
+            let message_ident = TMessageIdentifier::new("wait_for_lock", TMessageType::Exception, incoming_sequence_number);
+            o_prot.write_message_begin(&message_ident)?;
+            thrift::Error::write_application_error_to_out_protocol(&app_err, o_prot)?;
+            o_prot.write_message_end()?;
+            o_prot.flush()
+          },
+          _ => {
+            let ret_err = {
+              ApplicationError::new(
+                ApplicationErrorKind::Unknown,
+                e.to_string()
+              )
+            };
+            let message_ident = TMessageIdentifier::new("wait_for_lock", TMessageType::Exception, incoming_sequence_number);
             o_prot.write_message_begin(&message_ident)?;
             thrift::Error::write_application_error_to_out_protocol(&ret_err, o_prot)?;
             o_prot.write_message_end()?;
@@ -11297,6 +11405,9 @@ impl <H: StoreSyncHandler> TProcessor for StoreSyncProcessor<H> {
       },
       "wait_for_prefix" => {
         self.process_wait_for_prefix(message_ident.sequence_number, i_prot, o_prot)
+      },
+      "wait_for_lock" => {
+        self.process_wait_for_lock(message_ident.sequence_number, i_prot, o_prot)
       },
       "topology" => {
         self.process_topology(message_ident.sequence_number, i_prot, o_prot)
@@ -13576,6 +13687,164 @@ impl StoreWaitForPrefixResult {
     if let Some(ref fld_var) = self.result_value {
       o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 0))?;
       fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.refused {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
+// StoreWaitForLockArgs
+//
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+struct StoreWaitForLockArgs {
+  key: Vec<u8>,
+  waited: i64,
+  timeout: i32,
+  is_forwarded: bool,
+}
+
+impl StoreWaitForLockArgs {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<StoreWaitForLockArgs> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<Vec<u8>> = None;
+    let mut f_2: Option<i64> = None;
+    let mut f_3: Option<i32> = None;
+    let mut f_4: Option<bool> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let val = i_prot.read_bytes()?;
+          f_1 = Some(val);
+        },
+        2 => {
+          let val = i_prot.read_i64()?;
+          f_2 = Some(val);
+        },
+        3 => {
+          let val = i_prot.read_i32()?;
+          f_3 = Some(val);
+        },
+        4 => {
+          let val = i_prot.read_bool()?;
+          f_4 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    verify_required_field_exists("StoreWaitForLockArgs.key", &f_1)?;
+    verify_required_field_exists("StoreWaitForLockArgs.waited", &f_2)?;
+    verify_required_field_exists("StoreWaitForLockArgs.timeout", &f_3)?;
+    verify_required_field_exists("StoreWaitForLockArgs.is_forwarded", &f_4)?;
+    let ret = StoreWaitForLockArgs {
+      key: f_1.expect("auto-generated code should have checked for presence of required fields"),
+      waited: f_2.expect("auto-generated code should have checked for presence of required fields"),
+      timeout: f_3.expect("auto-generated code should have checked for presence of required fields"),
+      is_forwarded: f_4.expect("auto-generated code should have checked for presence of required fields"),
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 1))?;
+    o_prot.write_bytes(&self.key)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 2))?;
+    o_prot.write_i64(self.waited)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I32, 3))?;
+    o_prot.write_i32(self.timeout)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 4))?;
+    o_prot.write_bool(self.is_forwarded)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
+// StoreWaitForLockResult
+//
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+struct StoreWaitForLockResult {
+  result_value: Option<bool>,
+  refused: Option<Refused>,
+}
+
+impl StoreWaitForLockResult {
+  fn ok_or(self) -> thrift::Result<bool> {
+    if self.refused.is_some() {
+      Err(thrift::Error::User(Box::new(self.refused.unwrap())))
+    } else if self.result_value.is_some() {
+      Ok(self.result_value.unwrap())
+    } else {
+      Err(
+        thrift::Error::Application(
+          ApplicationError::new(
+            ApplicationErrorKind::MissingResult,
+            "no result received for StoreWaitForLock"
+          )
+        )
+      )
+    }
+  }
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<StoreWaitForLockResult> {
+    i_prot.read_struct_begin()?;
+    let mut f_0: Option<bool> = None;
+    let mut f_1: Option<Refused> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        0 => {
+          let val = i_prot.read_bool()?;
+          f_0 = Some(val);
+        },
+        1 => {
+          let val = Refused::read_from_in_protocol(i_prot)?;
+          f_1 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = StoreWaitForLockResult {
+      result_value: f_0,
+      refused: f_1,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    if let Some(fld_var) = self.result_value {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 0))?;
+      o_prot.write_bool(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(ref fld_var) = self.refused {

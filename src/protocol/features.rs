@@ -31,6 +31,8 @@ pub enum Feature {
     Bus,
     /// Dropping tombstones early, evicting, and holding writes back for a replica that is making room.
     Reclaiming,
+    /// Queues for the waiters of a lock. Without this feature, all waiters watch the lock's key.
+    LockQueues,
 }
 
 impl Feature {
@@ -38,7 +40,11 @@ impl Feature {
     pub fn is_in(self, level: i32) -> bool {
         match self {
             Feature::Updates | Feature::Watches | Feature::Locks | Feature::KeyIndex => level >= 1,
-            Feature::Databases | Feature::Turns | Feature::Bus | Feature::Reclaiming => level >= 2,
+            Feature::Databases
+            | Feature::Turns
+            | Feature::Bus
+            | Feature::Reclaiming
+            | Feature::LockQueues => level >= 2,
         }
     }
 
@@ -48,6 +54,7 @@ impl Feature {
             Feature::Updates => "increments, touches and writes that keep the expiry",
             Feature::Watches => "watches",
             Feature::Locks => "locks",
+            Feature::LockQueues => "queues for locks",
             Feature::KeyIndex => "indexed listings",
             Feature::Databases => "databases other than 0",
             Feature::Turns => "turns",

@@ -29,6 +29,7 @@ use crate::base::error::message;
 use crate::base::refusal::StoreError;
 use crate::diststore::Refused;
 use crate::rpc::call_memory::{self, Tariff};
+use crate::rpc::caller;
 use crate::rpc::message::other_protocol::{self, MAX_METHOD_NAME};
 use crate::rpc::message::{Input, Output, protocols};
 use crate::rpc::responder::{DeferredReplies, Responder};
@@ -88,6 +89,7 @@ pub(super) struct Thrift {
 
 impl Protocol for Thrift {
     fn serve(&self, connection: &Connection, stream: Stream) -> Result<(), Closing> {
+        caller::set_connection(&stream.tcp);
         let state = &connection.server;
         let is_trusted = state.identity.is_some() || stream.is_local();
         let limits = &state.limits;

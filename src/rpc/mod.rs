@@ -19,13 +19,15 @@
 //! member (`tunnel`). With `watch`, a client can give up a blocked call before its timeout. `polled` is a
 //! stream that never blocks, for a port that serves many connections in one thread. On a host with few
 //! threads, new connections may have to wait in the `lobby`.
-//! `call_memory` makes large calls wait until the node has memory for them.
+//! `call_memory` makes large calls wait until the node has memory for them. `caller` tells a handler that its
+//! caller has left.
 //!
 //! [`discover`] finds peers on this host and behind a host name, and checks what they offer.
 
 #[doc(hidden)]
 pub mod batcher;
 pub(crate) mod call_memory;
+pub(crate) mod caller;
 pub mod dialer;
 pub mod discover;
 pub mod dispatch;

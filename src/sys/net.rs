@@ -77,7 +77,7 @@ pub fn wait_readable<'a>(
     let polled = streams.map(|stream| PollFd::new(stream.as_fd(), PollFlags::POLLIN));
     let mut polled: Vec<PollFd<'_>> = polled.collect();
     // Rounded up to a whole millisecond.
-    let timeout = PollTimeout::try_from(timeout.as_millis() + 1);
+    let timeout = PollTimeout::try_from(timeout.as_nanos().div_ceil(1_000_000));
     poll(&mut polled, timeout.unwrap_or(PollTimeout::MAX))?;
     Ok(polled.iter().map(|one| one.any() == Some(true)).collect())
 }

@@ -391,6 +391,7 @@ fn a_call_without_its_arguments_fails_and_harms_no_other_call() {
         "fetch_many",
         "wait_for_change",
         "wait_for_prefix",
+        "wait_for_lock",
         "wait_as_owner",
         "wait_for_commits",
         "count_keys",

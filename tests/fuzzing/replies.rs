@@ -134,6 +134,7 @@ impl Replies {
                 .wait_for_change(Vec::new(), 0, 0)
                 .map(from_read_result)
                 .map(drop),
+            "wait_for_lock" => client.wait_for_lock(Vec::new(), 0, 0, false).map(drop),
             "wait_as_owner" => client
                 .wait_as_owner(Vec::new(), 0, 0)
                 .map(from_read_result)

@@ -329,6 +329,7 @@ fn requests() -> Vec<Seed> {
         request("wait_for_prefix", |c| {
             c.wait_for_prefix(key(), vec![7; 16], 0)
         }),
+        request("wait_for_lock", |c| c.wait_for_lock(key(), 7, 0, false)),
         request("wait_as_owner", |c| c.wait_as_owner(key(), 7, 0)),
         request("wait_for_commits", |c| c.wait_for_commits(key(), 7, 7)),
         request("topology", |c| c.topology()),
@@ -654,6 +655,7 @@ fn replies() -> Vec<Seed> {
         records("update_many", &[sum()]),
         record("update_as_primary", &PrimaryReply::new(vec![sum()], 77)),
         record("wait_for_change", &ReadResult::new(value(), VERSION, None)),
+        reply("wait_for_lock", TType::Bool, &|o| o.write_bool(true)),
         record("wait_as_owner", &ReadResult::new(None, VERSION, None)),
         record("held_copy", &HeldCopy::new(VERSION, 5, true)),
         reply("confirm", TType::Bool, &|o| o.write_bool(true)),

@@ -5,18 +5,22 @@
 //! a write whose reply was lost.
 
 use std::mem;
+use std::sync::Arc;
 use std::time::Duration;
 
 use log::warn;
 
+use super::Lock;
+use super::wait::Wait;
 use crate::base::error::Error;
 use crate::base::refusal::RefusalKind;
 use crate::base::retry::jittered;
-use crate::client::{Conditional, RingClient};
+use crate::client::{Conditional, RingClient, Versioned};
+use crate::diststore::TStoreSyncClient;
+use crate::protocol::features::Feature;
 use crate::protocol::lock_holder::holder;
 use crate::protocol::placement::Key;
-use crate::protocol::types::MAX_WAIT;
-use crate::sys::{self, Instant, process, random_bits, thread};
+use crate::sys::{self, Instant, Mutex, random_bits, thread};
 
 /// How far the cluster time may jump ahead when another node becomes the primary, or corrects its clock.
 const CLOCK_MARGIN: Duration = Duration::from_millis(200);
@@ -27,14 +31,25 @@ pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// How often a step is repeated at once because the key's version has changed under it.
 const MAX_RACES: usize = 3;
 
-/// A version that no key has, so that a wait for a change of it returns at once.
-const NO_VERSION: i64 = -1;
+/// The pause before a deletion that has failed is repeated.
+const WITHDRAW_PAUSE: Duration = Duration::from_secs(1);
 
-pub(super) struct Claim {
+pub(crate) struct Claim {
     store: RingClient,
     name: Vec<u8>,
     value: Vec<u8>,
-    pub ttl: Duration,
+    pub(super) ttl: Duration,
+    /// The lock is held during a write that takes the key, so that a withdrawal cannot overtake that write.
+    progress: Mutex<Progress>,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Progress {
+    Unwritten,
+    /// The key may have this claim's value.
+    Written,
+    /// The claim must not take the key any more.
+    Cancelled,
 }
 
 /// The result of a write that has taken or renewed the lock.
@@ -49,47 +64,54 @@ pub(super) struct Grant {
 /// The result of one attempt to take the lock.
 enum Attempt {
     Taken(Grant),
-    /// Somebody else holds the lock, with this version.
-    Busy(i64),
+    /// Somebody else holds the lock or is next.
+    Busy,
     /// The lock was free, but another contender was faster or the write took too long.
     Missed,
+    Cancelled,
 }
 
 impl Claim {
-    pub fn new(store: RingClient, name: &[u8], ttl: Duration) -> Claim {
-        let (host, process, id) = (sys::host_name(), process::id(), random_bits() as u64);
-        Claim {
-            store,
+    /// Prepares to take the lock `name` in the name of `process`.
+    pub fn new(
+        store: &RingClient,
+        name: &[u8],
+        ttl: Duration,
+        process: u32,
+    ) -> Result<Arc<Claim>, Error> {
+        Lock::check_ttl(ttl).map_err(Error::Usage)?;
+        store.require(Feature::Locks)?;
+        Ok(Arc::new(Claim {
+            // With a client of its own, a renewal does not queue behind the application's writes.
+            store: store.sibling(),
             name: name.to_vec(),
-            value: holder(process, &host, id),
+            value: holder(process, &sys::host_name(), random_bits() as u64),
             ttl,
-        }
+            progress: Mutex::new(Progress::Unwritten),
+        }))
     }
 
-    pub fn name(&self) -> Key<'_> {
+    pub(super) fn name(&self) -> Key<'_> {
         Key::new(&self.name)
     }
 
     /// Takes the lock. Returns `None` if somebody else still holds it after `timeout`.
-    pub fn acquire(&self, timeout: Duration) -> Result<Option<Grant>, Error> {
-        let began = Instant::now();
-        let time_left = || timeout.saturating_sub(began.elapsed());
-        let (mut seen, mut late_misses, mut is_failing) = (NO_VERSION, 0, false);
+    pub(super) fn acquire(&self, timeout: Duration) -> Result<Option<Grant>, Error> {
+        let wait = Wait::begin(timeout);
+        let (mut seen, mut late_misses, mut is_failing) = (0, 0, false);
         loop {
-            let attempt = self.attempt(
-                mem::replace(&mut seen, NO_VERSION),
-                time_left().min(MAX_WAIT),
-            );
-            let is_late = time_left().is_zero();
+            let is_late = wait.is_over();
+            let attempt = self.attempt(&wait, &mut seen);
             let was_failing = mem::replace(&mut is_failing, attempt.is_err());
             match attempt {
                 Ok(Attempt::Taken(grant)) => return Ok(Some(grant)),
-                Ok(Attempt::Busy(_)) if is_late => return Ok(None),
-                Ok(Attempt::Busy(version)) => seen = version,
+                Ok(Attempt::Busy) if !is_late => (),
                 // A miss does not show that the lock is busy, so even a caller who cannot wait looks again.
-                Ok(Attempt::Missed) if late_misses == MAX_RACES => return Ok(None),
-                Ok(Attempt::Missed) => late_misses += usize::from(is_late),
-                Err(error) if is_late || is_final(&error) => return Err(error),
+                Ok(Attempt::Missed) if late_misses < MAX_RACES => {
+                    late_misses += usize::from(is_late)
+                }
+                Ok(Attempt::Busy | Attempt::Missed | Attempt::Cancelled) => return Ok(None),
+                Err(error) if wait.is_over() || is_final(&error) => return Err(error),
                 Err(error) => {
                     if !was_failing {
                         warn!("still trying to take the lock {}: {error}", self.name());
@@ -100,19 +122,43 @@ impl Claim {
         }
     }
 
-    /// Waits for up to `wait` until the key no longer has the version `seen`, and takes the lock if it is free.
-    fn attempt(&self, seen: i64, wait: Duration) -> Result<Attempt, Error> {
-        let state = self.store.wait_for_change(&self.name, seen, wait)?;
-        if state.value.is_some_and(|value| value != self.value) {
-            if state.expires_at.is_none() && state.version != seen {
-                let name = self.name();
-                warn!(
-                    "the key {name} has a value that never expires, so the lock is busy until it is deleted"
-                );
-            }
-            return Ok(Attempt::Busy(state.version));
+    /// Waits for a few seconds at most, and takes the lock if it is free. `seen` is the version that was read last.
+    fn attempt(&self, wait: &Wait, seen: &mut i64) -> Result<Attempt, Error> {
+        // The read uses the connection of the long poll, because each connection takes a thread of the node.
+        let read = self
+            .store
+            .long_poll(&self.name, |node| node.fetch(self.name.clone()));
+        let state = Versioned::from(read?);
+        let is_news = mem::replace(seen, state.version) != state.version;
+        if is_news && state.value.is_some() && state.expires_at.is_none() {
+            let name = self.name();
+            warn!(
+                "the key {name} has a value that never expires, so the lock is busy until it is deleted"
+            );
         }
-        let Some(grant) = self.write(state.version)? else {
+        if state.value.is_some_and(|value| value == self.value) {
+            self.take(state.version)
+        } else if wait.until_free(&self.store, &self.name, state.version)? {
+            self.take(0)
+        } else {
+            Ok(Attempt::Busy)
+        }
+    }
+
+    /// Takes the lock if its key has `version`.
+    fn take(&self, version: i64) -> Result<Attempt, Error> {
+        let mut progress = self.progress.lock();
+        if *progress == Progress::Cancelled {
+            return Ok(Attempt::Cancelled);
+        }
+        let written = self.write(version);
+        if written
+            .as_ref()
+            .map_or_else(Error::may_have_taken_effect, Option::is_some)
+        {
+            *progress = Progress::Written;
+        }
+        let Some(grant) = written? else {
             return Ok(Attempt::Missed);
         };
         // A write that has waited for a failover has used up much of its lease, or all of it.
@@ -128,7 +174,7 @@ impl Claim {
     }
 
     /// Renews the lock, which last had `version`. Returns `None` if the key no longer has this claim's value.
-    pub fn renew(
+    pub(super) fn renew(
         &self,
         mut version: i64,
         may_go_on: impl Fn() -> bool,
@@ -146,7 +192,7 @@ impl Claim {
     }
 
     /// Deletes the key, which last had `version`. Returns false if it no longer has this claim's value.
-    pub fn delete(&self, mut version: i64) -> Result<bool, Error> {
+    pub(super) fn delete(&self, mut version: i64) -> Result<bool, Error> {
         for _ in 0..MAX_RACES {
             if let Conditional::Written(_) = self.store.delete_if(&self.name, version)? {
                 break;
@@ -157,6 +203,31 @@ impl Claim {
             }
         }
         Ok(true)
+    }
+
+    /// Returns true if a write of this claim may have taken the key.
+    pub(super) fn is_written(&self) -> bool {
+        *self.progress.lock() == Progress::Written
+    }
+
+    /// Keeps another thread from taking the lock with this claim, and deletes the key if it already has.
+    pub fn cancel(&self) {
+        let before = mem::replace(&mut *self.progress.lock(), Progress::Cancelled);
+        if before == Progress::Written {
+            self.withdraw();
+        }
+    }
+
+    /// Deletes the key if it has this claim's value. Keeps trying until the key must have expired.
+    pub(super) fn withdraw(&self) {
+        let expiry = Instant::now() + self.ttl;
+        let delete = || {
+            self.own_version()?
+                .map_or(Ok(false), |own| self.delete(own))
+        };
+        while delete().is_err() && Instant::now() < expiry {
+            thread::sleep(jittered(WITHDRAW_PAUSE));
+        }
     }
 
     /// Writes this claim's value with a new expiry, if the key has `version`.

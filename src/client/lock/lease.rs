@@ -105,19 +105,20 @@ impl Lease {
             self.finish(Stage::Lost);
         }
         // Even after a loss the key may still have our value, which would keep the waiters waiting.
-        let was_own = claim.delete(grant.version).unwrap_or_else(|error| {
+        let was_own = claim.delete(grant.version).inspect_err(|error| {
             warn!(
-                "cannot release the lock {}, so it will expire: {error}",
+                "cannot release the lock {} now, so it may stay taken until it expires: {error}",
                 claim.name()
             );
-            true
         });
         if is_releasing {
-            self.finish(if was_own {
-                Stage::Released
-            } else {
-                Stage::Lost
+            self.finish(match was_own {
+                Ok(true) | Err(_) => Stage::Released,
+                Ok(false) => Stage::Lost,
             });
+        }
+        if was_own.is_err() {
+            claim.withdraw();
         }
     }
 

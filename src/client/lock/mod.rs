@@ -1,10 +1,11 @@
-//! Locks, which are built from conditional writes, expiry and watches. The nodes only know not to evict them.
+//! Locks, which are built from conditional writes, expiry and watches. The nodes only order the waiters of a
+//! lock, and know not to evict it.
 //!
 //! A lock is a key with an expiry, whose value names its holder. [`claim`] has the calls that take, renew and
 //! delete that key. [`lease`] tracks for how long the holder may rely on it, and runs the renewals. The Python
 //! package follows the same rules, so holders in both languages exclude each other.
 //!
-//! A contender watches the key until it has no value. It then writes its own value with a time to live, on the
+//! A contender [waits](wait) until the key has no value. It then writes its own value with a time to live, on the
 //! condition that the key still has none. The version of that write is the fencing token.
 //!
 //! A renewal writes the value again and a release deletes the key, both on the condition that the key has the
@@ -14,6 +15,7 @@
 
 mod claim;
 mod lease;
+mod wait;
 
 use std::fmt;
 use std::sync::Arc;
@@ -22,17 +24,16 @@ use std::time::Duration;
 
 use log::warn;
 
-use self::claim::Claim;
+pub(crate) use self::claim::Claim;
 use self::lease::Lease;
 use super::RingClient;
 use super::topology::Target;
 use crate::base::error::Error;
 use crate::diststore::TStoreSyncClient;
-use crate::protocol::features::Feature;
-use crate::sys::thread;
+use crate::sys::{process, thread};
 
 /// A lock that this process has taken with [`RingClient::lock`]. A background thread renews it, and dropping it
-/// releases it.
+/// releases it. If the process exits without dropping it, the lock expires. A forked child does not hold it.
 ///
 /// The lock is lost if it cannot be renewed in time, and a lost lock stays lost. Check
 /// [`is_held`](Lock::is_held) before each step of your work. A process can be paused right after that check, so
@@ -41,13 +42,15 @@ use crate::sys::thread;
 pub struct Lock {
     token: i64,
     lease: Arc<Lease>,
+    /// The process in which the thread runs.
+    process: u32,
 }
 
 impl RingClient {
     /// Takes the lock `name`, and waits for as long as somebody else holds it or the cluster is unavailable. If
     /// this process dies, the lock becomes free within `ttl`. [`Lock::DEFAULT_TTL`] suits most uses.
     ///
-    /// The lock is stored in the key `name`. It is not reentrant, and waiters get it in no particular order.
+    /// The lock is stored in the key `name`. It is not reentrant, and waiters get it roughly in order.
     /// Unless the cluster runs with `--on-split stop`, a network partition can give a lock two holders, and the
     /// first call on this client logs a warning about that.
     ///
@@ -64,7 +67,7 @@ impl RingClient {
     ///
     /// # Errors
     /// Fails if `ttl` is not between one second and one day, if the cluster has older or legacy nodes, or if a
-    /// node has no room for the key or for another watcher.
+    /// node has no room for the key.
     pub fn lock(&self, name: &[u8], ttl: Duration) -> Result<Lock, Error> {
         let lock = self.try_lock(name, ttl, Duration::MAX)?;
         Ok(lock.expect("a wait without a time limit ends only with the lock"))
@@ -82,28 +85,13 @@ impl RingClient {
         ttl: Duration,
         timeout: Duration,
     ) -> Result<Option<Lock>, Error> {
-        Lock::check_ttl(ttl).map_err(Error::Usage)?;
-        self.require(Feature::Locks)?;
+        let claim = Claim::new(self, name, ttl, process::id())?;
         self.warn_about_partitions(name);
-        // With a client of its own, a renewal does not queue behind the application's writes.
-        let claim = Claim::new(self.sibling(), name, ttl);
-        let Some(grant) = claim.acquire(timeout)? else {
-            return Ok(None);
-        };
-        let lease = Arc::new(Lease::new(grant.valid_until));
-        let kept = lease.clone();
-        let renewer = thread::Builder::new().name("lock".into());
-        renewer
-            .spawn(move || kept.keep(&claim, grant))
-            .map_err(Error::Io)?;
-        Ok(Some(Lock {
-            token: grant.version,
-            lease,
-        }))
+        Lock::take(claim, timeout)
     }
 
     /// Logs a warning if the cluster serves on both sides of a partition. Does nothing once a node has answered.
-    fn warn_about_partitions(&self, name: &[u8]) {
+    pub(crate) fn warn_about_partitions(&self, name: &[u8]) {
         if self.knows_split_mode.load(Relaxed) {
             return;
         }
@@ -113,6 +101,8 @@ impl RingClient {
         let stats = self
             .router
             .call(Target::Proxy(&node), |node| node.stats(false));
+        // Otherwise each of thousands of waiting commands would keep one more thread of that node.
+        self.router.proxies.close_idle(&node);
         if let Some(stops) = stats.ok().and_then(|stats| stats.stops_on_split)
             && !self.knows_split_mode.swap(true, Relaxed)
             && !stops
@@ -129,6 +119,30 @@ impl Lock {
     /// A time to live with which a lock outlasts the failure of a node.
     pub const DEFAULT_TTL: Duration = Duration::from_secs(30);
 
+    /// Takes the lock of `claim` and starts to renew it. Returns `None` if it is still busy after `timeout`.
+    pub(crate) fn take(claim: Arc<Claim>, timeout: Duration) -> Result<Option<Lock>, Error> {
+        let background = thread::Builder::new().name("lock".into());
+        let acquired = claim.acquire(timeout);
+        let Ok(Some(grant)) = acquired else {
+            // A write that has failed or was too slow may have taken the key. Without a thread, the key expires.
+            if claim.is_written() {
+                let _ = background.spawn(move || claim.withdraw());
+            }
+            return acquired.map(|_| None);
+        };
+        let lease = Arc::new(Lease::new(grant.valid_until));
+        let (kept, renewed) = (lease.clone(), claim.clone());
+        if let Err(error) = background.spawn(move || kept.keep(&renewed, grant)) {
+            let _ = claim.delete(grant.version);
+            return Err(Error::Io(error));
+        }
+        Ok(Some(Lock {
+            token: grant.version,
+            lease,
+            process: process::id(),
+        }))
+    }
+
     /// Returns the fencing token, which is larger than the token of every earlier holder of this lock. A resource
     /// can shut out a former holder by refusing any token below the largest that it has seen.
     pub fn token(&self) -> i64 {
@@ -143,20 +157,25 @@ impl Lock {
     /// Returns how long this process would still hold the lock if every further renewal failed. It is zero once
     /// the lock is lost.
     pub fn time_left(&self) -> Duration {
-        self.lease.time_left()
+        self.lease().map_or(Duration::ZERO, Lease::time_left)
     }
 
     /// Blocks until the lock is lost, or until `timeout` has passed. Returns true if the lock is lost.
     pub fn wait_until_lost(&self, timeout: Duration) -> bool {
-        !self.lease.outlasts(timeout)
+        !self.lease().is_some_and(|lease| lease.outlasts(timeout))
     }
 
     /// Releases the lock, as dropping it does. Returns true if it was held until now, and false if it was lost.
     ///
     /// If the cluster cannot be reached, this call blocks for no longer than [`time_left`](Lock::time_left), and
-    /// the lock expires by itself.
+    /// the background thread keeps trying until the lock expires.
     pub fn release(self) -> bool {
-        self.lease.release()
+        self.lease().is_some_and(Lease::release)
+    }
+
+    /// Returns the lease, except in a forked child, where no thread keeps it.
+    fn lease(&self) -> Option<&Lease> {
+        (self.process == process::id()).then_some(&self.lease)
     }
 
     /// Checks that a lock can have this time to live.
@@ -172,7 +191,9 @@ impl Lock {
 
 impl Drop for Lock {
     fn drop(&mut self) {
-        self.lease.release();
+        if let Some(lease) = self.lease() {
+            lease.release();
+        }
     }
 }
 

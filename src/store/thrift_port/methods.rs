@@ -208,6 +208,18 @@ impl StoreSyncHandler for StoreHandler {
         Ok(self.watches.wait_for_prefix(&prefix, &cursor, timeout)?)
     }
 
+    fn handle_wait_for_lock(
+        &self,
+        key: Vec<u8>,
+        waited: i64,
+        timeout: i32,
+        is_forwarded: bool,
+    ) -> thrift::Result<bool> {
+        Ok(self
+            .watches
+            .wait_for_lock(&key, waited, timeout, is_forwarded)?)
+    }
+
     fn handle_topology(&self) -> thrift::Result<wire::Topology> {
         self.guard.check_serving()?;
         let routing = self.view.routing();

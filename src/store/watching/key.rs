@@ -1,4 +1,4 @@
-//! `KeyWaits`: waits for a change of one key.
+//! `KeyWaits`: waits for a change of one key, or for a lock to become free.
 //!
 //! The wait takes place at the replica that serves the key's reads, because every write reaches that replica
 //! before it is acknowledged. The replica reads the key after each hint, and when the value is due to expire. It
@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::admission::Admission;
+use super::lock_queue::LockQueues;
 use crate::base::refusal::{RefusalKind, StoreError};
 use crate::base::retry::jittered;
 use crate::diststore::TStoreSyncClient;
@@ -16,6 +17,7 @@ use crate::protocol::placement::{Key, ProcessId};
 use crate::protocol::types::{Client, MAX_WAIT, in_millis, wait_millis};
 use crate::protocol::versions::Entry;
 use crate::protocol::wire::from_read_result;
+use crate::rpc::caller;
 use crate::store::client_reads::fetch::Fetcher;
 use crate::store::cluster::peers::Peers;
 use crate::store::cluster::view::View;
@@ -42,6 +44,7 @@ pub(super) struct KeyWaits {
     guard: Arc<PartitionGuard>,
     fetcher: Arc<Fetcher>,
     admission: Arc<Admission>,
+    queues: LockQueues,
 }
 
 impl KeyWaits {
@@ -60,23 +63,57 @@ impl KeyWaits {
             guard: guard.clone(),
             fetcher: fetcher.clone(),
             admission: admission.clone(),
+            queues: LockQueues::new(),
         }
     }
 
-    /// Waits at the replica that serves the reads of `key`, and follows a failover of that replica.
+    /// Reads `key` once its version differs from `version`.
     pub fn wait(
         &self,
         key: &[u8],
         version: i64,
         until: Instant,
     ) -> Result<Option<Entry>, StoreError> {
+        self.at_replica(
+            key,
+            || self.wait_here(key, version, until),
+            |node| {
+                node.wait_as_owner(key.to_vec(), version, millis_until(until))
+                    .map(from_read_result)
+            },
+        )
+    }
+
+    /// Returns true once the lock `key` is free and the caller is next.
+    pub fn wait_for_lock(
+        &self,
+        key: &[u8],
+        waited: i64,
+        until: Instant,
+    ) -> Result<bool, StoreError> {
+        let began = Instant::now();
+        let waited = || waited.saturating_add(began.elapsed().as_millis() as i64);
+        self.at_replica(
+            key,
+            || self.wait_for_lock_here(key, waited(), until),
+            |node| node.wait_for_lock(key.to_vec(), waited(), millis_until(until), true),
+        )
+    }
+
+    /// Waits at the replica that serves the reads of `key`, and follows a failover of that replica.
+    fn at_replica<T>(
+        &self,
+        key: &[u8],
+        here: impl Fn() -> Result<T, StoreError>,
+        there: impl Fn(&mut Client) -> thrift::Result<T>,
+    ) -> Result<T, StoreError> {
         let give_up_at = Instant::now() + MAX_WAIT;
         loop {
             self.admission.check_open()?;
             let changes = self.view.changes();
             let attempt = match self.view.read_route(Key::new(key)) {
-                ReadRoute::Remote(_, replica) => self.forward(&replica, key, version, until),
-                ReadRoute::Local | ReadRoute::Unavailable => self.wait_here(key, version, until),
+                ReadRoute::Remote(_, replica) => self.forward(&replica, &there),
+                ReadRoute::Local | ReadRoute::Unavailable => here(),
             };
             match attempt {
                 Err(e) if e.kind() == RefusalKind::Unavailable && Instant::now() < give_up_at => (),
@@ -95,13 +132,9 @@ impl KeyWaits {
         version: i64,
         until: Instant,
     ) -> Result<Option<Entry>, StoreError> {
-        let is_local = || self.view.read_route(Key::new(key)) == ReadRoute::Local;
         // The subscription begins before the first read, so that a write in between leaves a hint.
         let mut hints = self.storage.hints.subscribe(key);
-        if !is_local() {
-            let reason = "no replica of the key answered in time";
-            return Err(RefusalKind::Unavailable.because(reason));
-        }
+        self.check_local(key)?;
         loop {
             self.admission.check_open()?;
             let entry = self.fetcher.fetch_for_watcher(key)?;
@@ -113,10 +146,51 @@ impl KeyWaits {
             let is_short = entry.as_ref().map_or(0, Entry::value_len) <= MAX_KEPT;
             let kept = is_short.then_some(entry);
             hints.wait(expiry.map_or(until, |expiry| expiry.min(until)));
-            if !is_local() {
+            if !self.is_local(key) {
                 return kept.map_or_else(|| self.fetcher.fetch_for_watcher(key), Ok);
             }
         }
+    }
+
+    /// Waits for a lock on this node, on the same terms as [`wait_here`](KeyWaits::wait_here).
+    pub fn wait_for_lock_here(
+        &self,
+        key: &[u8],
+        waited: i64,
+        until: Instant,
+    ) -> Result<bool, StoreError> {
+        let mut hints = self.storage.hints.subscribe(key);
+        self.check_local(key)?;
+        let place = self.queues.join(key, waited);
+        // An interruption reaches only the first waiter. Each waiter that leaves then wakes the next.
+        while place.wait_until_first(until) && self.is_local(key) {
+            self.admission.check_open()?;
+            let look_again_at = match self.fetcher.fetch_for_watcher(key)? {
+                Some(held) if !held.is_tombstone() => self.expiry_of(Some(&held)).unwrap_or(until),
+                // The others need not wait for the write of a caller that was killed or cancelled.
+                _ if caller::may_have_left() => return Ok(true),
+                free => match place.take_offer(free.map(|tombstone| tombstone.version)) {
+                    Ok(()) => return Ok(true),
+                    Err(offered_until) => offered_until,
+                },
+            };
+            if Instant::now() >= until {
+                break;
+            }
+            hints.wait(look_again_at.min(until));
+        }
+        Ok(false)
+    }
+
+    fn is_local(&self, key: &[u8]) -> bool {
+        self.view.read_route(Key::new(key)) == ReadRoute::Local
+    }
+
+    fn check_local(&self, key: &[u8]) -> Result<(), StoreError> {
+        if self.is_local(key) {
+            return Ok(());
+        }
+        Err(RefusalKind::Unavailable.because("no replica of the key answered in time"))
     }
 
     /// Returns when the value of `entry` should be read again because it has expired.
@@ -128,20 +202,14 @@ impl KeyWaits {
         in_millis(left.max(EXPIRY_RETRY_MS))
     }
 
-    fn forward(
+    fn forward<T>(
         &self,
         replica: &ProcessId,
-        key: &[u8],
-        version: i64,
-        until: Instant,
-    ) -> Result<Option<Entry>, StoreError> {
+        wait: impl Fn(&mut Client) -> thrift::Result<T>,
+    ) -> Result<T, StoreError> {
         let _permit = self.admission.admit_forwarding(&replica.location)?;
-        let wait = |node: &mut Client| {
-            let time_left = until.saturating_duration_since(Instant::now());
-            node.wait_as_owner(key.to_vec(), version, wait_millis(time_left))
-        };
         let reply = self.admission.long_polls.call(&replica.location, wait);
-        reply.map(from_read_result).map_err(|error| {
+        reply.map_err(|error| {
             if error.is_unknown_method() {
                 return Feature::Watches.refusal_by_cluster();
             }
@@ -161,4 +229,8 @@ fn visible_version(entry: Option<&Entry>) -> i64 {
         Some(entry) if !entry.is_tombstone() => entry.version,
         _ => 0,
     }
+}
+
+fn millis_until(deadline: Instant) -> i32 {
+    wait_millis(deadline.saturating_duration_since(Instant::now()))
 }

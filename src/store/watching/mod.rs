@@ -5,6 +5,7 @@
 //! the replication protocol.
 //!
 //! - `key` waits for one key at the replica that serves its reads. Other nodes forward the call there.
+//! - `lock_queue` orders the waiters of a lock at that replica, so that only the first one watches the key.
 //! - `prefix` answers the watchers of a prefix from a `feed`, which follows the commits of all members. A client
 //!   therefore needs one connection and no thread for a watch, and it need not be able to reach every member.
 //! - `admission` limits the watchers, and holds the connections for long polls between nodes.
@@ -15,6 +16,7 @@
 mod admission;
 mod feed;
 mod key;
+mod lock_queue;
 mod monitor;
 mod prefix;
 
@@ -93,6 +95,22 @@ impl Watches {
     ) -> Result<Option<Entry>, StoreError> {
         let _permit = self.admit(key)?;
         self.keys.wait_here(key, version, deadline_after(timeout)?)
+    }
+
+    /// Returns true once the lock `key` is free and the caller, who has `waited` for so many milliseconds, is next.
+    pub fn wait_for_lock(
+        &self,
+        key: &[u8],
+        waited: i64,
+        timeout: i32,
+        is_forwarded: bool,
+    ) -> Result<bool, StoreError> {
+        self.view.require(Feature::LockQueues)?;
+        let (_permit, until) = (self.admit(key)?, deadline_after(timeout)?);
+        if is_forwarded {
+            return self.keys.wait_for_lock_here(key, waited, until);
+        }
+        self.keys.wait_for_lock(key, waited, until)
     }
 
     /// Returns the keys with `prefix` that may have changed anywhere in the cluster since `cursor`.

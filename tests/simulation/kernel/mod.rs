@@ -116,6 +116,15 @@ pub fn reset_connections(process: ProcessId) {
     with_network(|network, scheduler| network.reset_all(scheduler, process));
 }
 
+/// Silently drops the packets of the present connections of a process, as a NAT does that has lost its table.
+pub fn forget_connections(process: ProcessId) {
+    with_network(|network, _| {
+        for socket in &mut network.sockets {
+            socket.is_forgotten |= socket.process == process;
+        }
+    });
+}
+
 /// SIGSTOP.
 pub fn stop(process: ProcessId) {
     state().scheduler.processes[process].is_stopped = true;

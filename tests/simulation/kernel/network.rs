@@ -70,6 +70,8 @@ pub struct Socket {
     pub read_timeout: Duration,
     pub write_timeout: Duration,
     pub resets_on_close: bool,
+    /// True if a firewall drops all packets of the connection.
+    pub is_forgotten: bool,
     /// The address of the event queue that hears of changes, and the token of this socket.
     pub reports_to: Option<(usize, usize)>,
     /// Connections that wait at a listener.
@@ -168,6 +170,9 @@ impl Network {
     /// Returns what happens to the next packet that a socket has sent.
     fn link_for_packet(&self, id: SocketId) -> Option<Link> {
         let ((from, to), socket) = (self.hosts(id), &self.sockets[id]);
+        if socket.is_forgotten || self.sockets[socket.peer].is_forgotten {
+            return Some(Link::Drops);
+        }
         let size = match socket.sent.front() {
             Some(Packet::Bytes(bytes)) => bytes.len(),
             _ => 0,

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use thrifty_p2p::client::{Lock, RingClient};
+use thrifty_p2p::parallel::parallel_map;
 
 use crate::cluster::{Cluster, client, location};
 use crate::kernel::{
@@ -72,6 +73,15 @@ impl Contest {
         });
     }
 
+    /// Lets an outage last until every call has failed, and checks that the key is deleted soon after its end.
+    fn frees_the_lock_when_healed(&self) {
+        let is_free = || client(1).get(LOCK).unwrap().is_none();
+        sleep(ms(40_000));
+        assert!(!is_free());
+        self.cluster.heal();
+        assert!(eventually(ms(10_000), is_free));
+    }
+
     /// Waits for the contenders to exit, lets the judge check them, and returns their holdings.
     fn finish<const N: usize>(&self) -> [Holding; N] {
         let have_exited = || Arc::strong_count(&self.lockers) == 1;
@@ -101,7 +111,7 @@ fn a_waiter_for_a_lock_does_not_poll() {
         contest.start_holder(ms(600_000), ms(5_000), true);
         contest.start_waiter();
         sleep(ms(1_000));
-        for method in ["wait_for_change", "write_as_primary", "fetch_many"] {
+        for method in ["wait_for_lock", "write_as_primary", "fetch"] {
             assert_eq!(wait_for_call(method, ms(1_000)), None, "{method}");
         }
         contest.finish::<2>();
@@ -234,5 +244,86 @@ fn a_holder_whose_machine_has_slept_knows_at_once_that_its_lock_is_lost() {
         kernel::resume(holder);
         assert!(eventually(ms(300), || kernel::status(holder).is_some()));
         contest.finish::<2>();
+    });
+}
+
+#[test]
+fn a_lock_is_renewed_and_released_although_its_connections_fail_unnoticed() {
+    simulate(3, || {
+        let contest = Contest::new();
+        let lockers = contest.lockers.clone();
+        let holder = kernel::start(HOLDER, move || {
+            // A busy application has many idle connections.
+            let store = RingClient::connect(&location(1)).unwrap();
+            let keys = Vec::from_iter((0..30).map(|number| [number]));
+            parallel_map(&[(); 10], 10, |_| store.get_many(&keys).unwrap());
+            let lock = store.lock(LOCK, Lock::DEFAULT_TTL).unwrap();
+            while now() < ms(60_000) {
+                // `storelock` would stop its command at five seconds.
+                assert!(lock.time_left() > ms(12_000), "{lock:?}");
+                sleep(ms(100));
+            }
+            assert!(lockers.hold(lock, ms(1_000)));
+        });
+        sleep(ms(2_000) + up_to(10_000));
+        kernel::forget_connections(holder);
+        contest.start_waiter();
+        sleep(ms(60_900) - now());
+        kernel::forget_connections(holder);
+        let [first, second] = contest.finish();
+        assert!(
+            second.from - first.until < ms(10_000),
+            "{first:?} {second:?}"
+        );
+    });
+}
+
+#[test]
+fn a_lock_that_is_released_during_an_outage_becomes_free_after_the_outage() {
+    simulate(2, || {
+        let contest = Contest::new();
+        contest.contend(HOLDER, FOREVER, |_, lock| {
+            sleep(ms(2_000));
+            assert!(lock.release());
+            sleep(FOREVER);
+        });
+        sleep(ms(1_500));
+        contest.cluster.spoil(&[HOLDER], &NODES, Link::Rejects);
+        contest.frees_the_lock_when_healed();
+    });
+}
+
+#[test]
+fn a_contender_that_has_given_up_deletes_what_it_may_have_written() {
+    simulate(2, || {
+        let contest = Contest::new();
+        kernel::start(HOLDER, || {
+            let store = RingClient::connect(&location(1)).unwrap();
+            store.try_lock(LOCK, FOREVER, Duration::ZERO).unwrap_err();
+            sleep(FOREVER);
+        });
+        wait_for_call("replicate", ms(5_000)).unwrap();
+        contest.cluster.spoil(&NODES, &[HOLDER], Link::Drops);
+        contest.frees_the_lock_when_healed();
+    });
+}
+
+#[test]
+fn a_forked_child_neither_holds_nor_releases_the_lock() {
+    simulate(1, || {
+        let contest = Contest::new();
+        let lockers = contest.lockers.clone();
+        kernel::start(HOLDER, move || {
+            let lock = RingClient::connect(&location(1))
+                .unwrap()
+                .lock(LOCK, FOREVER)
+                .unwrap();
+            kernel::fork(move || {
+                assert!(!lock.is_held() && lock.wait_until_lost(FOREVER));
+                assert!(!lockers.hold(lock, FOREVER));
+            });
+        });
+        contest.finish::<0>();
+        assert!(client(1).get(LOCK).unwrap().is_some());
     });
 }

@@ -22,6 +22,7 @@ mod identity;
 mod leases;
 mod leavers;
 mod limits;
+mod lock_queues;
 mod locks;
 mod mixed;
 mod moves;

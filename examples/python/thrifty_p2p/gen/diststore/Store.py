@@ -225,6 +225,23 @@ class Iface(thrifty_p2p.gen.locator.Locator.Iface):
         """
         pass
 
+    def wait_for_lock(self, key, waited, timeout, is_forwarded):
+        """
+        Waits in the queue of a lock. Returns true when the key has no value and the caller is next. The
+        caller must then take the lock with a conditional write, which can still fail. After false, call again.
+
+        The queue is ordered by `waited`, the milliseconds since the caller began to wait for the lock. The
+        timeout and the refusals are as in `wait_for_change`. Only nodes set `is_forwarded`.
+
+        Parameters:
+         - key
+         - waited
+         - timeout
+         - is_forwarded
+
+        """
+        pass
+
     def topology(self):
         """
         Returns the members of the cluster. A node that has not joined its cluster yet refuses the call.
@@ -1162,6 +1179,52 @@ class Client(thrifty_p2p.gen.locator.Locator.Client, Iface):
         if result.refused is not None:
             raise result.refused
         raise TApplicationException(TApplicationException.MISSING_RESULT, "wait_for_prefix failed: unknown result")
+
+    def wait_for_lock(self, key, waited, timeout, is_forwarded):
+        """
+        Waits in the queue of a lock. Returns true when the key has no value and the caller is next. The
+        caller must then take the lock with a conditional write, which can still fail. After false, call again.
+
+        The queue is ordered by `waited`, the milliseconds since the caller began to wait for the lock. The
+        timeout and the refusals are as in `wait_for_change`. Only nodes set `is_forwarded`.
+
+        Parameters:
+         - key
+         - waited
+         - timeout
+         - is_forwarded
+
+        """
+        self.send_wait_for_lock(key, waited, timeout, is_forwarded)
+        return self.recv_wait_for_lock()
+
+    def send_wait_for_lock(self, key, waited, timeout, is_forwarded):
+        self._oprot.writeMessageBegin('wait_for_lock', TMessageType.CALL, self._seqid)
+        args = wait_for_lock_args()
+        args.key = key
+        args.waited = waited
+        args.timeout = timeout
+        args.is_forwarded = is_forwarded
+        args.write(self._oprot)
+        self._oprot.writeMessageEnd()
+        self._oprot.trans.flush()
+
+    def recv_wait_for_lock(self):
+        iprot = self._iprot
+        (fname, mtype, rseqid) = iprot.readMessageBegin()
+        if mtype == TMessageType.EXCEPTION:
+            x = TApplicationException()
+            x.read(iprot)
+            iprot.readMessageEnd()
+            raise x
+        result = wait_for_lock_result()
+        result.read(iprot)
+        iprot.readMessageEnd()
+        if result.success is not None:
+            return result.success
+        if result.refused is not None:
+            raise result.refused
+        raise TApplicationException(TApplicationException.MISSING_RESULT, "wait_for_lock failed: unknown result")
 
     def topology(self):
         """
@@ -2216,6 +2279,7 @@ class Processor(thrifty_p2p.gen.locator.Locator.Processor, Iface, TProcessor):
         self._processMap["list_keys"] = Processor.process_list_keys
         self._processMap["wait_for_change"] = Processor.process_wait_for_change
         self._processMap["wait_for_prefix"] = Processor.process_wait_for_prefix
+        self._processMap["wait_for_lock"] = Processor.process_wait_for_lock
         self._processMap["topology"] = Processor.process_topology
         self._processMap["scan"] = Processor.process_scan
         self._processMap["scan_sorted"] = Processor.process_scan_sorted
@@ -2659,6 +2723,32 @@ class Processor(thrifty_p2p.gen.locator.Locator.Processor, Iface, TProcessor):
             msg_type = TMessageType.EXCEPTION
             result = TApplicationException(TApplicationException.INTERNAL_ERROR, 'Internal error')
         oprot.writeMessageBegin("wait_for_prefix", msg_type, seqid)
+        result.write(oprot)
+        oprot.writeMessageEnd()
+        oprot.trans.flush()
+
+    def process_wait_for_lock(self, seqid, iprot, oprot):
+        args = wait_for_lock_args()
+        args.read(iprot)
+        iprot.readMessageEnd()
+        result = wait_for_lock_result()
+        try:
+            result.success = self._handler.wait_for_lock(args.key, args.waited, args.timeout, args.is_forwarded)
+            msg_type = TMessageType.REPLY
+        except TTransport.TTransportException:
+            raise
+        except Refused as refused:
+            msg_type = TMessageType.REPLY
+            result.refused = refused
+        except TApplicationException as ex:
+            logging.exception('TApplication exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = ex
+        except Exception:
+            logging.exception('Unexpected exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = TApplicationException(TApplicationException.INTERNAL_ERROR, 'Internal error')
+        oprot.writeMessageBegin("wait_for_lock", msg_type, seqid)
         result.write(oprot)
         oprot.writeMessageEnd()
         oprot.trans.flush()
@@ -4098,6 +4188,63 @@ class wait_for_prefix_result(TBase):
 all_structs.append(wait_for_prefix_result)
 wait_for_prefix_result.thrift_spec = (
     (0, TType.STRUCT, 'success', [ChangedKeys, None], None, ),  # 0
+    (1, TType.STRUCT, 'refused', [Refused, None], None, ),  # 1
+)
+
+
+class wait_for_lock_args(TBase):
+    """
+    Attributes:
+     - key
+     - waited
+     - timeout
+     - is_forwarded
+
+    """
+
+    __slots__ = (
+        'key',
+        'waited',
+        'timeout',
+        'is_forwarded',
+    )
+
+
+    def __init__(self, key=None, waited=None, timeout=None, is_forwarded=None,):
+        self.key = key
+        self.waited = waited
+        self.timeout = timeout
+        self.is_forwarded = is_forwarded
+all_structs.append(wait_for_lock_args)
+wait_for_lock_args.thrift_spec = (
+    None,  # 0
+    (1, TType.STRING, 'key', 'BINARY', None, ),  # 1
+    (2, TType.I64, 'waited', None, None, ),  # 2
+    (3, TType.I32, 'timeout', None, None, ),  # 3
+    (4, TType.BOOL, 'is_forwarded', None, None, ),  # 4
+)
+
+
+class wait_for_lock_result(TBase):
+    """
+    Attributes:
+     - success
+     - refused
+
+    """
+
+    __slots__ = (
+        'success',
+        'refused',
+    )
+
+
+    def __init__(self, success=None, refused=None,):
+        self.success = success
+        self.refused = refused
+all_structs.append(wait_for_lock_result)
+wait_for_lock_result.thrift_spec = (
+    (0, TType.BOOL, 'success', None, None, ),  # 0
     (1, TType.STRUCT, 'refused', [Refused, None], None, ),  # 1
 )
 

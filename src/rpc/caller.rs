@@ -1,0 +1,29 @@
+//! Lets a handler find out whether its caller still waits for the reply.
+//!
+//! Generated code passes nothing but the arguments to a handler, so the connection is kept with its thread.
+
+use std::cell::RefCell;
+use std::iter;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use crate::sys::{TcpStream, wait_readable};
+
+thread_local! {
+    static CONNECTION: RefCell<Weak<TcpStream>> = const { RefCell::new(Weak::new()) };
+}
+
+/// Records the connection that this thread serves.
+pub(super) fn set_connection(connection: &Arc<TcpStream>) {
+    CONNECTION.set(Arc::downgrade(connection));
+}
+
+/// Returns true if the caller has closed its connection or sent more bytes, which with TLS may announce the close.
+pub(crate) fn may_have_left() -> bool {
+    CONNECTION
+        .with_borrow(Weak::upgrade)
+        .is_some_and(|connection| {
+            wait_readable(iter::once(&*connection), Duration::ZERO)
+                .is_ok_and(|readable| readable[0])
+        })
+}
