@@ -438,6 +438,12 @@ impl Router {
     /// this blocks to ask another node whether the router must relay.
     pub fn mark_failed(&self, node: &Location, error: &Error) {
         debug!("avoiding {node} for a while: {error}");
+        // A firewall may have forgotten all connections, and each of them would cost another timeout.
+        if matches!(error, Error::Timeout(..)) {
+            self.primaries.close_all_idle();
+            self.proxies.close_all_idle();
+            self.long_polls.close_all_idle();
+        }
         let (failed, topology) = (self.failed(), self.known().topology.clone());
         self.known().mark_failed(node, Instant::now());
         let contact = topology.contact();

@@ -187,6 +187,13 @@ impl<C> Pool<C> {
         }
     }
 
+    /// Closes the idle connections to all locations.
+    pub(crate) fn close_all_idle(&self) {
+        for connections in self.connections.lock().values_mut() {
+            connections.idle.clear();
+        }
+    }
+
     fn take_idle(&self, location: &Location) -> Option<PooledConnection<C>> {
         let (process, now) = (process::id(), Instant::now());
         let mut all = self.connections.lock();
