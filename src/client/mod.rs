@@ -41,6 +41,7 @@ mod watch;
 #[cfg(doc)]
 use crate::base::{error::Error, refusal::RefusalKind};
 
+pub(crate) use self::lock::Claim;
 pub use self::lock::Lock;
 pub use self::prefix_watch::{Change, PrefixWatch};
 pub use self::ring::RingClient;

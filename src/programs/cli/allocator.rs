@@ -43,7 +43,7 @@ pub(crate) fn tune(name: &str) {
             command.env(variable, value.to_string());
         }
     }
-    streams::keep_stdout_closed();
+    streams::keep_streams_closed();
     let _ = command.exec();
     // The failed attempt has restored the default action of SIGPIPE, with which a closed pipe would end the node.
     let _ = signal_hook::flag::register(signal_hook::consts::SIGPIPE, Arc::default());

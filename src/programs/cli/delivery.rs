@@ -11,10 +11,9 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use log::error;
-use nix::sys::signal::Signal;
 use parking_lot::Mutex;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
-use signal_hook::flag::{register, register_usize};
+use signal_hook::flag::register_usize;
 use signal_hook::low_level::emulate_default_handler;
 
 use crate::sys::{Instant, thread};
@@ -70,30 +69,6 @@ fn deliver() {
     if let Some(on_signal) = ON_SIGNAL.lock().as_mut() {
         on_signal();
     }
-}
-
-/// The signals that have arrived and have not been taken yet.
-pub(crate) struct Signals(Vec<(Signal, Arc<AtomicBool>)>);
-
-impl Signals {
-    /// Returns the signals that have arrived since the last call, each once.
-    pub fn take(&self) -> Vec<Signal> {
-        let arrived = self.0.iter().filter(|(_, flag)| flag.swap(false, SeqCst));
-        arrived.map(|(signal, _)| *signal).collect()
-    }
-}
-
-/// Collects SIGINT (Ctrl-C), SIGTERM and SIGHUP for a command that passes them on, and calls `wake` for each.
-/// `wake` can run just before its signal is recorded, so take the signals at regular intervals too.
-pub(crate) fn collect_signals(wake: impl FnMut() + Send + 'static) -> io::Result<Signals> {
-    set_handler(wake);
-    let mut flags = Vec::new();
-    for signal in HANDLED {
-        let has_arrived = Arc::new(AtomicBool::new(false));
-        register(signal, has_arrived.clone())?;
-        flags.push((Signal::try_from(signal)?, has_arrived));
-    }
-    Ok(Signals(flags))
 }
 
 /// Declares that Ctrl-C aborts this command, which makes [`die_if_aborted`] take effect.

@@ -47,7 +47,7 @@ pub fn undo_at_end(undo: impl FnOnce() + Send + 'static) -> Undo {
     Undo(())
 }
 
-/// A guard that cancels the message registered with [`say_if_interrupted`] when it is dropped.
+/// A guard that cancels the cleanup registered with [`undo_if_interrupted`] when it is dropped.
 #[must_use]
 pub(crate) struct Interruptible(());
 
@@ -62,8 +62,14 @@ impl Drop for Interruptible {
 pub(crate) fn say_if_interrupted(
     how_far: impl FnOnce() -> String + Send + 'static,
 ) -> Interruptible {
-    *UNDO.lock() = Some(Box::new(|| error!("interrupted; {}", how_far())));
+    let guard = undo_if_interrupted(|| error!("interrupted; {}", how_far()));
     abort_on_signals();
+    guard
+}
+
+/// Runs `undo` if the process exits early while the returned guard is alive. Installs no signal handler.
+pub(crate) fn undo_if_interrupted(undo: impl FnOnce() + Send + 'static) -> Interruptible {
+    *UNDO.lock() = Some(Box::new(undo));
     Interruptible(())
 }
 

@@ -36,9 +36,8 @@ use crate::service::handler::{LocatorHandler, serve};
 use common::CommonOptions;
 
 pub(crate) use arguments::duration;
-pub(crate) use delivery::{Signals, collect_signals, make_abortable};
 pub use exit::{Undo, keeps_waiting, undo_at_end};
-pub(crate) use exit::{cancel_timeout, end_with_reader, say_if_interrupted};
+pub(crate) use exit::{cancel_timeout, end_with_reader, say_if_interrupted, undo_if_interrupted};
 pub(crate) use host::{fit_to_threads, warn_about_memory};
 pub use limits::LimitOptions;
 pub(crate) use options::network_name;
@@ -46,9 +45,10 @@ pub use options::{ClientOptions, NodeOptions, TlsOptions};
 pub(crate) use redis::RedisOptions;
 pub(crate) use signals::{
     abort_or_end_with_success, end_as_first_process, end_node_on_signals, end_while_starting,
+    own_signals,
 };
 pub use signals::{end_on_signals, end_with_success, finish_early_on_signals};
-pub(crate) use streams::open_file;
+pub(crate) use streams::{keep_streams_closed, open_file};
 pub use streams::{open, stdout};
 pub use watch::{View, watch};
 

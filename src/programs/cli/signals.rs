@@ -115,12 +115,20 @@ pub fn finish_early_on_signals(stop: impl Fn() + Send + 'static) {
 ///
 /// Call this function before starting any thread, because threads inherit the set of blocked signals.
 pub(super) fn keep_hangup_ignored() {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    let ignored = ignored.and_then(|signals| u64::from_str_radix(signals.trim(), 16).ok());
-    let hangup = 1 << (Signal::SIGHUP as u32 - 1);
-    if ignored.is_some_and(|signals| signals & hangup != 0) {
+    if own_signals("SigIgn:").contains(Signal::SIGHUP) {
         // Blocking a valid signal cannot fail.
         let _ = SigSet::from(Signal::SIGHUP).thread_block();
     }
+}
+
+/// Returns the signals in the line of `/proc/self/status` that starts with `label`, or none on other systems.
+pub(crate) fn own_signals(label: &str) -> SigSet {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let line = status.lines().find_map(|line| line.strip_prefix(label));
+    let bits = line
+        .and_then(|bits| u64::from_str_radix(bits.trim(), 16).ok())
+        .unwrap_or(0);
+    Signal::iterator()
+        .filter(|signal| bits & 1 << (*signal as u32 - 1) != 0)
+        .collect()
 }

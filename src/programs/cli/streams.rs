@@ -18,17 +18,25 @@ use crate::base::error::Error;
 
 static NO_STDIN: AtomicBool = AtomicBool::new(false);
 static NO_STDOUT: AtomicBool = AtomicBool::new(false);
+static NO_STDERR: AtomicBool = AtomicBool::new(false);
 
 #[ctor::ctor]
 fn look() {
     NO_STDIN.store(is_closed(&io::stdin()), Relaxed);
     NO_STDOUT.store(is_closed(&io::stdout()), Relaxed);
+    NO_STDERR.store(is_closed(&io::stderr()), Relaxed);
 }
 
-/// If stdout was closed at the start, lets a program that this process executes find it closed too.
-pub(super) fn keep_stdout_closed() {
-    if NO_STDOUT.load(Relaxed) {
-        let _ = fcntl(io::stdout(), FcntlArg::F_SETFD(FdFlag::FD_CLOEXEC));
+/// Lets a program that this process executes find those streams closed that were closed at the start.
+pub(crate) fn keep_streams_closed() {
+    for (stream, was_closed) in [
+        (io::stdin().as_fd(), &NO_STDIN),
+        (io::stdout().as_fd(), &NO_STDOUT),
+        (io::stderr().as_fd(), &NO_STDERR),
+    ] {
+        if was_closed.load(Relaxed) {
+            let _ = fcntl(stream, FcntlArg::F_SETFD(FdFlag::FD_CLOEXEC));
+        }
     }
 }
 

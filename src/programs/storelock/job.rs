@@ -1,187 +1,282 @@
-//! `Job`: the command of `storelock`, together with all processes that it starts.
+//! `Job`: the supervisor's view of the command and all processes that it starts.
 //!
-//! The job stays in the process group of `storelock`, so that it can use the terminal, and so that Ctrl-Z stops
-//! both. Its processes are therefore found by their ancestry, in `/proc`. Without `/proc`, the job consists of the
-//! command alone.
+//! A job that finishes ends with its command, which may have started a daemon on purpose. A job that is interrupted
+//! ends only with its last process, because a script that dies of a signal leaves its current step running.
 
-use std::collections::BTreeMap;
-use std::ffi::OsString;
-use std::fs::{self, File};
-use std::io;
-use std::sync::mpsc::{self, Receiver, Sender};
-use std::thread;
+use std::collections::BTreeSet;
+use std::ffi::CStr;
+use std::os::fd::AsFd;
 use std::time::Duration;
+use std::{env, io, mem};
 
 use log::warn;
-use nix::errno::Errno;
-use nix::sys::signal::{Signal, kill};
-use nix::sys::wait::{WaitStatus, wait};
-use nix::unistd::{Pid, getpgrp, tcgetpgrp};
+use nix::sys::signal::{SigSet, Signal, kill};
+use nix::sys::wait::{WaitStatus, waitpid};
+use nix::unistd::{Pid, getpgid, getpgrp, getsid, setsid};
 
-use super::launch;
-use crate::programs::cli::{self, Signals};
+use super::link::{Exit, Link, Message, wait_readable};
+use super::processes;
+use super::signals::{self, Audience, Receiver};
 use crate::sys::Instant;
 
-/// How long processes may outlive a command that was told to stop, before the user hears of them.
+pub const SUPERVISOR_TITLE: &CStr = c"lock-supervisor";
+
+/// How long signals are collected before they are passed on. `timeout` signals its child and then its group.
+const COLLECTION_TIME: Duration = Duration::from_millis(50);
+
+/// How long the collection may take if the front or the launcher has had no processor to report a signal.
+const MAX_COLLECTION_TIME: Duration = Duration::from_secs(1);
+
+/// How long processes may outlive an interrupted command before the user hears of them.
 const STRAGGLER_TIME: Duration = Duration::from_secs(1);
 
-/// How the command has ended.
-#[derive(Clone, Copy)]
-pub enum Exit {
-    Status(u8),
-    Killed(Signal),
+const KILLED: Exit = Exit::Killed(Signal::SIGKILL as u8);
+
+#[derive(Clone, Copy, PartialEq)]
+enum Stage {
+    Running,
+    /// The command has ended. The signal that has ended it may not have been reported yet.
+    Ended(Exit),
+    /// The command was interrupted, and other processes have outlived it since this time.
+    Draining(Exit, Instant),
+    /// The user has been told about these processes.
+    Straggling(Exit),
+    Over(Exit),
 }
 
-enum Event {
-    Signalled,
-    Exited(Exit),
+/// Dropping a job that is not over kills its processes and waits for them.
+pub struct Job<'a> {
+    front: &'a Link,
+    launcher: &'a Link,
+    command: Option<Pid>,
+    /// The process group of the front and the launcher.
+    group: Pid,
+    /// True if `storelock` is part of a systemd service.
+    is_service: bool,
+    fatal_signals: SigSet,
+    stage: Stage,
+    /// The signals that have not been passed on yet, each once, in the order of their arrival.
+    collected: Vec<(Signal, BTreeSet<Receiver>)>,
+    collecting_since: Option<Instant>,
+    /// The widest part of the job that has received a fatal signal.
+    signalled: Audience,
+    /// True after SIGINT or SIGTERM.
+    was_told_to_stop: bool,
 }
 
-pub struct Job {
-    command: Pid,
-    /// How and when the command has ended.
-    exit: Option<(Exit, Instant)>,
-    /// True once the user has been told that other processes have outlived the command.
-    has_stragglers: bool,
-    /// The children that this process had before the command, such as the reader in `storelock … > >(tee log)`.
-    strangers: Vec<Pid>,
-    /// True once the job has been told to stop. It then ends only with its last process, because a script that
-    /// dies of a signal leaves its current step running. Otherwise it ends with the command, which may have
-    /// started a daemon on purpose.
-    is_stopping: bool,
-    signals: Signals,
-    events: Receiver<Event>,
-}
-
-impl Job {
-    /// Starts the command `words` with the fencing token `token`.
-    pub fn start(words: &[OsString], token: i64) -> io::Result<Job> {
-        // Adopt the processes whose parents exit, so that they remain descendants of this process.
-        #[cfg(target_os = "linux")]
-        let _ = nix::sys::prctl::set_child_subreaper(true);
-        let strangers = descendants(&[]);
-        let (sender, events) = mpsc::channel();
-        let on_signal = sender.clone();
-        let signals = cli::collect_signals(move || _ = on_signal.send(Event::Signalled))?;
-        // The thread starts first, so that nothing can fail once the command runs.
-        let (started, on_start) = mpsc::channel();
-        let reaper = thread::Builder::new().name("reaper".into());
-        reaper.spawn(move || on_start.recv().map(|command| reap(command, &sender)))?;
-        let child = launch::command(words)
-            .env("THRIFTY_LOCK_TOKEN", token.to_string())
-            .spawn()?;
-        let command = Pid::from_raw(child.id() as i32);
-        let _ = started.send(command);
+impl<'a> Job<'a> {
+    /// Moves this process out of the reach of the terminal and of signals for the job's process group.
+    pub fn prepare(
+        front: &'a Link,
+        launcher: &'a Link,
+        fatal_signals: SigSet,
+    ) -> io::Result<Job<'a>> {
+        let (group, session) = (getpgrp(), getsid(None)?);
+        setsid()?;
+        signals::take_pending();
         Ok(Job {
-            command,
-            exit: None,
-            has_stragglers: false,
-            strangers,
-            is_stopping: false,
-            signals,
-            events,
+            front,
+            launcher,
+            command: None,
+            group,
+            is_service: env::var("SYSTEMD_EXEC_PID") == Ok(session.to_string()),
+            fatal_signals,
+            stage: Stage::Running,
+            collected: Vec::new(),
+            collecting_since: None,
+            signalled: Audience::Nobody,
+            was_told_to_stop: false,
         })
+    }
+
+    pub fn start(&self, token: i64) {
+        self.launcher.send(Message::Start(token));
     }
 
     /// Waits for up to `timeout`, and passes on the signals that arrive. Returns how the command has ended if the
     /// job is over. It may return `None` early.
     pub fn wait(&mut self, timeout: Duration) -> Option<Exit> {
-        if let Ok(Event::Exited(exit)) = self.events.recv_timeout(timeout) {
-            self.exit = Some((exit, Instant::now()));
-        }
-        for signal in self.signals.take() {
-            match signal {
-                // Daemons and the background jobs of a script ignore Ctrl-C.
-                Signal::SIGINT if self.has_stragglers => self.signal(Signal::SIGTERM),
-                // The terminal has sent Ctrl-C to the job too, and many commands skip their cleanup at a second one.
-                Signal::SIGINT if is_in_foreground() => self.is_stopping = true,
-                _ => self.signal(signal),
+        match self.wait_for_messages(timeout) {
+            [true, _] => match self.front.receive() {
+                Some(Message::Signalled(signal)) => self.collect(signal, Receiver::Front),
+                _ => self.kill(),
+            },
+            [_, true] => self.hear_launcher(),
+            _ => {
+                for signal in signals::take_pending() {
+                    self.collect(signal, Receiver::Supervisor);
+                }
             }
         }
-        let (exit, exited_at) = self.exit?;
-        if self.is_stopping
-            && let Some(straggler) = descendants(&self.strangers).first()
-        {
-            if !self.has_stragglers && exited_at.elapsed() > STRAGGLER_TIME {
-                self.has_stragglers = true;
-                warn!(
-                    "waiting for process {straggler}, which the command has started; Ctrl-C sends it SIGTERM"
-                );
+        if !matches!(self.stage, Stage::Over(_)) && self.has_all_reports() {
+            self.collecting_since = None;
+            for (signal, receivers) in mem::take(&mut self.collected) {
+                self.pass_on(signal, signals::reached(&receivers, self.is_service));
             }
-            return None;
+            self.advance();
         }
-        Some(exit)
-    }
-
-    /// Sends a signal to every process of the job.
-    pub fn signal(&mut self, signal: Signal) {
-        self.is_stopping = true;
-        let mut processes = descendants(&self.strangers);
-        if processes.is_empty() && self.exit.is_none() {
-            processes.push(self.command);
-        }
-        for process in processes {
-            // The process may have exited in the meantime.
-            let _ = kill(process, signal);
+        match self.stage {
+            Stage::Over(exit) => Some(exit),
+            _ => None,
         }
     }
-}
 
-/// Collects the exit status of every child, including the adopted ones, and reports the status of `command`.
-fn reap(command: Pid, events: &Sender<Event>) {
-    let mut has_reported = false;
-    loop {
-        let exit = match wait() {
-            Ok(WaitStatus::Exited(child, status)) if child == command => Exit::Status(status as u8),
-            Ok(WaitStatus::Signaled(child, signal, _)) if child == command => Exit::Killed(signal),
-            // There is no status for a child that has died of a real-time signal, or if SIGCHLD is ignored.
-            Err(Errno::ECHILD | Errno::EINVAL)
-                if !has_reported && kill(command, None) == Err(Errno::ESRCH) =>
+    /// Sends SIGTERM to every process of the job.
+    pub fn terminate(&mut self) {
+        (self.signalled, self.was_told_to_stop) = (Audience::Everybody, true);
+        self.send(Signal::SIGTERM, Audience::Everybody, Audience::Nobody);
+    }
+
+    fn kill(&mut self) {
+        self.send(Signal::SIGKILL, Audience::Everybody, Audience::Nobody);
+        processes::kill_descendants(&[]);
+        self.stage = Stage::Over(KILLED);
+    }
+
+    fn wait_for_messages(&self, timeout: Duration) -> [bool; 2] {
+        wait_readable([self.front.as_fd(), self.launcher.as_fd()], timeout)
+    }
+
+    fn hear_launcher(&mut self) {
+        match (self.launcher.receive(), self.stage) {
+            (Some(Message::Started(command)), _) => self.command = Some(command),
+            (Some(Message::Signalled(signal)), _) => self.collect(signal, Receiver::Launcher),
+            (Some(Message::Ended(exit)), Stage::Running) => {
+                self.stage = Stage::Ended(exit);
+                self.collecting_since.get_or_insert_with(Instant::now);
+            }
+            (Some(_), _) => (),
+            // The launcher exits by itself only after the last process of the job.
+            (None, Stage::Ended(exit) | Stage::Draining(exit, _) | Stage::Straggling(exit))
+                if matches!(
+                    waitpid(self.launcher.process, None),
+                    Ok(WaitStatus::Exited(..))
+                ) =>
             {
-                Exit::Status(cli::FAILED)
+                self.stage = Stage::Over(exit);
             }
-            Err(Errno::ECHILD) => return,
-            Ok(_) | Err(_) => continue,
-        };
-        has_reported = true;
-        let _ = events.send(Event::Exited(exit));
-    }
-}
-
-/// Returns the descendants of this process, parents first, without the `excluded` ones and their descendants.
-fn descendants(excluded: &[Pid]) -> Vec<Pid> {
-    let mut children: BTreeMap<Pid, Vec<Pid>> = BTreeMap::new();
-    for entry in fs::read_dir("/proc").into_iter().flatten().flatten() {
-        if let Ok(process) = entry
-            .file_name()
-            .to_string_lossy()
-            .parse()
-            .map(Pid::from_raw)
-            && !excluded.contains(&process)
-            && let Some(parent) = parent_of(process)
-        {
-            children.entry(parent).or_default().push(process);
+            (None, _) => self.kill(),
         }
     }
-    let mut found = children.remove(&Pid::this()).unwrap_or_default();
-    let mut visited = 0;
-    while let Some(parent) = found.get(visited) {
-        let more = children.remove(parent).unwrap_or_default();
-        found.extend(more);
-        visited += 1;
+
+    fn collect(&mut self, signal: Signal, receiver: Receiver) {
+        match self
+            .collected
+            .iter_mut()
+            .find(|(other, _)| *other == signal)
+        {
+            Some((_, receivers)) => _ = receivers.insert(receiver),
+            None => self.collected.push((signal, BTreeSet::from([receiver]))),
+        }
+        // The job must end up stopped or running as the front does.
+        if receiver == Receiver::Front {
+            self.collected.sort_by_key(|(other, _)| *other == signal);
+        }
+        self.collecting_since.get_or_insert_with(Instant::now);
     }
-    found
+
+    fn has_all_reports(&self) -> bool {
+        let Some(time) = self.collecting_since.map(|since| since.elapsed()) else {
+            return true;
+        };
+        // A signal wakes its receiver, which sleeps again only after it has sent its report.
+        let is_quiet = || {
+            !processes::is_busy(self.front.process)
+                && !processes::is_busy(self.launcher.process)
+                && self.wait_for_messages(Duration::ZERO) == [false; 2]
+        };
+        self.command.is_some()
+            && time >= COLLECTION_TIME
+            && (time >= MAX_COLLECTION_TIME || is_quiet())
+    }
+
+    fn pass_on(&mut self, signal: Signal, reached: Audience) {
+        // Daemons and the background jobs of a script ignore Ctrl-C.
+        if signal == Signal::SIGINT && matches!(self.stage, Stage::Straggling(_)) {
+            return self.terminate();
+        }
+        // SIGSTOP for the whole group has stopped the launcher too.
+        if signal == Signal::SIGCONT && processes::is_stopped(self.launcher.process) {
+            let _ = kill(self.launcher.process, signal);
+        }
+        let is_fatal = self.fatal_signals.contains(signal);
+        let audience = signals::meant_for(signal, reached, is_fatal);
+        self.send(signal, audience, reached);
+        if is_fatal {
+            self.signalled = self.signalled.max(audience).max(reached);
+            self.was_told_to_stop |= matches!(signal, Signal::SIGINT | Signal::SIGTERM);
+        }
+    }
+
+    /// Deals with the processes that have outlived the command.
+    fn advance(&mut self) {
+        match self.stage {
+            Stage::Ended(exit) => {
+                let was_cut_short = match exit {
+                    Exit::Status(status) => status != 0 && self.signalled != Audience::Nobody,
+                    Exit::Killed(_) => true,
+                };
+                if was_cut_short {
+                    self.send(Signal::SIGTERM, Audience::Everybody, self.signalled);
+                }
+                self.stage = if was_cut_short || self.was_told_to_stop {
+                    Stage::Draining(exit, Instant::now())
+                } else {
+                    Stage::Over(exit)
+                };
+            }
+            Stage::Draining(exit, since) if since.elapsed() > STRAGGLER_TIME => {
+                if let Some(straggler) = self.processes().first() {
+                    warn!(
+                        "waiting for process {straggler}, which the command has started; Ctrl-C sends it SIGTERM"
+                    );
+                }
+                self.stage = Stage::Straggling(exit);
+            }
+            _ => (),
+        }
+    }
+
+    /// Sends a signal to the processes that are in `audience` but not in `except`.
+    fn send(&self, signal: Signal, audience: Audience, except: Audience) {
+        for process in self.processes() {
+            // A `storelock` within the job would pass on a signal that its supervisor has received too.
+            if self.is_in(audience, process)
+                && !self.is_in(except, process)
+                && !processes::has_title(process, SUPERVISOR_TITLE)
+            {
+                // The process may have exited in the meantime.
+                let _ = kill(process, signal);
+            }
+        }
+    }
+
+    fn is_in(&self, audience: Audience, process: Pid) -> bool {
+        let group = getpgid(Some(process)).ok();
+        match audience {
+            Audience::Nobody => false,
+            Audience::Command => Some(process) == self.command,
+            Audience::Group => group == Some(self.group),
+            Audience::Foreground => group == Some(self.group) || group == self.command,
+            Audience::Everybody => true,
+        }
+    }
+
+    fn processes(&self) -> Vec<Pid> {
+        let mut found = processes::descendants(&[]);
+        // Without `/proc`, the job consists of the command alone.
+        if found.is_empty() && self.stage == Stage::Running {
+            found.extend(self.command);
+        }
+        found.retain(|process| *process != self.launcher.process);
+        found
+    }
 }
 
-fn parent_of(process: Pid) -> Option<Pid> {
-    let stat = fs::read(format!("/proc/{process}/stat")).ok()?;
-    // The line reads `ID (NAME) STATE PARENT …`, and the name may contain any bytes.
-    let stat = String::from_utf8_lossy(&stat);
-    let parent = stat.rsplit_once(") ")?.1.split(' ').nth(1)?;
-    parent.parse().ok().map(Pid::from_raw)
-}
-
-/// Returns true if this process receives the Ctrl-C of a terminal.
-fn is_in_foreground() -> bool {
-    File::open("/dev/tty").is_ok_and(|terminal| tcgetpgrp(terminal) == Ok(getpgrp()))
+impl Drop for Job<'_> {
+    fn drop(&mut self) {
+        if !matches!(self.stage, Stage::Over(_)) {
+            self.kill();
+        }
+    }
 }

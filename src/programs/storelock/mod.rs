@@ -1,37 +1,51 @@
 //! `storelock`: takes a lock, runs a command, and stops that command before the lock can expire.
+//!
+//! The command and all processes that it starts are the *job*. Three processes stand above it:
+//!
+//! ```text
+//! storelock              front       the process that the caller has started, signals and waits for
+//! └─ lock-supervisor     supervisor  holds the lock and signals the job
+//!    └─ lock-launcher    launcher    starts the command, and sees the signals for the whole process group
+//!       └─ COMMAND
+//! ```
+//!
+//! The job stays in the caller's process group and keeps its terminal, as it does under `flock`. Only the supervisor
+//! moves to a session of its own, where no signal for the job stops or kills it. If the front or the launcher is
+//! killed, the supervisor kills the job and then releases the lock. If the supervisor is killed, the front kills the
+//! job, and the lock expires.
+//!
+//! All three processes block their signals instead of handling them, so the command inherits the caller's
+//! dispositions. They are forked before any thread exists.
 
+mod front;
+mod inheritance;
 mod job;
-mod launch;
+mod launcher;
+mod link;
+mod processes;
+mod signals;
+mod supervisor;
 
 use std::ffi::OsString;
-use std::os::unix::ffi::OsStrExt;
+use std::io;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Parser;
-use log::error;
-use nix::sys::signal::Signal;
+use nix::sys::signal::SigSet;
+use nix::unistd::Pid;
 
-use self::job::{Exit, Job};
-use crate::client::{Lock, RingClient};
+use self::inheritance::Inheritance;
+use self::link::Forked;
+use crate::client::Lock;
 use crate::programs::cli::{self, ClientOptions};
-use crate::protocol::placement::Key;
-use crate::sys::Instant;
-
-/// The exit status if the lock was lost while the command ran.
-const LOST: u8 = 6;
-
-/// The longest time between two checks of the lock.
-const TICK: Duration = Duration::from_millis(50);
-
-/// The command gets SIGTERM when only this part of the time to live is left.
-const GRACE_DIVISOR: u32 = 6;
 
 const AFTER_HELP: &str = concat!(
     "Example: to run a nightly job on only one of several hosts at a time, run this on each host:\n  \
     storelock --no-wait lock:backup -- ./backup.sh\n\n\
-    Signals: SIGINT (Ctrl-C), SIGTERM and SIGHUP are passed on to the command and to the processes that it has \
-    started. The lock is then released once all of them have exited.\n\n",
+    Signals: SIGTERM and SIGINT are passed on to the command and to the processes that it has started. The lock is \
+    then released once all of them have exited. Other signals, such as SIGHUP and SIGUSR1, go only to the command. A \
+    job that is stopped, for example by Ctrl-Z, keeps its lock.\n\n",
     cli::client_statuses!(
         "the status of the command",
         "; 5 if somebody else holds the lock (with --no-wait or --wait); 6 if the lock was lost; 126 if the \
@@ -62,6 +76,8 @@ struct Options {
     wait: Option<Duration>,
 
     /// Exit with this status instead of 5 if somebody else holds the lock
+    ///
+    /// With 0, nothing is printed about the holder or the cluster's --on-split mode, unless stderr is a terminal.
     #[arg(
         short = 'E',
         long,
@@ -91,91 +107,30 @@ struct Options {
 
 /// Runs the command and returns its exit status.
 pub fn main() -> ExitCode {
-    if let Some(status) = launch::continue_in_child() {
-        return status;
-    }
-    super::run(|options: Options| {
-        let (store, name) = (options.client.ring()?, options.name.as_bytes());
-        let timeout = match options.wait {
-            Some(time) => time,
-            None if options.no_wait => Duration::ZERO,
-            None => Duration::MAX,
-        };
-        cli::keeps_waiting(format!("still waiting for the lock {}", Key::new(name)));
-        let Some(lock) = store.try_lock(name, options.ttl, timeout)? else {
-            report_holder(&store, name);
-            return Ok(ExitCode::from(options.conflict_exit_code));
-        };
-        // The timer would end this process and leave the command without a lock.
-        cli::cancel_timeout();
-        let mut job = match Job::start(&options.command, lock.token()) {
-            Ok(job) => job,
-            Err(e) => return Ok(launch::report_failure(&options.command[0], &e)),
-        };
-        let exit = supervise(&mut job, &lock, options.ttl / GRACE_DIVISOR);
-        let was_held = lock.release();
-        Ok(match exit {
-            Some(exit) if was_held => status_of(exit),
-            Some(_) => {
-                error!(
-                    "the lock {} was lost before the command exited",
-                    Key::new(name)
-                );
-                ExitCode::from(LOST)
-            }
-            None => ExitCode::from(LOST),
-        })
+    run_processes().unwrap_or_else(|error| {
+        // Only the supervisor has a logger.
+        eprintln!("cannot run the command: {error}");
+        ExitCode::from(cli::FAILED)
     })
 }
 
-/// Waits for the job to end, and returns how its command has exited. If the lock has less than `grace` left, it
-/// stops the job instead and returns `None`.
-fn supervise(job: &mut Job, lock: &Lock, grace: Duration) -> Option<Exit> {
-    while lock.time_left() > grace {
-        if let Some(exit) = job.wait(TICK) {
-            return Some(exit);
+/// Forks twice, and returns in each of the three processes when its work is done.
+fn run_processes() -> io::Result<ExitCode> {
+    let inheritance = Inheritance::record()?;
+    SigSet::all().thread_block()?;
+    fork::ensure_waitable_children()?;
+    let strangers = processes::children(Pid::this());
+    let front = match link::fork()? {
+        Forked::Parent(supervisor) => return front::run(supervisor, &strangers),
+        Forked::Child(front) => front,
+    };
+    match link::fork()? {
+        Forked::Parent(launcher) => supervisor::run(front, launcher, inheritance.fatal_signals()),
+        Forked::Child(supervisor) => {
+            drop(front);
+            launcher::run(supervisor, &inheritance)
         }
     }
-    let left = lock.time_left();
-    let kill_at = Instant::now() + left.saturating_sub(TICK);
-    job.signal(Signal::SIGTERM);
-    if left.is_zero() {
-        error!("killing the command, because the lock has expired or was deleted");
-    } else {
-        error!(
-            "stopping the command, because the lock cannot be renewed; check the cluster with storestatus"
-        );
-    }
-    loop {
-        // Repeat the signal, because a process may have forked just as it was killed.
-        if Instant::now() >= kill_at || !lock.is_held() {
-            job.signal(Signal::SIGKILL);
-        }
-        if job.wait(TICK).is_some() {
-            return None;
-        }
-    }
-}
-
-fn status_of(exit: Exit) -> ExitCode {
-    match exit {
-        Exit::Status(status) => ExitCode::from(status),
-        Exit::Killed(signal) => {
-            if signal == Signal::SIGINT {
-                cli::make_abortable();
-            }
-            ExitCode::from(128 + signal as u8)
-        }
-    }
-}
-
-fn report_holder(store: &RingClient, name: &[u8]) {
-    let value = store.get(name).ok().flatten();
-    let holder = value
-        .as_deref()
-        .filter(|value| value.starts_with(b"process "));
-    let holder = Key::new(holder.unwrap_or(b"somebody else"));
-    error!("the lock {} is held by {holder}", Key::new(name));
 }
 
 fn ttl(text: &str) -> Result<Duration, String> {
