@@ -7,10 +7,11 @@
 
 `Store` reads and writes keys. `Network` reports the members of a cluster, the owners of keys and changes in
 membership. `Node` makes this process a member of a cluster, so that it takes its share of some work.
+`thrifty_p2p.aio.AsyncStore` wraps a `Store` for asyncio.
 
-The modules, from the bottom up, are errors, address, keys, ring, rendezvous, share, parallel, tls, connection
-and peers. The clients (network, router, watches, locks, status, store) and the node (server, service) build
-on them. `gen` holds the generated Thrift stubs.
+The modules, from the bottom up, are errors, address, keys, ring, rendezvous, share, parallel, tls,
+connection, cancellation and peers. The clients (network, router, watches, claim, lease, locks, status, store,
+awaiting, aio) and the node (server, service) build on them. `gen` holds the generated Thrift stubs.
 """
 
 from .errors import Conflict, Error, LockBusy, LockLost, RefusalKind, Refused, Unavailable

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import socket
 import ssl
 import struct
@@ -177,6 +178,7 @@ class Connection:
         try:
             secure = tls and tls.wrap_socket(plain, server_hostname=host, do_handshake_on_connect=False)
             self._stream = WatchedStream(name, secure or plain, interval)
+            _connections.add(self)
             self.set_limits(timeout, should_leave)
             if secure:
                 self._stream.wait_for(secure.do_handshake)
@@ -207,6 +209,16 @@ class Connection:
         """Closes the socket without sending anything, so a forked child does not disturb its parent."""
         self._stream.socket.close()
 
+    def interrupt(self) -> None:
+        """Makes the call fail that another thread is making."""
+        connected = self._stream.socket
+        with suppress(OSError):  # the socket may be closed already
+            if isinstance(connected, ssl.SSLSocket):
+                # Its own method first turns TLS off, and the other thread could then send plain text.
+                super(ssl.SSLSocket, connected).shutdown(socket.SHUT_RDWR)
+            else:
+                connected.shutdown(socket.SHUT_RDWR)
+
     def abort(self) -> None:
         """Closes the socket after a failed call, and discards what it has not sent.
 
@@ -215,3 +227,15 @@ class Connection:
         with suppress(OSError):  # the socket may be closed already
             self._stream.socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
         self.close()
+
+
+def _close_inherited_connections() -> None:
+    """Keeps the greenlets that live on in a forked child from reading their parent's replies."""
+    for connection in list(_connections):
+        with suppress(OSError):
+            connection.close()
+
+
+_connections: weakref.WeakSet[Connection] = weakref.WeakSet()
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_close_inherited_connections)

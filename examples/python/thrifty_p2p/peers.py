@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import random
+import socket
 import ssl
 import time
 from collections import deque
@@ -16,6 +17,7 @@ from contextlib import closing, suppress
 from typing import TypeVar
 
 from .address import FIRST_PORT, all_peers, location_of
+from .cancellation import current_scope
 from .connection import FAILURES, CallFailed, Connection, ShouldLeave, now
 from .errors import Refused, Unavailable, refusal_kind
 from .gen.diststore import ttypes
@@ -128,11 +130,13 @@ class Peers:
         If `may_leave` is true, the attempt ends early when the node stops serving and another node serves.
         """
         should_leave = self._should_leave if may_leave else None
-        connection = None
+        connection, scope = None, current_scope.get()
+        if scope:
+            scope.check()
         try:
             connection = self._take(name, max(timeout, PAUSE), should_leave)
             try:
-                result = body(connection)
+                result = scope.call(body, connection) if scope else body(connection)
             except ttypes.Refused:
                 connection.close()
                 raise
@@ -145,6 +149,9 @@ class Peers:
         except (CallFailed, *FAILURES) as e:
             self._failed_at[name] = now()
             self._idle.pop(name, None)
+            # A firewall may have forgotten all connections, and each of them would cost another timeout.
+            if connection and isinstance(e, socket.timeout):
+                self.close()
             if isinstance(e, CallFailed):
                 raise
             failure = CallFailed.of(name, e)

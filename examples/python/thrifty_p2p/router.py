@@ -48,6 +48,7 @@ class Topology(NamedTuple):
     read_ring: Ring  # during a rebalance, a key is read at its previous primary
     readers: set[str]  # the nodes of `read_ring` whose processes are still members
     network: str = ""  # the cluster's service type and id
+    feature_level: int = 0  # the lowest among the members
 
     def primary(self, key: bytes, reads: bool) -> str | None:
         if reads and self.readers and (reader := self.read_ring.owner(key)) in self.readers:
@@ -77,6 +78,11 @@ class Router:
 
     def __reduce__(self) -> tuple[object, ...]:
         return Router, (self._peers, self._timeout)
+
+    @property
+    def feature_level(self) -> int:
+        """The feature level that all members had at the time of the last call."""
+        return self._topology.feature_level
 
     def read(self, keys: list[bytes]) -> list[ttypes.ReadResult]:
         """Reads these keys, which must fit into one message."""
@@ -256,7 +262,8 @@ class Router:
         before = {name_of(member.location): member.generation for member in reply.read_members}
         readers = {name for name, _ in before.items() & members.items()}
         ring, read_ring = known.ring.of(members), known.read_ring.of(before)
-        return reply.network, members, Topology(ring, read_ring, readers, reply.network)
+        topology = Topology(ring, read_ring, readers, reply.network, reply.feature_level or 0)
+        return reply.network, members, topology
 
 
 def size_of(write: ttypes.Write) -> int:

@@ -2,23 +2,26 @@
 
 from __future__ import annotations
 
+import logging
 import math
 import ssl
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from datetime import timedelta
 from functools import partial
-from itertools import starmap
+from itertools import chain
 from typing import Generic, Literal, TypeVar, cast, overload
 
 from . import status, updates, watches
+from .claim import Claim
 from .connection import MAX_VALUE, now
-from .errors import Conflict
+from .errors import Conflict, Error
 from .gen.diststore.ttypes import ReadResult, Update, UpdateKind, Write, WriteResult
 from .keys import K, Key, Value, as_bytes, several
-from .locks import DEFAULT_TTL, Claim, Lock, warn_about_partitions
+from .lease import Lease
+from .locks import DEFAULT_TTL, Lock
 from .network import MAX_TIMEOUT, Network
-from .peers import STORE
+from .peers import QUESTION_TIMEOUT, STORE
 from .router import Router, at_serving_node, size_of
 from .status import Status
 from .tls import Tls
@@ -36,6 +39,8 @@ PAGE_WAIT = 10.0  # how many seconds a node may spend collecting a page of keys 
 
 V = TypeVar("V", bytes, str)
 T = TypeVar("T")
+
+log = logging.getLogger("thrifty_p2p")
 
 
 @dataclass(frozen=True)
@@ -167,31 +172,14 @@ class Store(Network, Generic[V]):
         States in between may be skipped, but the latest state always arrives. The iterator keeps trying while
         the cluster cannot be reached. It ends `timeout` seconds after this call, or never if that is None.
         """
-        states = watches.watch_key(self._router, _key(key), watches.deadline_after(timeout))
-        return (self._entry(key, found) for found in states)
+        return (self._entry(key, found) for news in self._key_news(key, timeout) for found in news)
 
     def watch_prefix(self, prefix: Key = b"", *, timeout: float | None = None) -> Iterator[Change[V]]:
         """Yields every key that starts with `prefix`, and then each change of such a key, as `watch` does.
 
         The changes of different keys may arrive in another order than they were made.
         """
-        checked = _checked(prefix, "prefix", MAX_KEY)
-
-        def listing() -> Iterator[tuple[bytes, int]]:
-            return ((as_bytes(listed.key), listed.version) for listed in self._listed(checked))
-
-        def read(keys: Iterable[bytes]) -> watches.Pairs:
-            batch = next(_batches(keys, len, ITEMS), [])
-            return zip(batch, self._router.read(batch)) if batch else []
-
-        def change(key: bytes, found: ReadResult) -> Change[V]:
-            entry = self._entry(key, found)
-            return Change(
-                self._returned(key, "surrogateescape"), entry.value, entry.version, entry.expires_at
-            )
-
-        follower = watches.PrefixWatch(self._router, checked, listing, read)
-        return starmap(change, follower.changes(watches.deadline_after(timeout)))
+        return map(self._change, chain.from_iterable(self._prefix_news(prefix, timeout)))
 
     def put(
         self,
@@ -250,15 +238,16 @@ class Store(Network, Generic[V]):
 
         The call waits while somebody else holds the lock, or the cluster is unavailable. After `timeout`
         seconds, which may be 0, it raises `LockBusy` or `Unavailable`. If this process dies, the lock becomes
-        free within `ttl` seconds. Locks are not reentrant.
+        free within `ttl` seconds. Waiters are served roughly in order. Locks are not reentrant.
 
         Unless the cluster runs with `--on-split stop`, a network partition can give a lock two holders.
         """
-        deadline = watches.deadline_after(timeout)
-        claim = Claim(self._router, _key(name), (_millis(ttl) or 0) / 1000)
-        if not self._knows_split_mode:
-            self._knows_split_mode = warn_about_partitions(self._peers)
-        return Lock(claim, claim.acquire(deadline))
+        lease = self._lease(name, ttl, timeout)
+        try:
+            return Lock(lease, lease.start().result())
+        except BaseException:
+            lease.give_up()
+            raise
 
     def get_many(self, keys: Iterable[Key]) -> list[V | None]:
         """Reads several keys in batches. Returns their values in order, with None for each missing key."""
@@ -320,6 +309,45 @@ class Store(Network, Generic[V]):
     def status(self) -> Status:
         """Queries all nodes and reports whether every key is fully replicated."""
         return status.ask(self._peers, self.members())
+
+    def _lease(self, name: Key, ttl: float | timedelta, timeout: float | None) -> Lease:
+        claim = Claim(self._router, _key(name), (_millis(ttl) or 0) / 1000)
+        return Lease(claim, watches.deadline_after(timeout), self._warn_about_partitions)
+
+    def _warn_about_partitions(self) -> None:
+        """Logs a warning, once, if the cluster serves on both sides of a partition."""
+        if self._knows_split_mode:
+            return
+        try:
+            stats = self._peers.ask(lambda node: node.stub.stats(False), now() + QUESTION_TIMEOUT)
+        except Error:
+            return
+        knew, self._knows_split_mode = self._knows_split_mode, stats.stops_on_split is not None
+        if stats.stops_on_split is False and not knew:
+            log.warning(
+                "a network partition can give a lock two holders, because this cluster does not run with "
+                "--on-split stop"
+            )
+
+    def _key_news(self, key: Key, timeout: float | None) -> Iterator[list[ReadResult]]:
+        return watches.watch_key(self._router, _key(key), watches.deadline_after(timeout))
+
+    def _prefix_news(self, prefix: Key, timeout: float | None) -> Iterator[watches.Pairs]:
+        checked = _checked(prefix, "prefix", MAX_KEY)
+
+        def listing() -> Iterator[tuple[bytes, int]]:
+            return ((as_bytes(listed.key), listed.version) for listed in self._listed(checked))
+
+        def read(keys: Iterable[bytes]) -> watches.Pairs:
+            batch = next(_batches(keys, len, ITEMS), [])
+            return zip(batch, self._router.read(batch)) if batch else []
+
+        follower = watches.PrefixWatch(self._router, checked, listing, read)
+        return follower.changes(watches.deadline_after(timeout))
+
+    def _change(self, pair: tuple[bytes, ReadResult]) -> Change[V]:
+        key, entry = self._returned(pair[0], "surrogateescape"), self._entry(*pair)
+        return Change(key, entry.value, entry.version, entry.expires_at)
 
     def _listed(self, prefix: bytes) -> Iterator[ListedKey[V]]:
         cursor: bytes | None = b""

@@ -2,6 +2,9 @@
 
 A watch is a series of *long polls*, which are calls that the node answers only when something has changed, or
 after a few seconds. It needs no thread, and does nothing while its caller is busy with the last result.
+
+The generators yield a list of news after every step, even an empty one. A step that is cancelled therefore
+ends neither the generator nor the watch.
 """
 
 from __future__ import annotations
@@ -13,6 +16,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator
 from typing import TypeVar
 
+from .cancellation import Cancelled
 from .connection import now
 from .errors import Error, RefusalKind
 from .gen.diststore import ttypes
@@ -44,7 +48,7 @@ def wait_for_change(router: Router, key: bytes, version: int, deadline: float) -
             pause()
 
 
-def watch_key(router: Router, key: bytes, deadline: float) -> Iterator[ttypes.ReadResult]:
+def watch_key(router: Router, key: bytes, deadline: float) -> Iterator[list[ttypes.ReadResult]]:
     """Yields the state of a key, and then each new state until the deadline."""
     version, outage = NO_VERSION, Outage(key)
 
@@ -55,7 +59,9 @@ def watch_key(router: Router, key: bytes, deadline: float) -> Iterator[ttypes.Re
         found = outage.tolerate(poll)
         if found is not None and version_of(found) != version:
             version = version_of(found)
-            yield found
+            yield [found]
+        else:
+            yield []
         if now() >= deadline:
             return
 
@@ -85,12 +91,12 @@ class PrefixWatch:
         self._offset = 0.0  # the cluster's date minus `now`; this host's own wall clock may be wrong
         self._hinted: list[bytes] = []  # the keys that may have changed, with the next key to read last
 
-    def changes(self, deadline: float) -> Iterator[tuple[bytes, ttypes.ReadResult]]:
+    def changes(self, deadline: float) -> Iterator[Pairs]:
         """Yields every key with its state, and then each change until the deadline."""
         outage = Outage(self._prefix)
         while True:
             changes = outage.tolerate(lambda: self._advance(deadline))
-            yield from changes or ()
+            yield changes or []
             if now() >= deadline and (changes is None or not self._hinted):
                 return
 
@@ -148,6 +154,8 @@ class Outage:
         """Returns the result of `step`. If it has failed and should be repeated, pauses and returns None."""
         try:
             result = step()
+        except Cancelled:
+            return None
         except Error as e:
             # A failover can crowd the watchers onto fewer nodes, and that must not end a running watch.
             has_no_room = e.kind is RefusalKind.OVER_LIMIT and not self._has_succeeded

@@ -1,0 +1,190 @@
+"""`Lease`, the thread that takes, renews and releases a lock, and the time for which the lock is valid.
+
+That one thread makes all calls, and the application only waits for it. Ctrl-C, a timeout of gevent and the
+cancellation of a task can therefore strike at any point without leaving a write half done.
+"""
+
+from __future__ import annotations
+
+import atexit
+import logging
+import os
+import threading
+from collections.abc import Callable
+from concurrent.futures import Future
+from contextlib import suppress
+from enum import Enum, auto
+
+from .cancellation import Cancelled, Scope
+from .claim import RETRY_PAUSE, Claim, Grant
+from .connection import now
+from .errors import Error, LockLost
+
+RENEWALS = 6  # the number of renewals within one time to live
+MAX_SLEEP = 0.25  # the most seconds between two looks at the clock, as a timeout does not count a suspend
+EXIT_TIMEOUT = 2.0  # how many seconds an exiting interpreter waits for its locks to be released
+
+log = logging.getLogger("thrifty_p2p")
+
+
+class Stage(Enum):
+    WAITING = auto()
+    RENEWING = auto()
+    RELEASING = auto()  # the holder has asked the thread to delete the key
+    RELEASED = auto()
+    LOST = auto()  # the lease has run out, or the key no longer has the holder's value
+
+
+class Lease:
+    """The thread first calls `prepare`, and then waits for the lock until the deadline."""
+
+    def __init__(self, claim: Claim, deadline: float, prepare: Callable[[], None]) -> None:
+        self.name = claim.name
+        self.is_abandoned = False  # a plain flag, because a finalizer must not take a lock
+        self._claim, self._deadline, self._prepare = claim, deadline, prepare
+        self._process, self._taker = os.getpid(), threading.current_thread()
+        self._calls, self._waits = Scope(), Scope()
+        self._changed = threading.Condition()  # guards the next two attributes, and is never held in a call
+        self._stage = Stage.WAITING
+        self._valid_until = 0.0  # once set, it moves only while it is in the future
+        self._ended = threading.Event()
+
+    def start(self) -> Future[int]:
+        """Starts the thread, and returns the future fencing token. Call `give_up` if you stop waiting."""
+        token: Future[int] = Future()
+        token.set_running_or_notify_cancel()
+        threading.Thread(target=self._run, args=(token,), name="thrifty_p2p lock", daemon=True).start()
+        return token
+
+    @property
+    def is_inherited(self) -> bool:
+        """True in a forked child, where a thread that no longer exists may hold `_changed`."""
+        return self._process != os.getpid()
+
+    def time_left(self) -> float:
+        if self.is_inherited:
+            return 0.0
+        with self._changed:
+            return self._lease_left() if self._stage is Stage.RENEWING else 0.0
+
+    def outlasts(self, until: float) -> bool:
+        """Returns true at the time `until`, or false as soon as the lock is lost or being released."""
+        return not self.is_inherited and self._stays_in(Stage.RENEWING, until)
+
+    def give_up(self) -> None:
+        """Has the wait ended or the key deleted. It does not block."""
+        if self.is_inherited:
+            return
+        with self._changed:
+            if self._stage is Stage.WAITING or self.time_left():
+                self._enter(Stage.RELEASING)
+        self._waits.cancel()
+
+    def release(self) -> bool:
+        """Has the key deleted, and waits for that until the lease ends. Returns false after a loss."""
+        if self.is_inherited:
+            return False
+        self.give_up()
+        self._stays_in(Stage.RELEASING, float("inf"))
+        return self._stage in (Stage.RELEASING, Stage.RELEASED)
+
+    def _run(self, token: Future[int]) -> None:
+        _running.add(self)
+        try:
+            # Under gevent, a copy of this thread runs in a forked child. Its next call is cancelled.
+            with suppress(Cancelled):
+                self._calls.run(lambda: self._keep(token))
+        finally:
+            _running.discard(self)
+            self._ended.set()
+
+    def _keep(self, token: Future[int]) -> None:
+        try:
+            self._waits.run(self._prepare)
+            grant = self._claim.acquire(self._deadline, self._waits)
+        except Cancelled:
+            token.set_exception(LockLost(f"this process no longer waits for the lock {self.name!r}"))
+        except BaseException as e:
+            token.set_exception(e)
+        else:
+            with self._changed:
+                if self._stage is Stage.WAITING:
+                    self._stage, self._valid_until = Stage.RENEWING, grant.valid_until
+            token.set_result(grant.version)
+            self._delete(self._renew(grant))
+        self._claim.withdraw()
+
+    def _renew(self, grant: Grant) -> Grant:
+        """Renews the lock until it is released or lost, and returns the last grant."""
+        interval = self._claim.ttl / RENEWALS
+        due = grant.sent_at + interval
+        while self.outlasts(due):
+            try:
+                renewed = self._claim.renew(grant.version, lambda: self.time_left() > 0)
+            except Error as e:
+                log.debug("cannot renew the lock %r: %s", self.name, e)
+                due = now() + RETRY_PAUSE
+                continue
+            if renewed is None:
+                break
+            grant, due = renewed, renewed.sent_at + interval
+            with self._changed:
+                if self._lease_left():
+                    self._valid_until = grant.valid_until
+        return grant
+
+    def _delete(self, grant: Grant) -> None:
+        self._calls.check()
+        with self._changed:
+            is_releasing = self._stage is Stage.RELEASING
+            if not is_releasing:
+                self._enter(Stage.LOST)
+        if self.is_abandoned and not is_releasing:
+            log.warning("releasing the lock %r, because nothing refers to it any more", self.name)
+        # Even after a loss the key may still have our value, which would keep the waiters waiting.
+        try:
+            was_own = self._claim.delete(grant.version)
+        except Error as e:
+            log.warning(
+                "cannot release the lock %r now, so it may stay taken until it expires: %s", self.name, e
+            )
+            was_own = True
+        if is_releasing:
+            self._enter(Stage.RELEASED if was_own else Stage.LOST)
+
+    def _lease_left(self) -> float:
+        return 0.0 if self.is_abandoned or self.is_inherited else max(self._valid_until - now(), 0.0)
+
+    def _enter(self, stage: Stage) -> None:
+        with self._changed:
+            self._stage = stage
+            self._changed.notify_all()
+
+    def _stays_in(self, stage: Stage, until: float) -> bool:
+        """Returns true at the time `until`, or false as soon as the lock leaves `stage` or its lease ends."""
+        with self._changed:
+            while self._stage is stage and self._lease_left():
+                if now() >= until:
+                    return True
+                self._changed.wait(min(until - now(), self._lease_left(), MAX_SLEEP))
+            return False
+
+    @staticmethod
+    def release_at_exit() -> None:
+        """Releases the locks of this process, except for those that a daemon thread may still be using."""
+        deadline = now() + EXIT_TIMEOUT
+        daemons = {thread for thread in threading.enumerate() if thread.daemon}
+        unused = [
+            lease
+            for lease in _running.copy()
+            if not lease.is_inherited and (lease.is_abandoned or lease._taker not in daemons)
+        ]
+        for lease in unused:
+            lease.give_up()
+        for lease in unused:
+            lease._ended.wait(max(deadline - now(), 0))
+
+
+_running: set[Lease] = set()
+# The exit handlers that an application registers after its imports run first, and still hold their locks.
+atexit.register(Lease.release_at_exit)
