@@ -11,11 +11,11 @@ use super::{processes, signals};
 
 /// `strangers` are the children that this process had at its start, such as the reader in `storelock … > >(tee log)`.
 pub fn run(supervisor: Link, strangers: &[Pid]) -> io::Result<ExitCode> {
-    // The shell must see a stop if the job uses the terminal from the background.
-    (Signal::SIGTTIN | Signal::SIGTTOU).thread_unblock()?;
+    // Other signals have their usual effect. For example, the shell sees a stop if a background job reads the terminal.
+    signals::awaited().thread_set_mask()?;
     let mut received = SigSet::empty();
     let exit = loop {
-        let signal = signals::next()?;
+        let signal = signals::awaited().wait()?;
         if signal == Signal::SIGCHLD {
             match reap(supervisor.process) {
                 Some(exit) => break exit,

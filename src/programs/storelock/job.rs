@@ -4,7 +4,6 @@
 //! ends only with its last process, because a script that dies of a signal leaves its current step running.
 
 use std::collections::BTreeSet;
-use std::ffi::CStr;
 use std::os::fd::AsFd;
 use std::time::Duration;
 use std::{env, io, mem};
@@ -18,8 +17,6 @@ use super::link::{Exit, Link, Message, wait_readable};
 use super::processes;
 use super::signals::{self, Audience, Receiver};
 use crate::sys::Instant;
-
-pub const SUPERVISOR_TITLE: &CStr = c"lock-supervisor";
 
 /// How long signals are collected before they are passed on. `timeout` signals its child and then its group.
 const COLLECTION_TIME: Duration = Duration::from_millis(50);
@@ -240,11 +237,7 @@ impl<'a> Job<'a> {
     /// Sends a signal to the processes that are in `audience` but not in `except`.
     fn send(&self, signal: Signal, audience: Audience, except: Audience) {
         for process in self.processes() {
-            // A `storelock` within the job would pass on a signal that its supervisor has received too.
-            if self.is_in(audience, process)
-                && !self.is_in(except, process)
-                && !processes::has_title(process, SUPERVISOR_TITLE)
-            {
+            if self.is_in(audience, process) && !self.is_in(except, process) {
                 // The process may have exited in the meantime.
                 let _ = kill(process, signal);
             }
@@ -263,7 +256,8 @@ impl<'a> Job<'a> {
     }
 
     fn processes(&self) -> Vec<Pid> {
-        let mut found = processes::descendants(&[]);
+        // A `storelock` within the job passes signals on to its own job.
+        let mut found = processes::descendants(processes::is_supervisor);
         // Without `/proc`, the job consists of the command alone.
         if found.is_empty() && self.stage == Stage::Running {
             found.extend(self.command);

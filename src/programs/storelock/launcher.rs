@@ -16,7 +16,7 @@ use super::{processes, signals};
 
 pub fn run(supervisor: Link, inheritance: &Inheritance) -> io::Result<ExitCode> {
     let words = Vec::from_iter(env::args_os().skip_while(|word| word != "--").skip(1));
-    processes::set_title(c"lock-launcher");
+    processes::set_title("lock-launcher");
     processes::adopt_orphans();
     processes::die_with(supervisor.process);
     let Some(Message::Start(token)) = supervisor.receive() else {
@@ -50,7 +50,7 @@ pub fn run(supervisor: Link, inheritance: &Inheritance) -> io::Result<ExitCode> 
             }
             continue;
         }
-        let signal = signals::next()?;
+        let signal = signals::awaited().wait()?;
         if signal != Signal::SIGCHLD {
             supervisor.send(Message::Signalled(signal));
         }

@@ -1,6 +1,5 @@
 //! Finds, kills and names processes with the means of Linux. On other systems, no descendants are found.
 
-use std::ffi::CStr;
 use std::fmt::Display;
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
@@ -12,6 +11,13 @@ use log::warn;
 use nix::errno::Errno;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, getppid};
+
+use crate::sys::Instant;
+
+pub const SUPERVISOR_TITLE: &str = "lock-supervisor";
+
+/// How long a `storelock` within a job that is being killed gets to release its own lock.
+const RELEASE_TIME: Duration = Duration::from_secs(2);
 
 /// The longest pause between two rounds of SIGKILL.
 const MAX_KILL_PAUSE: Duration = Duration::from_millis(50);
@@ -40,23 +46,23 @@ pub fn die_with(parent: Pid) {
 
 /// Replaces the name and the command line that `ps` shows, so that `pkill -9 -f storelock` spares this process.
 /// `env::args` is of no use afterwards.
-pub fn set_title(title: &CStr) {
-    let _ = fs::write("/proc/self/comm", title.to_bytes());
+pub fn set_title(title: &str) {
+    let _ = fs::write("/proc/self/comm", title);
     let address = |field| stat("self", field)?.parse::<u64>().ok();
     if let (Some(start), Some(end)) = (address(ARGUMENTS_START), address(ARGUMENTS_END))
         && start < end
         && let Ok(memory) = File::options().write(true).open("/proc/self/mem")
     {
         // Linux has no other way for an unprivileged process. The last argument keeps its final zero.
-        let mut line = title.to_bytes().to_vec();
+        let mut line = title.as_bytes().to_vec();
         line.resize((end - start - 1) as usize, 0);
         let _ = memory.write_all_at(&line, start);
     }
 }
 
-pub fn has_title(process: Pid, title: &CStr) -> bool {
-    fs::read(format!("/proc/{process}/comm"))
-        .is_ok_and(|name| name.trim_ascii_end() == title.to_bytes())
+pub fn is_supervisor(process: Pid) -> bool {
+    fs::read_to_string(format!("/proc/{process}/comm"))
+        .is_ok_and(|name| name.trim_end() == SUPERVISOR_TITLE)
 }
 
 /// Returns true if the process is running, or is waiting for a processor or a disk.
@@ -70,16 +76,20 @@ pub fn is_stopped(process: Pid) -> bool {
 
 /// Kills all descendants of this process except those of the `spared` children, and waits until they are gone.
 pub fn kill_descendants(spared: &[Pid]) {
+    let began = Instant::now();
     let (mut pause, mut has_warned) = (Duration::from_millis(1), false);
     // A process may fork just before it is killed, so this takes several rounds. Dead children are collected only
     // between the rounds. A search that races with the exit of a parent therefore still finds that parent.
     loop {
         while let Ok(Some(_)) = fork::wait_any_event_nohang() {}
-        let left = descendants(spared);
+        let left = descendants(|process| spared.contains(&process));
         if left.is_empty() {
             return;
         }
         for process in left {
+            if is_supervisor(process) && began.elapsed() < RELEASE_TIME {
+                continue;
+            }
             if kill(process, Signal::SIGKILL) == Err(Errno::EPERM) && !has_warned {
                 warn!(
                     "waiting for process {process}, which belongs to another user and cannot be killed"
@@ -92,16 +102,18 @@ pub fn kill_descendants(spared: &[Pid]) {
     }
 }
 
-/// Returns the descendants of this process, parents first, without the `excluded` children and their descendants.
-pub fn descendants(excluded: &[Pid]) -> Vec<Pid> {
-    let mut found = children(Pid::this());
-    found.retain(|child| !excluded.contains(child));
-    let mut visited = 0;
+/// Returns the descendants of this process, parents first, without the excluded ones and their descendants.
+pub fn descendants(is_excluded: impl Fn(Pid) -> bool) -> Vec<Pid> {
+    let (mut found, mut visited) = (vec![Pid::this()], 0);
     while let Some(parent) = found.get(visited) {
-        found.extend(children(*parent));
+        found.extend(
+            children(*parent)
+                .into_iter()
+                .filter(|child| !is_excluded(*child)),
+        );
         visited += 1;
     }
-    found
+    found.split_off(1)
 }
 
 pub fn children(parent: Pid) -> Vec<Pid> {

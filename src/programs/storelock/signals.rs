@@ -59,9 +59,9 @@ pub fn is_fatal_by_default(signal: Signal) -> bool {
     )
 }
 
-/// Waits for SIGCHLD or a signal that is passed on.
-pub fn next() -> nix::Result<Signal> {
-    (SigSet::from_iter(passed_on()) | Signal::SIGCHLD).wait()
+/// Returns SIGCHLD and the signals that are passed on.
+pub fn awaited() -> SigSet {
+    SigSet::from_iter(passed_on()) | Signal::SIGCHLD
 }
 
 /// Takes the blocked signals that have arrived and would be passed on.

@@ -13,7 +13,7 @@ use nix::sys::signal::{SigSet, Signal, kill};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::Pid;
 
-use super::job::{Job, SUPERVISOR_TITLE};
+use super::job::Job;
 use super::link::{Exit, Link, Message, wait_readable};
 use super::{Options, processes};
 use crate::base::error::Error;
@@ -43,7 +43,7 @@ pub fn run(front: Link, launcher: Link, fatal_signals: SigSet) -> io::Result<Exi
         fatal_signals,
     };
     Ok(cli::run(true, |options: Options| {
-        processes::set_title(SUPERVISOR_TITLE);
+        processes::set_title(processes::SUPERVISOR_TITLE);
         let exit = supervisor.run(&Arc::new(options))?;
         supervisor.dismiss_launcher();
         supervisor.front.send(Message::Ended(exit));
