@@ -97,6 +97,9 @@ class Lease:
         finally:
             _running.discard(self)
             self._ended.set()
+        if self.is_inherited:
+            # `threading` has forgotten the copy, and would print a traceback if it ended.
+            threading.Event().wait()
 
     def _keep(self, token: Future[int]) -> None:
         try:
@@ -139,7 +142,7 @@ class Lease:
             is_releasing = self._stage is Stage.RELEASING
             if not is_releasing:
                 self._enter(Stage.LOST)
-        if self.is_abandoned and not is_releasing:
+        if self.is_abandoned and not is_releasing and now() < self._valid_until:
             log.warning("releasing the lock %r, because nothing refers to it any more", self.name)
         # Even after a loss the key may still have our value, which would keep the waiters waiting.
         try:
