@@ -248,6 +248,21 @@ fn the_package_takes_locks_and_runs_the_recipes() {
 }
 
 #[test]
+fn the_package_works_under_asyncio() {
+    package_passes("test_asyncio");
+}
+
+#[test]
+fn the_package_works_under_gevent() {
+    package_passes("test_gevent");
+}
+
+#[test]
+fn a_job_under_storelock_gets_its_signals_and_never_outlives_its_lock() {
+    package_passes("test_jobs");
+}
+
+#[test]
 fn the_package_reloads_its_certificate_and_accepts_an_intermediate_ca() {
     package_passes("test_tls");
 }

@@ -42,7 +42,8 @@ fn a_busy_lock_is_reported_with_its_holder() {
     let inside = |options: &str| format!("storelock l -- storelock {options} l -- touch ran");
     shell.says(5, &inside("--no-wait"), "the lock l is held by process ");
     shell.says(5, &inside("--wait 50ms"), "the lock l is held by process ");
-    shell.run(0, &inside("-n -E 0"));
+    let cron = "storelock -n -E 0 l --";
+    assert_eq!(shell.run(0, &format!("{cron} {cron} touch ran")).1, "");
     shell.run(1, "test -e ran");
 }
 

@@ -62,10 +62,10 @@ class Case(unittest.TestCase):
         self.nodes[found[1]] = process
         return found[1]
 
-    def three(self) -> list[str]:
+    def three(self, *options: str) -> list[str]:
         """Starts a store of three nodes, and returns their names when it is safe."""
-        first = self.node("--bootstrap")
-        names = [first, self.node("-h", first), self.node("-h", first)]
+        first = self.node("--bootstrap", *options)
+        names = [first, self.node("-h", first, *options), self.node("-h", first, *options)]
         eventually("the store is safe", lambda: all(Store(name).status().is_safe for name in names))
         return names
 

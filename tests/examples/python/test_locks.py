@@ -10,10 +10,12 @@ import sys
 import time
 import unittest
 from concurrent.futures import ThreadPoolExecutor
+from unittest.mock import patch
 
-from nodes import IS_LONG, SOON, Case, examples_of
+from nodes import IS_LONG, SOON, Case, eventually, examples_of
 
-from thrifty_p2p import LockBusy, LockLost, Store
+from thrifty_p2p import LockBusy, LockLost, Store, Unavailable
+from thrifty_p2p.router import Router
 
 
 class LockTest(Case):
@@ -78,6 +80,50 @@ class LockTest(Case):
         self.start()
         process, output = self.spawn(sys.executable, "-c", script, peer=self.peer)
         self.assertEqual(process.wait(SOON), 0, output.read_text())
+
+    def test_python_releases_its_locks_at_exit_unless_a_daemon_thread_may_use_them(self) -> None:
+        script = """if True:
+            import threading, time
+            from thrifty_p2p import Store
+            store, is_held = Store(), threading.Event()
+            def hold():
+                with store.lock("daemon", ttl=3600):
+                    is_held.set()
+                    time.sleep(3600)
+            threading.Thread(target=hold, daemon=True).start()
+            lock = store.lock("main", ttl=3600)
+            is_held.wait()
+        """
+        store = self.start()
+        process, output = self.spawn(sys.executable, "-c", script, peer=self.peer)
+        self.assertEqual((process.wait(SOON), output.read_text(), list(store)), (0, "", [b"daemon"]))
+
+    def test_a_lock_that_is_released_during_a_restart_becomes_free(self) -> None:
+        options = "--bootstrap", "--data", str(self.directory / "data")
+        peer = self.node(*options, "--sync", "always")
+        with self.assertLogs("thrifty_p2p") as logged, Store(peer).lock("l", ttl=3600):
+            self.kill(peer)
+        self.assertIn("cannot release", logged.output[-1])
+        store = Store(self.node(*options, at=peer))
+        eventually("the key is deleted", lambda: "l" not in store)
+
+    def test_a_contender_deletes_a_write_whose_reply_was_lost(self) -> None:
+        store, write = self.start(), Router.write
+
+        def lose_reply(router: Router, writes: list[object]) -> None:
+            write(router, writes)
+            raise Unavailable
+
+        with patch.object(Router, "write", lose_reply):
+            self.assertRaises(Unavailable, store.lock, "l", ttl=3600, timeout=0)
+        eventually("the key is deleted", lambda: "l" not in store)
+
+    def test_waiters_beyond_the_limit_on_watchers_keep_trying(self) -> None:
+        store = Store(self.node("--bootstrap", "--on-split", "stop", "--max-connections", "20"))
+        with ThreadPoolExecutor(15) as pool, store.lock("l"):
+            waiters = [pool.submit(lambda: store.lock("l", timeout=SOON).release()) for _ in range(15)]
+            self.assertRaises(LockBusy, store.lock, "l", timeout=0.5)
+        self.assertTrue(all(waiter.result() for waiter in waiters))
 
     def test_a_cluster_that_serves_both_sides_of_a_partition_causes_one_warning(self) -> None:
         store = Store(self.node("--bootstrap"))
