@@ -210,6 +210,10 @@ impl Claim {
         *self.progress.lock() == Progress::Written
     }
 
+    pub fn is_cancelled(&self) -> bool {
+        *self.progress.lock() == Progress::Cancelled
+    }
+
     /// Keeps another thread from taking the lock with this claim, and deletes the key if it already has.
     pub fn cancel(&self) {
         let before = mem::replace(&mut *self.progress.lock(), Progress::Cancelled);

@@ -25,7 +25,10 @@ pub fn run(supervisor: Link, strangers: &[Pid]) -> io::Result<ExitCode> {
         received.add(signal);
         supervisor.send(Message::Signalled(signal));
         if signal == Signal::SIGTSTP {
+            // This stops the supervisor only while it is still waiting for the lock, in the caller's session.
+            kill(supervisor.process, signal)?;
             obey(signal)?;
+            kill(supervisor.process, Signal::SIGCONT)?;
             // Without a shell above it, this process has not stopped, and nobody would resume the job.
             supervisor.send(Message::Signalled(Signal::SIGCONT));
         }

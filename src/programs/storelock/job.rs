@@ -27,6 +27,12 @@ const MAX_COLLECTION_TIME: Duration = Duration::from_secs(1);
 /// How long processes may outlive an interrupted command before the user hears of them.
 const STRAGGLER_TIME: Duration = Duration::from_secs(1);
 
+/// For how long after a signal the end of the command counts as its effect, and another Ctrl-C as a repetition.
+const REACTION_TIME: Duration = Duration::from_secs(5);
+
+/// How `timeout` ends after it has sent SIGTERM to its processes.
+const TIMED_OUT: Exit = Exit::Status(124);
+
 const KILLED: Exit = Exit::Killed(Signal::SIGKILL as u8);
 
 #[derive(Clone, Copy, PartialEq)]
@@ -55,8 +61,9 @@ pub struct Job<'a> {
     /// The signals that have not been passed on yet, each once, in the order of their arrival.
     collected: Vec<(Signal, BTreeSet<Receiver>)>,
     collecting_since: Option<Instant>,
-    /// The widest part of the job that has received a fatal signal.
+    /// The widest part of the job that the latest fatal signals have reached.
     signalled: Audience,
+    last_signal: Option<(Signal, Instant)>,
     /// True after SIGINT or SIGTERM.
     was_told_to_stop: bool,
 }
@@ -82,6 +89,7 @@ impl<'a> Job<'a> {
             collected: Vec::new(),
             collecting_since: None,
             signalled: Audience::Nobody,
+            last_signal: None,
             was_told_to_stop: false,
         })
     }
@@ -193,15 +201,34 @@ impl<'a> Job<'a> {
             return self.terminate();
         }
         // SIGSTOP for the whole group has stopped the launcher too.
-        if signal == Signal::SIGCONT && processes::is_stopped(self.launcher.process) {
-            let _ = kill(self.launcher.process, signal);
+        if processes::is_stopped(self.launcher.process) {
+            let _ = kill(self.launcher.process, Signal::SIGCONT);
         }
         let is_fatal = self.fatal_signals.contains(signal);
-        let audience = signals::meant_for(signal, reached, is_fatal);
+        let audience = match (signal, self.recent_signal()) {
+            // A script may be waiting for a step in another process group, which the first Ctrl-C has not reached.
+            (Signal::SIGINT, Some(Signal::SIGINT)) => Audience::Everybody,
+            _ => signals::meant_for(signal, reached, is_fatal),
+        };
         self.send(signal, audience, reached);
         if is_fatal {
-            self.signalled = self.signalled.max(audience).max(reached);
+            self.signalled = self.stopping().max(audience).max(reached);
+            self.last_signal = Some((signal, Instant::now()));
             self.was_told_to_stop |= matches!(signal, Signal::SIGINT | Signal::SIGTERM);
+        }
+    }
+
+    fn recent_signal(&self) -> Option<Signal> {
+        let (signal, at) = self.last_signal?;
+        (at.elapsed() < REACTION_TIME).then_some(signal)
+    }
+
+    /// Returns the part of the job that may be stopping already. A signal that it has survived was a reload.
+    fn stopping(&self) -> Audience {
+        if self.was_told_to_stop || self.recent_signal().is_some() {
+            self.signalled
+        } else {
+            Audience::Nobody
         }
     }
 
@@ -210,13 +237,15 @@ impl<'a> Job<'a> {
         match self.stage {
             Stage::Ended(exit) => {
                 let was_cut_short = match exit {
-                    Exit::Status(status) => status != 0 && self.signalled != Audience::Nobody,
+                    // A script's trap often exits with the status of its cleanup.
+                    Exit::Status(0) => self.recent_signal().is_some(),
+                    Exit::Status(_) => self.last_signal.is_some(),
                     Exit::Killed(_) => true,
                 };
                 if was_cut_short {
-                    self.send(Signal::SIGTERM, Audience::Everybody, self.signalled);
+                    self.send(Signal::SIGTERM, Audience::Everybody, self.stopping());
                 }
-                self.stage = if was_cut_short || self.was_told_to_stop {
+                self.stage = if was_cut_short || self.was_told_to_stop || exit == TIMED_OUT {
                     Stage::Draining(exit, Instant::now())
                 } else {
                     Stage::Over(exit)
@@ -240,6 +269,10 @@ impl<'a> Job<'a> {
             if self.is_in(audience, process) && !self.is_in(except, process) {
                 // The process may have exited in the meantime.
                 let _ = kill(process, signal);
+            }
+            // A stopped process would never act on the signal, and would keep the lock.
+            if signal == Signal::SIGTERM && processes::is_stopped(process) {
+                let _ = kill(process, Signal::SIGCONT);
             }
         }
     }

@@ -1,4 +1,4 @@
-//! `Link`: the socket between the supervisor and the front or the launcher, and the messages on it.
+//! `Link`: the socket between a process of `storelock` and its child, and the messages on it.
 
 use std::io::{self, Read, Write};
 use std::os::fd::{AsFd, BorrowedFd};

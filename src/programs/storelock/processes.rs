@@ -34,10 +34,14 @@ pub fn adopt_orphans() {
     let _ = nix::sys::prctl::set_child_subreaper(true);
 }
 
+pub fn signal_at_death_of_parent(signal: Signal) {
+    #[cfg(target_os = "linux")]
+    let _ = nix::sys::prctl::set_pdeathsig(signal);
+}
+
 /// Has this process killed when its parent dies.
 pub fn die_with(parent: Pid) {
-    #[cfg(target_os = "linux")]
-    let _ = nix::sys::prctl::set_pdeathsig(Signal::SIGKILL);
+    signal_at_death_of_parent(Signal::SIGKILL);
     // No signal comes for a parent that has died before the request.
     if getppid() != parent {
         process::exit(1);

@@ -37,6 +37,7 @@ const CANCEL_TIMEOUT: Duration = Duration::from_secs(1);
 pub fn run(front: Link, launcher: Link, fatal_signals: SigSet) -> io::Result<ExitCode> {
     // Ctrl-Z must stop a waiter, which would otherwise take the lock for a job that cannot run.
     (Signal::SIGTSTP | Signal::SIGTTIN | Signal::SIGTTOU).thread_unblock()?;
+    processes::signal_at_death_of_parent(Signal::SIGCONT);
     let supervisor = Supervisor {
         front,
         launcher,
@@ -155,10 +156,10 @@ fn take(options: &Options, front: Pid, shared: &SharedClaim) -> Result<Waited, E
     if !is_quiet {
         store.warn_about_partitions(name);
     }
-    if let Some(lock) = Lock::take(claim, timeout)? {
+    if let Some(lock) = Lock::take(claim.clone(), timeout)? {
         return Ok(Waited::Taken(lock));
     }
-    if !is_quiet {
+    if !is_quiet && !claim.is_cancelled() {
         report_holder(&store, name);
     }
     Ok(Waited::GaveUp(Exit::Status(options.conflict_exit_code)))
@@ -190,15 +191,16 @@ fn supervise(mut job: Job<'_>, lock: &Lock, grace: Duration) -> Option<Exit> {
     }
     let left = lock.time_left();
     let kill_at = Instant::now() + left.saturating_sub(TICK);
-    job.terminate();
     if left.is_zero() {
         error!("killing the command, because the lock has expired or was deleted");
     } else {
+        job.terminate();
         error!(
             "stopping the command, because the lock cannot be renewed; check the cluster with storestatus"
         );
     }
     while Instant::now() < kill_at && lock.is_held() && job.wait(TICK).is_none() {}
+    // Dropping the job kills what is left of it.
     None
 }
 

@@ -178,6 +178,41 @@ class JobTest(Case):
                 self.assert_gone_before_the_next_holder(processes)
                 self.assertIn(job.wait(SOON), (-number, 128 + number))
 
+    def test_a_script_that_traps_a_hangup_leaves_nothing_behind(self) -> None:
+        job = self.start(f"{STORELOCK} sh -c 'trap \"exit 0\" HUP; . ./tree'")
+        processes = self.ids()
+        os.kill(processes[1], SIGSTOP)
+        job.send_signal(SIGHUP)
+        self.assert_gone_before_the_next_holder(processes)
+
+    def test_the_lock_is_held_for_a_step_that_outlives_its_timeout(self) -> None:
+        self.start(f"{STORELOCK} timeout 120 sh -c '{sys.executable} service; true'")
+        processes = self.ids("command", "near", "far")
+        os.kill(os.getpgid(processes[0]), signal.SIGALRM)
+        self.assertRaises(LockBusy, self.store.lock, "l", timeout=0.5)
+
+    def test_a_second_ctrl_c_reaches_a_step_in_another_process_group(self) -> None:
+        job = self.start(f"{STORELOCK} {sys.executable} service")
+        self.ids("command", "near", "far")
+        os.killpg(job.pid, SIGINT)
+        self.assertEqual(self.signals_of_service(job.pid), [[SIGINT], [SIGINT], []])
+        os.killpg(job.pid, SIGINT)
+        self.assertEqual(int(self.lines("far", 3)[2]), SIGINT)
+
+    def test_a_stopped_waiter_leaves_the_lock_to_others(self) -> None:
+        self.store["l"] = "never expires"
+        self.open_terminal()
+        self.press(f"{STORELOCK} sh tree 2>warning & echo $! >front\n")
+        self.lines("warning")
+        [front] = self.ids("front")
+        os.kill(front, signal.SIGTSTP)
+        eventually("the waiter stops", lambda: stat(front)[0] == "T")
+        self.store.delete("l")
+        self.assertTrue(self.store.lock("l", timeout=SOON).release())
+        os.kill(front, SIGCONT)
+        self.ids()
+        os.kill(front, SIGKILL)
+
     def test_the_job_dies_with_its_launcher_and_with_its_supervisor(self) -> None:
         for index in range(2):
             job = self.start(f"{STORELOCK} sh tree")
