@@ -1,9 +1,10 @@
-//! Lets a handler find out whether its caller still waits for the reply.
+//! Lets a handler find out who its caller is, and whether that caller still waits for the reply.
 //!
 //! Generated code passes nothing but the arguments to a handler, so the connection is kept with its thread.
 
 use std::cell::RefCell;
 use std::iter;
+use std::net::IpAddr;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -16,6 +17,16 @@ thread_local! {
 /// Records the connection that this thread serves.
 pub(super) fn set_connection(connection: &Arc<TcpStream>) {
     CONNECTION.set(Arc::downgrade(connection));
+}
+
+pub(crate) fn address() -> Option<IpAddr> {
+    Some(
+        CONNECTION
+            .with_borrow(Weak::upgrade)?
+            .peer_addr()
+            .ok()?
+            .ip(),
+    )
 }
 
 /// Returns true if the caller has closed its connection or sent more bytes, which with TLS may announce the close.

@@ -53,7 +53,7 @@ impl Default for ServerLimits {
 
 impl ServerLimits {
     /// Returns the connection limit for `address`, or `None` if it is not below the overall limit.
-    pub(super) fn max_from(&self, address: IpAddr) -> Option<usize> {
+    pub(crate) fn max_from(&self, address: IpAddr) -> Option<usize> {
         let max = if address.to_canonical().is_loopback() {
             self.max_per_loopback
         } else {

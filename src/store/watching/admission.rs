@@ -5,6 +5,7 @@
 //! writes and gossip, both here and at the peers.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
@@ -34,6 +35,7 @@ pub(super) struct Admission {
 enum Purpose {
     Watching,
     Following,
+    QueueingFrom(IpAddr),
     ForwardingTo(Location),
 }
 
@@ -59,6 +61,18 @@ impl Admission {
         let max = self.limits().max_connections.div_ceil(2);
         self.take(Purpose::Watching, max)
             .ok_or_else(|| over_limit(max, "waiting watchers"))
+    }
+
+    /// Admits a waiter for a lock. With more waiters than their host may have connections, they would keep evicting
+    /// each other's connections, and those of a holder on that host.
+    pub fn admit_waiter(&self, host: IpAddr) -> Result<Permit<'_>, StoreError> {
+        let max = self
+            .limits()
+            .max_from(host)
+            .unwrap_or(usize::MAX)
+            .div_ceil(2);
+        self.take(Purpose::QueueingFrom(host), max)
+            .ok_or_else(|| over_limit(max, &format!("waiters from {host}")))
     }
 
     /// Admits the long poll of another node's feed. It has a limit of its own, so that the watchers of this node

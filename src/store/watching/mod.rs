@@ -32,6 +32,7 @@ use crate::diststore::{ChangedKeys, CommittedKeys};
 use crate::protocol::features::Feature;
 use crate::protocol::types::MAX_WAIT;
 use crate::protocol::versions::Entry;
+use crate::rpc::caller;
 use crate::store::client_reads::fetch::Fetcher;
 use crate::store::cluster::peers::Peers;
 use crate::store::cluster::view::View;
@@ -107,6 +108,9 @@ impl Watches {
     ) -> Result<bool, StoreError> {
         self.view.require(Feature::LockQueues)?;
         let (_permit, until) = (self.admit(key)?, deadline_after(timeout)?);
+        let _share = caller::address()
+            .map(|host| self.admission.admit_waiter(host))
+            .transpose()?;
         if is_forwarded {
             return self.keys.wait_for_lock_here(key, waited, until);
         }
