@@ -10,8 +10,8 @@ membership. `Node` makes this process a member of a cluster, so that it takes it
 `thrifty_p2p.aio.AsyncStore` wraps a `Store` for asyncio.
 
 The modules, from the bottom up, are errors, address, keys, ring, rendezvous, share, parallel, tls,
-connection, cancellation and peers. The clients (network, router, watches, claim, lease, locks, status, store,
-awaiting, aio) and the node (server, service) build on them. `gen` holds the generated Thrift stubs.
+connection, cancellation and peers. The clients (network, router, watches, claim, local_queue, lease, locks,
+status, store, awaiting, aio) and the node (server, service) build on them. `gen` holds the Thrift stubs.
 """
 
 from .errors import Conflict, Error, LockBusy, LockLost, RefusalKind, Refused, Unavailable

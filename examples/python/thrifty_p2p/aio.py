@@ -8,7 +8,7 @@ from datetime import timedelta
 from functools import partial
 from typing import Any, Generic, TypeVar, overload
 
-from .awaiting import Watch, listing, long_call, short_call
+from .awaiting import Steps, listing, long_call, short_call
 from .connection import now
 from .keys import K, Key, Value, several
 from .lease import MAX_SLEEP
@@ -30,7 +30,10 @@ class AsyncLock(BaseLock):
         return self
 
     async def __aexit__(self, exception: type[BaseException] | None, *_: object) -> None:
-        self._end_block(await self.release(), exception)
+        if exception is GeneratorExit:  # a coroutine that is being destroyed cannot await
+            self._lease.give_up()
+        else:
+            self._end_block(await self.release(), exception)
 
     async def wait_until_lost(self, timeout: float | None = None) -> bool:
         """Returns true once the lock is lost or released, or false after `timeout` seconds."""
@@ -75,7 +78,7 @@ class AsyncStore(Generic[V]):
     """Makes the calls of `store` without blocking the event loop. `Store` describes the methods.
 
     Every call can be cancelled. A cancelled write may still take effect, a cancelled `lock` leaves no lock
-    behind, and a watch can be continued after a cancelled wait. Several event loops can share an instance.
+    behind, and an iterator can go on after a cancelled wait. Several event loops can share an instance.
     """
 
     def __init__(self, store: Store[V]) -> None:
@@ -102,10 +105,10 @@ class AsyncStore(Generic[V]):
         return LockRequest(take())
 
     def watch(self, key: Key, *, timeout: float | None = None) -> AsyncIterator[Entry[V]]:
-        return Watch(self._store._key_news(key, timeout), partial(self._store._entry, key))
+        return Steps(self._store._key_news(key, timeout), partial(self._store._entry, key))
 
     def watch_prefix(self, prefix: Key = b"", *, timeout: float | None = None) -> AsyncIterator[Change[V]]:
-        return Watch(self._store._prefix_news(prefix, timeout), self._store._change)
+        return Steps(self._store._prefix_news(prefix, timeout), self._store._change)
 
     async def wait_for_change(self, key: Key, version: int, timeout: float | None = None) -> Entry[V]:
         return await long_call(lambda: self._store.wait_for_change(key, version, timeout))

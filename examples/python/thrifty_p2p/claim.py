@@ -50,6 +50,7 @@ class Claim:
             raise ValueError(f"the ttl of a lock must be between one second and one day, not {ttl:g} seconds")
         self._router, self.name, self.ttl = router, name, ttl
         self._value = f"process {os.getpid()} on {socket.gethostname()} ({os.urandom(8).hex()})".encode()
+        self.lock_id = router, name  # the same for all claims that one client makes on this lock
         self._began = now()
         self._seen = 0  # the version that was read last
         self._is_written = False  # true if the key may have our value

@@ -86,7 +86,8 @@ class Stream:
 
     def __init__(self, connected: socket.socket) -> None:
         self.socket = connected
-        weakref.finalize(self, connected.close)
+        # The locks that are released at exit still need their connections.
+        weakref.finalize(self, connected.close).atexit = False
 
     def wait_for(self, operation: Callable[..., T], *arguments: object) -> T:
         """Performs a socket operation, which blocks for the socket's timeout at most."""

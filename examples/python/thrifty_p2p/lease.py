@@ -9,6 +9,7 @@ from __future__ import annotations
 import atexit
 import logging
 import os
+import sys
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future
@@ -19,6 +20,7 @@ from .cancellation import Cancelled, Scope
 from .claim import RETRY_PAUSE, Claim, Grant
 from .connection import now
 from .errors import Error, LockLost
+from .local_queue import queues_of
 
 RENEWALS = 6  # the number of renewals within one time to live
 MAX_SLEEP = 0.25  # the most seconds between two looks at the clock, as a timeout does not count a suspend
@@ -42,9 +44,14 @@ class Lease:
         self.name = claim.name
         self.is_abandoned = False  # a plain flag, because a finalizer must not take a lock
         self._claim, self._deadline, self._prepare = claim, deadline, prepare
-        self._process, self._taker = os.getpid(), threading.current_thread()
+        self._process = os.getpid()
+        threading.current_thread()  # makes a calling greenlet count as a daemon thread at exit
+        self._may_call = threading.Event()
         self._calls, self._waits = Scope(), Scope()
-        self._changed = threading.Condition()  # guards the next two attributes, and is never held in a call
+        # Guards the stage and the end of the lease, and is never held in a call. Ctrl-C could interrupt the
+        # condition's own `with` halfway.
+        self._guard = threading.RLock()
+        self._changed = threading.Condition(self._guard)
         self._stage = Stage.WAITING
         self._valid_until = 0.0  # once set, it moves only while it is in the future
         self._ended = threading.Event()
@@ -57,32 +64,33 @@ class Lease:
         return token
 
     @property
-    def is_inherited(self) -> bool:
-        """True in a forked child, where a thread that no longer exists may hold `_changed`."""
-        return self._process != os.getpid()
+    def is_detached(self) -> bool:
+        """True in a forked child and at Python's very end, where the thread is gone and may hold `_guard`."""
+        return self._process != os.getpid() or sys.is_finalizing()
 
     def time_left(self) -> float:
-        if self.is_inherited:
+        if self.is_detached:
             return 0.0
-        with self._changed:
+        with self._guard:
             return self._lease_left() if self._stage is Stage.RENEWING else 0.0
 
     def outlasts(self, until: float) -> bool:
         """Returns true at the time `until`, or false as soon as the lock is lost or being released."""
-        return not self.is_inherited and self._stays_in(Stage.RENEWING, until)
+        return not self.is_detached and self._stays_in(Stage.RENEWING, until)
 
     def give_up(self) -> None:
-        """Has the wait ended or the key deleted. It does not block."""
-        if self.is_inherited:
+        """Tells the thread to stop waiting or to delete the key. It does not block."""
+        if self.is_detached:
             return
-        with self._changed:
+        with self._guard:
             if self._stage is Stage.WAITING or self.time_left():
                 self._enter(Stage.RELEASING)
         self._waits.cancel()
+        self._may_call.set()
 
     def release(self) -> bool:
-        """Has the key deleted, and waits for that until the lease ends. Returns false after a loss."""
-        if self.is_inherited:
+        """Gives up, and waits for the deletion until the lease ends. Returns false after a loss."""
+        if self.is_detached:
             return False
         self.give_up()
         self._stays_in(Stage.RELEASING, float("inf"))
@@ -97,20 +105,23 @@ class Lease:
         finally:
             _running.discard(self)
             self._ended.set()
-        if self.is_inherited:
+        if self.is_detached:
             # `threading` has forgotten the copy, and would print a traceback if it ended.
             threading.Event().wait()
 
     def _keep(self, token: Future[int]) -> None:
         try:
-            self._waits.run(self._prepare)
-            grant = self._claim.acquire(self._deadline, self._waits)
+            with queues_of(self._process).place(self._claim.lock_id, self._may_call):
+                left = max(self._deadline - now(), 0)
+                self._may_call.wait(None if left > threading.TIMEOUT_MAX else left)
+                self._waits.run(self._prepare)
+                grant = self._claim.acquire(self._deadline, self._waits)
         except Cancelled:
             token.set_exception(LockLost(f"this process no longer waits for the lock {self.name!r}"))
         except BaseException as e:
             token.set_exception(e)
         else:
-            with self._changed:
+            with self._guard:
                 if self._stage is Stage.WAITING:
                     self._stage, self._valid_until = Stage.RENEWING, grant.valid_until
             token.set_result(grant.version)
@@ -131,14 +142,14 @@ class Lease:
             if renewed is None:
                 break
             grant, due = renewed, renewed.sent_at + interval
-            with self._changed:
+            with self._guard:
                 if self._lease_left():
                     self._valid_until = grant.valid_until
         return grant
 
     def _delete(self, grant: Grant) -> None:
         self._calls.check()
-        with self._changed:
+        with self._guard:
             is_releasing = self._stage is Stage.RELEASING
             if not is_releasing:
                 self._enter(Stage.LOST)
@@ -156,16 +167,16 @@ class Lease:
             self._enter(Stage.RELEASED if was_own else Stage.LOST)
 
     def _lease_left(self) -> float:
-        return 0.0 if self.is_abandoned or self.is_inherited else max(self._valid_until - now(), 0.0)
+        return 0.0 if self.is_abandoned or self.is_detached else max(self._valid_until - now(), 0.0)
 
     def _enter(self, stage: Stage) -> None:
-        with self._changed:
+        with self._guard:
             self._stage = stage
             self._changed.notify_all()
 
     def _stays_in(self, stage: Stage, until: float) -> bool:
         """Returns true at the time `until`, or false as soon as the lock leaves `stage` or its lease ends."""
-        with self._changed:
+        with self._guard:
             while self._stage is stage and self._lease_left():
                 if now() >= until:
                     return True
@@ -176,12 +187,11 @@ class Lease:
     def release_at_exit() -> None:
         """Releases the locks of this process, except for those that a daemon thread may still be using."""
         deadline = now() + EXIT_TIMEOUT
-        daemons = {thread for thread in threading.enumerate() if thread.daemon}
-        unused = [
-            lease
-            for lease in _running.copy()
-            if not lease.is_inherited and (lease.is_abandoned or lease._taker not in daemons)
-        ]
+        unused = [lease for lease in _running.copy() if not lease.is_detached]
+        if any(it.daemon and not it.name.startswith("thrifty_p2p ") for it in threading.enumerate()):
+            unused = [
+                lease for lease in unused if lease._stage is not Stage.WAITING and not lease.time_left()
+            ]
         for lease in unused:
             lease.give_up()
         for lease in unused:

@@ -37,7 +37,7 @@ class BaseLock:
             raise LockLost(f"the lock {self._lease.name!r} is no longer held")
 
     def _end_block(self, was_held: bool, exception: type[BaseException] | None) -> None:
-        if not was_held and exception is None and not self._lease.is_inherited:
+        if not was_held and exception is None and not self._lease.is_detached:
             raise LockLost(f"the lock {self._lease.name!r} was lost before the end of the block")
 
 

@@ -3,8 +3,8 @@
 A watch is a series of *long polls*, which are calls that the node answers only when something has changed, or
 after a few seconds. It needs no thread, and does nothing while its caller is busy with the last result.
 
-The generators yield a list of news after every step, even an empty one. A step that is cancelled therefore
-ends neither the generator nor the watch.
+The generators yield a list of news after every step, even an empty one. A thread that takes a step for
+an asyncio task therefore ends within seconds.
 """
 
 from __future__ import annotations
@@ -16,7 +16,6 @@ import time
 from collections.abc import Callable, Iterable, Iterator
 from typing import TypeVar
 
-from .cancellation import Cancelled
 from .connection import now
 from .errors import Error, RefusalKind
 from .gen.diststore import ttypes
@@ -154,8 +153,6 @@ class Outage:
         """Returns the result of `step`. If it has failed and should be repeated, pauses and returns None."""
         try:
             result = step()
-        except Cancelled:
-            return None
         except Error as e:
             # A failover can crowd the watchers onto fewer nodes, and that must not end a running watch.
             has_no_room = e.kind is RefusalKind.OVER_LIMIT and not self._has_succeeded

@@ -11,12 +11,20 @@ import threading
 import unittest
 from collections.abc import Awaitable
 from contextlib import suppress
+from textwrap import dedent
 from unittest.mock import patch
 
 from nodes import SOON, Case, eventually
 
 from thrifty_p2p import Conflict, LockBusy, LockLost, Store, Tls
 from thrifty_p2p.aio import AsyncStore
+
+PRELUDE = """
+import asyncio, resource, signal, threading
+from thrifty_p2p import Store
+from thrifty_p2p.aio import AsyncStore
+store = AsyncStore(Store())
+"""
 
 
 def threads(name: str) -> int:
@@ -53,13 +61,42 @@ class AsyncTest(Case, unittest.IsolatedAsyncioTestCase):
         self.assertEqual(await store.delete_many([key async for key in store.keys("k")]), 300)
         self.assertEqual((await store.get_many(["n", "k001"]), await store.get("k", 7)), (["text", None], 7))
 
-    async def test_more_tasks_than_threads_for_calls_take_turns(self) -> None:
-        async def add() -> None:
-            async with self.store.lock("l"):
-                await self.store.put("n", str(int(await self.store.get("n", "0")) + 1))
+    def passes(self, script: str) -> None:
+        process, output = self.spawn(sys.executable, "-c", PRELUDE + dedent(script), peer=self.peer)
+        self.assertEqual(process.wait(SOON), 0, output.read_text())
+        self.assertNotIn("Traceback", output.read_text())
+        self.assertNotIn("l", Store(self.peer))
 
-        await asyncio.gather(*(add() for _ in range(50)))
-        self.assertEqual(await self.store.get_many(["n", "l"]), ["50", None])
+    def test_more_tasks_than_descriptors_take_turns(self) -> None:
+        self.passes("""
+            async def add():
+                async with store.lock("l"):
+                    await store.put("n", str(int(await store.get("n", 0)) + 1))
+            async def main():
+                await asyncio.gather(*(add() for _ in range(200)))
+            resource.setrlimit(resource.RLIMIT_NOFILE, (32, 32))
+            asyncio.run(main())
+        """)
+        self.assertEqual(Store(self.peer)["n"], b"200")
+
+    def test_a_program_exits_while_a_pending_task_holds_a_lock(self) -> None:
+        self.passes("""
+            async def hold():
+                async with store.lock("l", ttl=3600):
+                    loop.stop()
+                    await asyncio.sleep(3600)
+            loop = asyncio.new_event_loop()
+            task = loop.create_task(hold())
+            loop.run_forever()
+        """)
+
+    def test_an_event_loop_outlives_the_main_thread(self) -> None:
+        self.passes("""
+            def later():
+                threading.main_thread().join()
+                asyncio.run(store.get("k"))
+            threading.Thread(target=later).start()
+        """)
 
     async def test_a_busy_lock_and_a_lost_lock_raise(self) -> None:
         with self.assertRaises(LockLost):
@@ -132,17 +169,14 @@ class AsyncTest(Case, unittest.IsolatedAsyncioTestCase):
 
     def test_ctrl_c_ends_a_program_that_watches_and_releases_its_lock(self) -> None:
         script = """if True:
-            import asyncio, signal
-            from thrifty_p2p import Store
-            from thrifty_p2p.aio import AsyncStore
             signal.signal(signal.SIGINT, signal.default_int_handler)
-            async def main(store):
+            async def main():
                 async with store.lock("l", ttl=3600):
                     async for entry in store.watch("k"):
                         print("watching", flush=True)
-            asyncio.run(main(AsyncStore(Store())))
+            asyncio.run(main())
         """
-        process, output = self.spawn(sys.executable, "-c", script, peer=self.peer)
+        process, output = self.spawn(sys.executable, "-c", PRELUDE + script, peer=self.peer)
         eventually("it watches", output.read_text)
         process.send_signal(signal.SIGINT)
         self.assertEqual(process.wait(SOON), -signal.SIGINT, output.read_text())

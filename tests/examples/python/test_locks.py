@@ -82,21 +82,12 @@ class LockTest(Case):
         self.assertEqual(process.wait(SOON), 0, output.read_text())
 
     def test_python_releases_its_locks_at_exit_unless_a_daemon_thread_may_use_them(self) -> None:
-        script = """if True:
-            import threading, time
-            from thrifty_p2p import Store
-            store, is_held = Store(), threading.Event()
-            def hold():
-                with store.lock("daemon", ttl=3600):
-                    is_held.set()
-                    time.sleep(3600)
-            threading.Thread(target=hold, daemon=True).start()
-            lock = store.lock("main", ttl=3600)
-            is_held.wait()
-        """
+        script = "import threading, time, thrifty_p2p; lock = thrifty_p2p.Store().lock('l', ttl=3600);"
+        daemon = "threading.Thread(target=time.sleep, args=[3600], daemon=True).start()"
         store = self.start()
-        process, output = self.spawn(sys.executable, "-c", script, peer=self.peer)
-        self.assertEqual((process.wait(SOON), output.read_text(), list(store)), (0, "", [b"daemon"]))
+        for rest, keys in (("", []), (daemon, [b"l"])):
+            process, output = self.spawn(sys.executable, "-c", script + rest, peer=self.peer)
+            self.assertEqual((process.wait(SOON), output.read_text(), list(store)), (0, "", keys))
 
     def test_a_lock_that_is_released_during_a_restart_becomes_free(self) -> None:
         options = "--bootstrap", "--data", str(self.directory / "data")
@@ -119,9 +110,10 @@ class LockTest(Case):
         eventually("the key is deleted", lambda: "l" not in store)
 
     def test_waiters_beyond_the_limit_on_watchers_keep_trying(self) -> None:
-        store = Store(self.node("--bootstrap", "--on-split", "stop", "--max-connections", "20"))
+        peer = self.node("--bootstrap", "--on-split", "stop", "--max-connections", "20")
+        store = Store(peer)
         with ThreadPoolExecutor(15) as pool, store.lock("l"):
-            waiters = [pool.submit(lambda: store.lock("l", timeout=SOON).release()) for _ in range(15)]
+            waiters = [pool.submit(lambda: Store(peer).lock("l", timeout=SOON).release()) for _ in range(15)]
             self.assertRaises(LockBusy, store.lock, "l", timeout=0.5)
         self.assertTrue(all(waiter.result() for waiter in waiters))
 
