@@ -107,11 +107,10 @@ impl<'a> Job<'a> {
                 _ => self.kill(),
             },
             [_, true] => self.hear_launcher(),
-            _ => {
-                for signal in signals::take_pending() {
-                    self.collect(signal, Receiver::Supervisor);
-                }
-            }
+            _ => (),
+        }
+        for signal in signals::take_pending() {
+            self.collect(signal, Receiver::Supervisor);
         }
         if !matches!(self.stage, Stage::Over(_)) && self.has_all_reports() {
             self.collecting_since = None;

@@ -51,6 +51,11 @@ def is_gone(process: int) -> bool:
     return stat(process)[0] in "ZX"
 
 
+def stop(process: int, number: int = SIGSTOP) -> None:
+    os.kill(process, number)
+    eventually("the process stops", lambda: stat(process)[0] == "T")
+
+
 def ancestors(process: int) -> list[int]:
     """Returns the launcher, the supervisor and the front of a command."""
     found = [process]
@@ -164,9 +169,14 @@ class JobTest(Case):
             variable = "SYSTEMD_EXEC_PID=$$" if is_service else ""
             job = self.start(f"env {variable} {STORELOCK} {sys.executable} service")
             processes = self.ids("command", "near", "far")
-            for process in ancestors(processes[0]) + (processes if is_service else []):
+            launcher, supervisor, front = ancestors(processes[0])
+            # The stops make the signals simultaneous, however long this test waits for a processor.
+            stop(front)
+            stop(supervisor)
+            for process in [launcher, supervisor, front] + (processes if is_service else []):
                 os.kill(process, SIGTERM)
-            self.assertEqual(self.signals_of_service(job.pid), [[SIGTERM]] * 3)
+            os.kill(front, SIGCONT)
+            self.assertEqual([found.count(SIGTERM) for found in self.signals_of_service(front)], [1] * 3)
             job.kill()
 
     def test_no_process_outlives_the_lock_whichever_signal_ends_storelock(self) -> None:
@@ -181,7 +191,7 @@ class JobTest(Case):
     def test_a_script_that_traps_a_hangup_leaves_nothing_behind(self) -> None:
         job = self.start(f"{STORELOCK} sh -c 'trap \"exit 0\" HUP; . ./tree'")
         processes = self.ids()
-        os.kill(processes[1], SIGSTOP)
+        stop(processes[1])
         job.send_signal(SIGHUP)
         self.assert_gone_before_the_next_holder(processes)
 
@@ -205,8 +215,7 @@ class JobTest(Case):
         self.press(f"{STORELOCK} sh tree 2>warning & echo $! >front\n")
         self.lines("warning")
         [front] = self.ids("front")
-        os.kill(front, signal.SIGTSTP)
-        eventually("the waiter stops", lambda: stat(front)[0] == "T")
+        stop(front, signal.SIGTSTP)
         self.store.delete("l")
         self.assertTrue(self.store.lock("l", timeout=SOON).release())
         os.kill(front, SIGCONT)
