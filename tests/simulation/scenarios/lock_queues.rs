@@ -197,12 +197,13 @@ fn waiters_beyond_the_limit_on_watchers_keep_trying() {
 fn more_waiters_than_their_host_may_have_connections_wait_calmly() {
     simulate(2, || {
         let mut queue = Queue::new("--max-connections-per-ip 20");
-        queue.add(0..40, 1);
+        queue.add(0..70, 1);
+        // Each waiter without a place calls about once a second.
         let began = now();
-        for _ in 0..100 {
+        for _ in 0..200 {
             wait_for_call("wait_for_lock", ms(5_000)).unwrap();
         }
         assert!(now() - began > ms(2_000), "{:?}", now() - began);
-        queue.serve(40);
+        queue.serve(70);
     });
 }
