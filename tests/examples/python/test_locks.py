@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import os
 import re
+import select
 import signal
+import socket
 import subprocess
 import sys
 import time
@@ -131,3 +133,19 @@ class LockTest(Case):
         self.assertTrue(lock.wait_until_lost(4))
         self.assertRaises(LockLost, lock.check)
         self.assertFalse(lock.release())
+
+    @unittest.skipUnless(IS_LONG, "a long test")
+    def test_connections_that_fail_unnoticed_cost_a_release_only_one_timeout(self) -> None:
+        store, silent_ends = Store(*self.three("--on-split", "stop")), []
+        with store.lock("l", ttl=3600):
+            store.status()
+            for idle in store._peers._idle.values():
+                for connection in idle:
+                    near, far = socket.socketpair()
+                    self.addCleanup(far.close)
+                    with near:
+                        near.setblocking(False)
+                        os.dup2(near.fileno(), connection._stream.socket.fileno())
+                    silent_ends.append(far)
+        used = [end for end in select.select(silent_ends, [], [], 0)[0] if end.recv(1)]
+        self.assertEqual((len(used), "l" in store), (1, False))
