@@ -156,6 +156,10 @@ pub(super) fn diagnose(member: Summary, examiner: Option<Summary>, peers: &[Summ
     if baseline.is_empty() && !peers.is_empty() {
         return Diagnosis::Inconclusive;
     }
+    // Beside a peer that hangs, a member would pass its probation however slow it still is.
+    if member.is_on_probation {
+        baseline.retain(|peer| matches!(peer.typical, Sample::Answered(_)));
+    }
     baseline.extend(examiner.filter(is_reachable));
     let slowest_reply = baseline
         .iter()
@@ -255,6 +259,17 @@ mod tests {
             Diagnosis::Faulty(fault) => fault.to_string(),
             other => format!("{other:?}"),
         }
+    }
+
+    #[test]
+    fn a_slow_member_does_not_pass_its_probation_because_a_peer_hangs() {
+        let [mut slow, examiner, hangs] = [answered(250, 3), answered(1, 3), Sample::NoReply]
+            .map(|sample| Summary::of(vec![sample]).unwrap());
+        slow.is_on_probation = true;
+        assert!(matches!(
+            diagnose(slow, Some(examiner), &[hangs]),
+            Diagnosis::Faulty(_)
+        ));
     }
 
     #[test]
