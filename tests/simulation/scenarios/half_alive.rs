@@ -145,7 +145,7 @@ fn a_node_that_is_only_just_too_slow_does_not_return_because_it_is_idle() {
         }
         trial.take_out(CLOSED_PORT);
         Defect::repair(&trial.cluster, trial.bad);
-        Defect::Processor(ProcessorFault::Slow(ms(10))).inflict(&trial.cluster, trial.bad);
+        Defect::Processor(ProcessorFault::Slow(ms(9))).inflict(&trial.cluster, trial.bad);
         trial.keep_busy();
         assert!(!has_logged(trial.bad, RETURN));
         trial.finish();
