@@ -101,7 +101,7 @@ impl RingClient {
         let stats = self
             .router
             .call(Target::Proxy(&node), |node| node.stats(false));
-        // Otherwise each of thousands of waiting commands would keep one more thread of that node.
+        // An idle connection takes one of the node's threads, and thousands of commands may be waiting.
         self.router.proxies.close_idle(&node);
         if let Some(stops) = stats.ok().and_then(|stats| stats.stops_on_split)
             && !self.knows_split_mode.swap(true, Relaxed)

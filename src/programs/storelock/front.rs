@@ -40,7 +40,7 @@ pub fn run(supervisor: Link, strangers: &[Pid]) -> io::Result<ExitCode> {
         }
         return Ok(ExitCode::from(exit.status()));
     };
-    // Bash stops a script at Ctrl-C only if its command has died of that signal.
+    // Bash stops a script at Ctrl-C only if its command has died of SIGINT.
     if let Some(signal) = received
         .iter()
         .find(|signal| exit == Exit::Killed(*signal as u8))

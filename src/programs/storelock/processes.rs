@@ -78,7 +78,7 @@ pub fn is_stopped(process: Pid) -> bool {
     stat(process, STATE).as_deref() == Some("T")
 }
 
-/// Kills all descendants of this process except those of the `spared` children, and waits until they are gone.
+/// Kills this process's descendants and waits until they are gone. Skips the `spared` children and their descendants.
 pub fn kill_descendants(spared: &[Pid]) {
     let began = Instant::now();
     let (mut pause, mut has_warned) = (Duration::from_millis(1), false);

@@ -64,7 +64,7 @@ impl Admission {
     }
 
     /// Admits a waiter for a lock. With more waiters than their host may have connections, they would keep evicting
-    /// each other's connections, and those of a holder on that host.
+    /// each other's connections. A holder on the same host would lose its connections too.
     pub fn admit_waiter(&self, host: IpAddr) -> Result<Permit<'_>, StoreError> {
         let max = self
             .limits()

@@ -100,7 +100,7 @@ impl KeyWaits {
         )
     }
 
-    /// Waits at the replica that serves the reads of `key`, and follows a failover of that replica.
+    /// Waits at the replica that serves the reads of `key`, and moves to its successor after a failover.
     fn at_replica<T>(
         &self,
         key: &[u8],
