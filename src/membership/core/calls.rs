@@ -65,8 +65,13 @@ impl Membership {
         self.calls.len() < config::MAX_CALLS
     }
 
+    /// A `ping_req` does not count. Its reply has no gossip, so it does not keep this node from being isolated, and
+    /// beside a cut link one may be in flight whenever the helper's own probe is due.
     fn is_calling(&self, peer: &Location) -> bool {
-        self.calls.values().any(|call| call.peer == *peer)
+        let is_ping_req = |call: &Call| matches!(call.purpose, Purpose::PingReq(_));
+        self.calls
+            .values()
+            .any(|call| call.peer == *peer && !is_ping_req(call))
     }
 
     /// Takes the calls that the driver has to make now.

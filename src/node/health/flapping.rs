@@ -46,12 +46,9 @@ impl Node {
         let reconnections = &self.shared.health.reconnections;
         reconnections.lock().record(silence);
         while reconnections.lock().is_flapping() && self.may_review(self.location()) {
-            // A probe over a cut link leaves a gap that looks like a loss of contact. Asking for votes would then keep
-            // them from a member that is really faulty.
-            if self.cut_links().is_empty()
-                && self
-                    .poll_examiners(self.location(), Some(FAULT))
-                    .allows_removal()
+            if self
+                .poll_examiners(self.location(), Some(FAULT))
+                .allows_removal()
             {
                 return self.accept_verdict(FAULT, true);
             }

@@ -57,6 +57,19 @@ fn a_node_that_started_before_its_peers_does_not_flap_after_one_partition() {
 }
 
 #[test]
+fn the_ends_of_a_cut_link_stay_in_contact_with_their_helpers() {
+    simulate_seeds(4, |seed| {
+        let cluster = Cluster::of(5, MODES[seed as usize % 2]);
+        // At this distance, an indirect probe is often under way when a helper's own probe is due.
+        cluster.spoil(&cluster.running(), &cluster.running(), Link::Delays(ms(20)));
+        cluster.spoil(&[1], &[2], Link::Drops);
+        cluster.spoil(&[2], &[1], Link::Drops);
+        sleep(ms(120_000));
+        assert_nobody_was_removed();
+    });
+}
+
+#[test]
 fn a_node_behind_a_rejecting_firewall_serves_no_stale_read() {
     simulate_seeds(6, |seed| {
         let (scene, [bad, writer, _]) = Scene::of::<3>(MODES[seed as usize % 2]);
