@@ -27,7 +27,8 @@ def drain(lock: list[str], count: int) -> float:
 
         # The holder's command fills the pipe, and ends when the pipe is closed.
         holder = start("sh", "-c", "yes; true", stdout=subprocess.PIPE)
-        assert holder.stdout and holder.stdout.readline()
+        if not holder.stdout or not holder.stdout.readline():
+            raise SystemExit(f"{lock[0]} could not take the lock")
         waiters = []
         for _ in range(count):
             waiters.append(start("true"))
