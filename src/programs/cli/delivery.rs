@@ -72,7 +72,7 @@ fn deliver() {
 }
 
 /// Declares that Ctrl-C aborts this command, which makes [`die_if_aborted`] take effect.
-pub(crate) fn make_abortable() {
+pub(super) fn make_abortable() {
     IS_ABORTABLE.store(true, SeqCst);
 }
 

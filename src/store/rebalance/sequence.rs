@@ -131,6 +131,7 @@ impl WriteSequence {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::location::Location;
     use std::thread;
     use std::time::Duration;
 
@@ -145,8 +146,6 @@ mod tests {
         assert_eq!(sequence.finish_begun(Instant::now()), Some(second + 1));
         assert!(sequence.successor(process).begin() > sequence.begin());
     }
-
-    use crate::base::location::Location;
 
     fn sequence() -> WriteSequence {
         let location = Location::new("10.0.0.1", 1).unwrap();
