@@ -57,6 +57,22 @@ fn the_ends_of_a_cut_link_keep_their_votes_for_a_node_that_is_faulty() {
 }
 
 #[test]
+fn a_slow_node_does_not_pass_its_probation_because_a_peer_hangs() {
+    simulate_seeds(4, |seed| {
+        let slow = Defect::Processor(ProcessorFault::Slow(ms(20)));
+        let trial = with_node_out_of_service(5, MODES[seed as usize % 2], slow);
+        // The peer keeps gossiping, so it stays a member for longer than a probation lasts.
+        let no_replies = Link::DelaysCalls("health_probe", ms(2_000));
+        trial
+            .cluster
+            .spoil(&trial.healthy, &[any(&trial.healthy)], no_replies);
+        sleep(ms(20_000));
+        assert!(!has_logged(trial.bad, RETURN));
+        trial.finish();
+    });
+}
+
+#[test]
 fn a_node_that_is_out_of_service_breaks_the_tie_when_one_of_the_others_crashes() {
     simulate_seeds(amount(4, 12), |seed| {
         let defect = [CLOSED_PORT, SLOW_DISK][seed as usize % 2];
