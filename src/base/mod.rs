@@ -12,3 +12,4 @@ pub mod refusal;
 pub mod retry;
 pub(crate) mod rng;
 pub mod shutdown;
+pub(crate) mod watched_file;

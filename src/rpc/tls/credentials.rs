@@ -17,9 +17,10 @@ use rustls::{
 };
 
 use crate::base::error::Error;
+use crate::base::watched_file::unusable;
 use crate::rpc::tls::errors::certificate_problem;
 use crate::rpc::tls::expiry;
-use crate::rpc::tls::files::{Files, unusable};
+use crate::rpc::tls::files::{Files, certificates, private_key};
 
 /// A certificate with its matching key, and the trusted CAs. It never changes; renewal replaces it as a whole.
 pub(super) struct Credentials {
@@ -53,9 +54,9 @@ impl Credentials {
     /// # Errors
     /// [`Error::Usage`] if a file has the wrong contents.
     pub fn new(files: Files) -> Result<Credentials, Error> {
-        let chain = files.certificate.certificates()?;
-        let key = files.key.private_key()?;
-        let authorities = files.authority.certificates()?;
+        let chain = certificates(&files.certificate)?;
+        let key = private_key(&files.key)?;
+        let authorities = certificates(&files.authority)?;
         let provider = Arc::new(ring::default_provider());
         let (verifier, nodes) =
             verifiers(&provider, &authorities).map_err(|e| unusable(&files.authority, e))?;

@@ -34,10 +34,11 @@ use rustls::{ClientConnection, ServerConnection};
 
 use crate::base::error::Error;
 use crate::base::shutdown::Shutdown;
+use crate::base::watched_file::unusable;
 use crate::rpc::timed::Timed;
 use crate::rpc::tls::credentials::Credentials;
 use crate::rpc::tls::expiry::date;
-use crate::rpc::tls::files::{Files, unusable};
+use crate::rpc::tls::files::Files;
 use crate::rpc::tls::stream::TlsStream;
 use crate::rpc::watch::Watch;
 use crate::sys::{ArcSwap, Instant, Mutex, TcpStream};
