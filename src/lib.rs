@@ -46,7 +46,7 @@
 //! you give its store a data directory ([`store::Directory`]).
 //!
 //! Without a TLS [identity](rpc::tls::identity), anyone who can connect to a node can call almost every method.
-//! With TLS, a caller needs a certificate from the cluster's certificate authority.
+//! With TLS, a caller needs a certificate from the cluster's certificate authority. [`guide::security`] has the details.
 //!
 //! # Layers
 //!
@@ -62,11 +62,13 @@
 //! | `status` | Collects and formats the state of a whole cluster. |
 //! | `protocol`, `node` | Define what a store and its clients share, and run one member of a cluster. |
 //! | `membership`, `rpc` | Decide who the members are, and carry Thrift calls over TCP and TLS. |
+//! | `auth` | Decides who a caller is, and what the caller may do. |
 //! | `hashing`, `base` | Decide which node owns a key, and define addresses, errors and small helpers. |
 //! | `sys`, `diststore`, `locator` | Wrap the operating system for the simulator, and hold the stubs from `gen`. |
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
 
+mod auth;
 mod base;
 pub mod client;
 // Only documentation: after a change of a page nothing is compiled again.

@@ -49,6 +49,8 @@ enum RefusalKind {
     NOT_A_NUMBER = 8,
     /** The result of an increment would not fit into a signed 64-bit number. */
     OVERFLOW = 9,
+    /** The caller lacks a right. Some methods report that as described in locator.thrift instead. */
+    DENIED = 10,
 }
 
 /**
@@ -439,6 +441,13 @@ struct NodeStats {
     43: optional bool is_making_room,
     /** If tombstones pile up for missing data directories, for how many more milliseconds they are kept. */
     44: optional i64 keeps_tombstones_for,
+    /**
+     * The start of the SHA-256 of the file of users that is in force, or empty if the node has no users. It is absent
+     * if the node is too old to restrict any client.
+     */
+    45: optional string users_digest,
+    /** A sentence for each problem with the node's users, such as a file that cannot be used. */
+    46: optional list<string> access_warnings,
 }
 
 /** What one node holds for a key. */
@@ -955,7 +964,10 @@ service Store extends locator.Locator {
     PrimaryReply write_as_primary(1: list<Write> writes, 2: i64 generation) throws (1: Refused refused),
     /** Works like `write_as_primary`, but takes updates. */
     PrimaryReply update_as_primary(1: list<Update> updates, 2: i64 generation) throws (1: Refused refused),
-    /** Returns the state of this node. If `count_primary` is true, it also sets `primary_keys`. */
+    /**
+     * Returns the state of this node. If `count_primary` is true, it also sets `primary_keys`. A user without the
+     * right `monitor` must pass false, and learns only how the cluster is configured and whether it is settled.
+     */
     NodeStats stats(1: bool count_primary),
     /** Returns what this node holds for a key, whether or not it is one of the key's replicas. */
     HeldCopy held_copy(1: binary key),
@@ -966,6 +978,8 @@ service Store extends locator.Locator {
     void forget_directories() throws (1: Refused refused),
 
     /* ---------- Part 3: methods that nodes call on each other ---------- */
+
+    /* With TLS, these methods need a node's certificate. */
 
     /**
      * Stores writes at a replica. `placement_id` is the primary's current placement. All writes of the

@@ -7,6 +7,9 @@
  * can be members of the same cluster. The methods after `get_node` are additions. A legacy node
  * answers them with "unknown method", and its peers then call only the original methods on it.
  *
+ * A caller that lacks a right gets an application exception whose message starts with "access denied: ". These words
+ * never change. The call has then done nothing. A oneway call is dropped.
+ *
  * In the names of fields and methods, "network" means the cluster.
  */
 
@@ -201,7 +204,8 @@ service Locator extends Base {
     Gossip members(),
     /**
      * Returns true if the node can reach `location` right now. A caller uses this as an indirect
-     * probe before it suspects a member.
+     * probe before it suspects a member. Unless the caller has a node's certificate, `location` must be a
+     * known member or, without TLS, have the caller's own address.
      */
     bool ping_req(1: Location location),
     /**
@@ -226,6 +230,8 @@ service Locator extends Base {
     Events events(1: i64 after, 2: i32 timeout_ms),
     /** Returns the node's clocks. Nodes of earlier releases may not know this method. */
     NetworkTime network_time(),
+    /** Does nothing, but needs the same right as `die`, which has no reply that could report a denial. */
+    void check_admin(),
 
     /*
      * The health checks, with which nodes take a member out of service when they cannot use it.

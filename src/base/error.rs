@@ -7,7 +7,7 @@ use thrift::{ApplicationErrorKind, TransportErrorKind};
 
 use crate::base::location::{BadLocation, Location};
 use crate::base::plural::counted;
-use crate::base::refusal::{MAY_HAVE_TAKEN_EFFECT, RefusalKind};
+use crate::base::refusal::{ACCESS_DENIED, MAY_HAVE_TAKEN_EFFECT, RefusalKind};
 use crate::diststore::Refused;
 
 /// The reason why a call failed, or why a node could not start or continue.
@@ -128,6 +128,10 @@ impl Error {
             thrift::Error::Transport(_) | thrift::Error::Protocol(_) => {
                 Error::ConnectionLost(location, error)
             }
+            thrift::Error::Application(e) if e.message.starts_with(ACCESS_DENIED) => Error::Remote(
+                location,
+                RefusalKind::Denied.because(e.message.clone()).into(),
+            ),
             thrift::Error::Application(_) | thrift::Error::User(_) => {
                 Error::Remote(location, error)
             }
@@ -201,6 +205,11 @@ impl Error {
             | Error::Data(_)
             | Error::Usage(_) => false,
         }
+    }
+
+    /// Returns true if the caller lacks a right, so that repeating the call is pointless.
+    pub fn is_denied(&self) -> bool {
+        self.refusal_kind() == Some(RefusalKind::Denied)
     }
 
     /// Returns true if the peer does not know the method. Legacy nodes know only the methods of 2009.

@@ -1,6 +1,7 @@
 //! Why a store refused a call: a [`RefusalKind`] for programs, and a reason for people.
 
 use std::borrow::Cow;
+use std::fmt::Display;
 
 use crate::diststore as wire;
 
@@ -15,6 +16,10 @@ pub(crate) const NOT_IN_TIME: &str = "could not be reached in time";
 
 /// Part of the reason for a write that was refused because a disk is full.
 pub const IS_FULL: &str = "is full: writes are refused";
+
+/// The start of every denial. The interface fixes these words, because many methods declare no exception that could
+/// carry a kind.
+pub(crate) const ACCESS_DENIED: &str = "access denied: ";
 
 /// The kind of a refusal, which tells a caller what happened to its write and what to do next.
 ///
@@ -44,10 +49,12 @@ pub enum RefusalKind {
     Overflow,
     /// The node did not send a kind, or sent one that this version does not know.
     Other,
+    /// The caller lacks a right. The reason names the user and the right.
+    Denied,
 }
 
 /// The number on the wire for each kind. `Other` has none.
-const WIRE_KINDS: [(RefusalKind, wire::RefusalKind); 9] = [
+const WIRE_KINDS: [(RefusalKind, wire::RefusalKind); 10] = [
     (
         RefusalKind::OutcomeUnknown,
         wire::RefusalKind::OUTCOME_UNKNOWN,
@@ -60,6 +67,7 @@ const WIRE_KINDS: [(RefusalKind, wire::RefusalKind); 9] = [
     (RefusalKind::Aborted, wire::RefusalKind::ABORTED),
     (RefusalKind::NotANumber, wire::RefusalKind::NOT_A_NUMBER),
     (RefusalKind::Overflow, wire::RefusalKind::OVERFLOW),
+    (RefusalKind::Denied, wire::RefusalKind::DENIED),
 ];
 
 impl RefusalKind {
@@ -126,6 +134,11 @@ impl StoreError {
     /// Returns true if the write may have taken effect in spite of this error.
     pub fn may_have_taken_effect(&self) -> bool {
         self.kind == RefusalKind::OutcomeUnknown
+    }
+
+    /// Returns the refusal of a caller that lacks a right.
+    pub(crate) fn denied(why: impl Display) -> StoreError {
+        RefusalKind::Denied.because(format!("{ACCESS_DENIED}{why}"))
     }
 
     /// Returns the refusal of a write for which a disk has no room.

@@ -175,7 +175,7 @@ impl Router {
             if let Some(topology) = self.peers[1..].iter().find_map(|node| self.ask(node).ok()) {
                 return Ok(topology);
             }
-            if !error.is_refused() || Instant::now() > deadline {
+            if !error.is_refused() || error.is_denied() || Instant::now() > deadline {
                 return Err(error);
             }
             // The peer refuses the call while it is still joining its cluster.

@@ -177,7 +177,7 @@ impl Outage {
             Err(error) => error,
         };
         let is_final = match error.refusal_kind() {
-            Some(RefusalKind::Unsupported | RefusalKind::Invalid) => true,
+            Some(RefusalKind::Unsupported | RefusalKind::Invalid | RefusalKind::Denied) => true,
             // A failover can crowd the watchers onto fewer nodes, and that must not end a running watch.
             Some(RefusalKind::OverLimit) => !self.has_succeeded,
             _ => matches!(error, Error::Usage(_)),

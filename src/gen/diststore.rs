@@ -56,6 +56,8 @@ impl RefusalKind {
   pub const NOT_A_NUMBER: RefusalKind = RefusalKind(8);
   /// The result of an increment would not fit into a signed 64-bit number.
   pub const OVERFLOW: RefusalKind = RefusalKind(9);
+  /// The caller lacks a right. Some methods report that as described in locator.thrift instead.
+  pub const DENIED: RefusalKind = RefusalKind(10);
   pub const ENUM_VALUES: &'static [Self] = &[
     Self::OUTCOME_UNKNOWN,
     Self::UNAVAILABLE,
@@ -66,6 +68,7 @@ impl RefusalKind {
     Self::ABORTED,
     Self::NOT_A_NUMBER,
     Self::OVERFLOW,
+    Self::DENIED,
   ];
 }
 
@@ -92,6 +95,7 @@ impl From<i32> for RefusalKind {
       7 => RefusalKind::ABORTED,
       8 => RefusalKind::NOT_A_NUMBER,
       9 => RefusalKind::OVERFLOW,
+      10 => RefusalKind::DENIED,
       _ => RefusalKind(i)
     }
   }
@@ -2684,6 +2688,11 @@ pub struct NodeStats {
   pub is_making_room: Option<bool>,
   /// If tombstones pile up for missing data directories, for how many more milliseconds they are kept.
   pub keeps_tombstones_for: Option<i64>,
+  /// The start of the SHA-256 of the file of users that is in force, or empty if the node has no users. It is absent
+  /// if the node is too old to restrict any client.
+  pub users_digest: Option<String>,
+  /// A sentence for each problem with the node's users, such as a file that cannot be used.
+  pub access_warnings: Option<Vec<String>>,
 }
 
 impl NodeStats {
@@ -2721,6 +2730,8 @@ impl NodeStats {
       evicted_keys: None,
       is_making_room: None,
       keeps_tombstones_for: None,
+      users_digest: None,
+      access_warnings: None,
     }
   }
 }
@@ -2760,6 +2771,8 @@ impl TSerializable for NodeStats {
     let mut f_42: Option<i64> = None;
     let mut f_43: Option<bool> = None;
     let mut f_44: Option<i64> = None;
+    let mut f_45: Option<String> = None;
+    let mut f_46: Option<Vec<String>> = None;
     loop {
       let field_ident = i_prot.read_field_begin()?;
       if field_ident.field_type == TType::Stop {
@@ -2932,6 +2945,20 @@ impl TSerializable for NodeStats {
           let val = i_prot.read_i64()?;
           f_44 = Some(val);
         },
+        45 => {
+          let val = i_prot.read_string()?;
+          f_45 = Some(val);
+        },
+        46 => {
+          let list_ident = i_prot.read_list_begin()?;
+          let mut val: Vec<String> = Vec::with_capacity(list_ident.size as usize);
+          for _ in 0..list_ident.size {
+            let list_elem_15 = i_prot.read_string()?;
+            val.push(list_elem_15);
+          }
+          i_prot.read_list_end()?;
+          f_46 = Some(val);
+        },
         _ => {
           i_prot.skip(field_ident.field_type)?;
         },
@@ -2972,6 +2999,8 @@ impl TSerializable for NodeStats {
       evicted_keys: f_42,
       is_making_room: f_43,
       keeps_tombstones_for: f_44,
+      users_digest: f_45,
+      access_warnings: f_46,
     };
     Ok(ret)
   }
@@ -3163,6 +3192,20 @@ impl TSerializable for NodeStats {
       o_prot.write_i64(fld_var)?;
       o_prot.write_field_end()?
     }
+    if let Some(ref fld_var) = self.users_digest {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 45))?;
+      o_prot.write_string(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.access_warnings {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 46))?;
+      o_prot.write_list_begin(&TListIdentifier::new(TType::String, fld_var.len() as i32))?;
+      for e in fld_var {
+        o_prot.write_string(e)?;
+      }
+      o_prot.write_list_end()?;
+      o_prot.write_field_end()?
+    }
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
   }
@@ -3203,6 +3246,8 @@ impl Default for NodeStats {
       evicted_keys: Some(0),
       is_making_room: Some(false),
       keeps_tombstones_for: Some(0),
+      users_digest: Some("".to_owned()),
+      access_warnings: Some(Vec::new()),
     }
   }
 }
@@ -3507,8 +3552,8 @@ impl TSerializable for Copy {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Sum> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_15 = Sum::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_15);
+            let list_elem_16 = Sum::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_16);
           }
           i_prot.read_list_end()?;
           f_12 = Some(val);
@@ -3819,8 +3864,8 @@ impl TSerializable for ReplicateResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Rejection> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_16 = Rejection::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_16);
+            let list_elem_17 = Rejection::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_17);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -3933,8 +3978,8 @@ impl TSerializable for Saved {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_17 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_17);
+            let list_elem_18 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_18);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -3943,8 +3988,8 @@ impl TSerializable for Saved {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_18 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_18);
+            let list_elem_19 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_19);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -4224,8 +4269,8 @@ impl TSerializable for RebalanceStatus {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_19 = i_prot.read_i64()?;
-            val.push(list_elem_19);
+            let list_elem_20 = i_prot.read_i64()?;
+            val.push(list_elem_20);
           }
           i_prot.read_list_end()?;
           f_6 = Some(val);
@@ -4282,8 +4327,8 @@ impl TSerializable for RebalanceStatus {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_20 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_20);
+            let list_elem_21 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_21);
           }
           i_prot.read_list_end()?;
           f_19 = Some(val);
@@ -4296,8 +4341,8 @@ impl TSerializable for RebalanceStatus {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<MissingDirectory> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_21 = MissingDirectory::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_21);
+            let list_elem_22 = MissingDirectory::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_22);
           }
           i_prot.read_list_end()?;
           f_21 = Some(val);
@@ -4613,8 +4658,8 @@ impl TSerializable for Gap {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_22 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_22);
+            let list_elem_23 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_23);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -4623,8 +4668,8 @@ impl TSerializable for Gap {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_23 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_23);
+            let list_elem_24 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_24);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -4633,8 +4678,8 @@ impl TSerializable for Gap {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_24 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_24);
+            let list_elem_25 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_25);
           }
           i_prot.read_list_end()?;
           f_3 = Some(val);
@@ -4771,13 +4816,13 @@ impl TSerializable for PlacementHistory {
           let mut val: Vec<Vec<NodeId>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
             let list_ident = i_prot.read_list_begin()?;
-            let mut list_elem_25: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
+            let mut list_elem_26: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
             for _ in 0..list_ident.size {
-              let list_elem_26 = NodeId::read_from_in_protocol(i_prot)?;
-              list_elem_25.push(list_elem_26);
+              let list_elem_27 = NodeId::read_from_in_protocol(i_prot)?;
+              list_elem_26.push(list_elem_27);
             }
             i_prot.read_list_end()?;
-            val.push(list_elem_25);
+            val.push(list_elem_26);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -4802,8 +4847,8 @@ impl TSerializable for PlacementHistory {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_27 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_27);
+            let list_elem_28 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_28);
           }
           i_prot.read_list_end()?;
           f_6 = Some(val);
@@ -4820,8 +4865,8 @@ impl TSerializable for PlacementHistory {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Gap> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_28 = Gap::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_28);
+            let list_elem_29 = Gap::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_29);
           }
           i_prot.read_list_end()?;
           f_9 = Some(val);
@@ -5163,9 +5208,9 @@ impl TSerializable for RangeDigests {
           let map_ident = i_prot.read_map_begin()?;
           let mut val: BTreeMap<i32, i64> = BTreeMap::new();
           for _ in 0..map_ident.size {
-            let map_key_29 = i_prot.read_i32()?;
-            let map_val_30 = i_prot.read_i64()?;
-            val.insert(map_key_29, map_val_30);
+            let map_key_30 = i_prot.read_i32()?;
+            let map_val_31 = i_prot.read_i64()?;
+            val.insert(map_key_30, map_val_31);
           }
           i_prot.read_map_end()?;
           f_2 = Some(val);
@@ -5283,8 +5328,8 @@ impl TSerializable for Pull {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_31 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_31);
+            let list_elem_32 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_32);
           }
           i_prot.read_list_end()?;
           f_4 = Some(val);
@@ -5297,8 +5342,8 @@ impl TSerializable for Pull {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_32 = i_prot.read_i64()?;
-            val.push(list_elem_32);
+            let list_elem_33 = i_prot.read_i64()?;
+            val.push(list_elem_33);
           }
           i_prot.read_list_end()?;
           f_6 = Some(val);
@@ -5439,8 +5484,8 @@ impl TSerializable for Page {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<KeyValue> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_33 = KeyValue::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_33);
+            let list_elem_34 = KeyValue::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_34);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -5457,8 +5502,8 @@ impl TSerializable for Page {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i32> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_34 = i_prot.read_i32()?;
-            val.push(list_elem_34);
+            let list_elem_35 = i_prot.read_i32()?;
+            val.push(list_elem_35);
           }
           i_prot.read_list_end()?;
           f_4 = Some(val);
@@ -5467,8 +5512,8 @@ impl TSerializable for Page {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i32> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_35 = i_prot.read_i32()?;
-            val.push(list_elem_35);
+            let list_elem_36 = i_prot.read_i32()?;
+            val.push(list_elem_36);
           }
           i_prot.read_list_end()?;
           f_5 = Some(val);
@@ -5763,8 +5808,8 @@ impl TSerializable for RecentWrites {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<RecentWrite> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_36 = RecentWrite::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_36);
+            let list_elem_37 = RecentWrite::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_37);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -5887,8 +5932,8 @@ impl TSerializable for CommittedKeys {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_37 = i_prot.read_bytes()?;
-            val.push(list_elem_37);
+            let list_elem_38 = i_prot.read_bytes()?;
+            val.push(list_elem_38);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -6211,8 +6256,8 @@ impl TSerializable for Configuration {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Seat> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_38 = Seat::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_38);
+            let list_elem_39 = Seat::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_39);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -6221,8 +6266,8 @@ impl TSerializable for Configuration {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Seat> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_39 = Seat::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_39);
+            let list_elem_40 = Seat::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_40);
           }
           i_prot.read_list_end()?;
           f_3 = Some(val);
@@ -6509,8 +6554,8 @@ impl TSerializable for Relayed {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_40 = i_prot.read_i64()?;
-            val.push(list_elem_40);
+            let list_elem_41 = i_prot.read_i64()?;
+            val.push(list_elem_41);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -6710,8 +6755,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_41 = i_prot.read_i64()?;
-            val.push(list_elem_41);
+            let list_elem_42 = i_prot.read_i64()?;
+            val.push(list_elem_42);
           }
           i_prot.read_list_end()?;
           f_9 = Some(val);
@@ -6720,8 +6765,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_42 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_42);
+            let list_elem_43 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_43);
           }
           i_prot.read_list_end()?;
           f_10 = Some(val);
@@ -6730,8 +6775,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_43 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_43);
+            let list_elem_44 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_44);
           }
           i_prot.read_list_end()?;
           f_11 = Some(val);
@@ -6740,8 +6785,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_44 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_44);
+            let list_elem_45 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_45);
           }
           i_prot.read_list_end()?;
           f_12 = Some(val);
@@ -6750,8 +6795,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_45 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_45);
+            let list_elem_46 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_46);
           }
           i_prot.read_list_end()?;
           f_13 = Some(val);
@@ -7196,7 +7241,8 @@ pub trait TStoreSyncClient : locator::TLocatorSyncClient {
   fn update_as_primary(&mut self, updates: Vec<Update>, generation: i64) -> thrift::Result<PrimaryReply> {
     Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method update_as_primary"))
   }
-  /// Returns the state of this node. If `count_primary` is true, it also sets `primary_keys`.
+  /// Returns the state of this node. If `count_primary` is true, it also sets `primary_keys`. A user without the
+  /// right `monitor` must pass false, and learns only how the cluster is configured and whether it is settled.
   fn stats(&mut self, count_primary: bool) -> thrift::Result<NodeStats>;
   /// Returns what this node holds for a key, whether or not it is one of the key's replicas.
   fn held_copy(&mut self, key: Vec<u8>) -> thrift::Result<HeldCopy>;
@@ -8608,7 +8654,8 @@ pub trait StoreSyncHandler : locator::LocatorSyncHandler {
   fn handle_update_as_primary(&self, updates: Vec<Update>, generation: i64) -> thrift::Result<PrimaryReply> {
     Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method update_as_primary"))
   }
-  /// Returns the state of this node. If `count_primary` is true, it also sets `primary_keys`.
+  /// Returns the state of this node. If `count_primary` is true, it also sets `primary_keys`. A user without the
+  /// right `monitor` must pass false, and learns only how the cluster is configured and whether it is settled.
   fn handle_stats(&self, count_primary: bool) -> thrift::Result<NodeStats>;
   /// Returns what this node holds for a key, whether or not it is one of the key's replicas.
   fn handle_held_copy(&self, key: Vec<u8>) -> thrift::Result<HeldCopy>;
@@ -8879,6 +8926,9 @@ impl <H: StoreSyncHandler> StoreSyncProcessor<H> {
   }
   fn process_network_time(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     locator::TLocatorProcessFunctions::process_network_time(&self.handler, incoming_sequence_number, i_prot, o_prot)
+  }
+  fn process_check_admin(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    locator::TLocatorProcessFunctions::process_check_admin(&self.handler, incoming_sequence_number, i_prot, o_prot)
   }
   fn process_health_probe(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     locator::TLocatorProcessFunctions::process_health_probe(&self.handler, incoming_sequence_number, i_prot, o_prot)
@@ -11526,6 +11576,9 @@ impl <H: StoreSyncHandler> TProcessor for StoreSyncProcessor<H> {
       "network_time" => {
         self.process_network_time(message_ident.sequence_number, i_prot, o_prot)
       },
+      "check_admin" => {
+        self.process_check_admin(message_ident.sequence_number, i_prot, o_prot)
+      },
       "health_probe" => {
         self.process_health_probe(message_ident.sequence_number, i_prot, o_prot)
       },
@@ -12847,8 +12900,8 @@ impl StoreWriteManyArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Write> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_46 = Write::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_46);
+            let list_elem_47 = Write::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_47);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -12923,8 +12976,8 @@ impl StoreWriteManyResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_47 = WriteResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_47);
+            let list_elem_48 = WriteResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_48);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -12992,8 +13045,8 @@ impl StoreUpdateManyArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Update> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_48 = Update::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_48);
+            let list_elem_49 = Update::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_49);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -13068,8 +13121,8 @@ impl StoreUpdateManyResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_49 = WriteResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_49);
+            let list_elem_50 = WriteResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_50);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -13137,8 +13190,8 @@ impl StoreFetchManyArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_50 = i_prot.read_bytes()?;
-            val.push(list_elem_50);
+            let list_elem_51 = i_prot.read_bytes()?;
+            val.push(list_elem_51);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -13213,8 +13266,8 @@ impl StoreFetchManyResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<ReadResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_51 = ReadResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_51);
+            let list_elem_52 = ReadResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_52);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -14312,8 +14365,8 @@ impl StoreWriteAsPrimaryArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Write> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_52 = Write::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_52);
+            let list_elem_53 = Write::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_53);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -14458,8 +14511,8 @@ impl StoreUpdateAsPrimaryArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Update> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_53 = Update::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_53);
+            let list_elem_54 = Update::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_54);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -14926,8 +14979,8 @@ impl StoreReplicateArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Copy> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_54 = Copy::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_54);
+            let list_elem_55 = Copy::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_55);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -15206,8 +15259,8 @@ impl StoreRecallWritesArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_55 = WriteId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_55);
+            let list_elem_56 = WriteId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_56);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -15282,8 +15335,8 @@ impl StoreRecallWritesResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_56 = WriteResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_56);
+            let list_elem_57 = WriteResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_57);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -15353,8 +15406,8 @@ impl StoreFetchAsOwnerArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_57 = i_prot.read_bytes()?;
-            val.push(list_elem_57);
+            let list_elem_58 = i_prot.read_bytes()?;
+            val.push(list_elem_58);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -15438,8 +15491,8 @@ impl StoreFetchAsOwnerResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<ReadResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_58 = ReadResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_58);
+            let list_elem_59 = ReadResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_59);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -16525,8 +16578,8 @@ impl StoreCountKeysResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<KeyCount> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_59 = KeyCount::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_59);
+            let list_elem_60 = KeyCount::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_60);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -17037,8 +17090,8 @@ impl StoreDeliverArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<BusMessage> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_60 = BusMessage::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_60);
+            let list_elem_61 = BusMessage::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_61);
           }
           i_prot.read_list_end()?;
           f_4 = Some(val);
@@ -17124,8 +17177,8 @@ impl StoreDeliverResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<BusAnswer> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_61 = BusAnswer::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_61);
+            let list_elem_62 = BusAnswer::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_62);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -17314,8 +17367,8 @@ impl StoreClearTombstonesArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_62 = i_prot.read_i64()?;
-            val.push(list_elem_62);
+            let list_elem_63 = i_prot.read_i64()?;
+            val.push(list_elem_63);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);

@@ -2063,7 +2063,8 @@ pub trait TLocatorSyncClient : TBaseSyncClient {
   /// Returns all member records of the node without changing them. Meant for status tools.
   fn members(&mut self) -> thrift::Result<Gossip>;
   /// Returns true if the node can reach `location` right now. A caller uses this as an indirect
-  /// probe before it suspects a member.
+  /// probe before it suspects a member. Unless the caller has a node's certificate, `location` must be a
+  /// known member or, without TLS, have the caller's own address.
   fn ping_req(&mut self, location: Location) -> thrift::Result<bool>;
   /// Turns this connection into a tunnel to the member at `location`, for a caller that cannot reach
   /// that member directly. After returning true, the node relays all bytes in both directions.
@@ -2081,6 +2082,11 @@ pub trait TLocatorSyncClient : TBaseSyncClient {
   fn events(&mut self, after: i64, timeout_ms: i32) -> thrift::Result<Events>;
   /// Returns the node's clocks. Nodes of earlier releases may not know this method.
   fn network_time(&mut self) -> thrift::Result<NetworkTime>;
+  /// Does nothing, but needs the same right as `die`, which has no reply that could report a denial.
+  #[allow(unused_variables)]
+  fn check_admin(&mut self) -> thrift::Result<()> {
+    Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method check_admin"))
+  }
   /// Measures the node. The padding shows whether large messages get through in both directions.
   #[allow(unused_variables)]
   fn health_probe(&mut self, padding: Vec<u8>) -> thrift::Result<HealthProbeReply> {
@@ -2412,6 +2418,33 @@ impl <C: TThriftClient + TLocatorSyncClientMarker + TBaseSyncClientMarker> TLoca
       result.ok_or()
     }
   }
+  fn check_admin(&mut self) -> thrift::Result<()> {
+    (
+      {
+        self.increment_sequence_number();
+        let message_ident = TMessageIdentifier::new("check_admin", TMessageType::Call, self.sequence_number());
+        let call_args = LocatorCheckAdminArgs {  };
+        self.o_prot_mut().write_message_begin(&message_ident)?;
+        call_args.write_to_out_protocol(self.o_prot_mut())?;
+        self.o_prot_mut().write_message_end()?;
+        self.o_prot_mut().flush()
+      }
+    )?;
+    {
+      let message_ident = self.i_prot_mut().read_message_begin()?;
+      verify_expected_sequence_number(self.sequence_number(), message_ident.sequence_number)?;
+      verify_expected_service_call("check_admin", &message_ident.name)?;
+      if message_ident.message_type == TMessageType::Exception {
+        let remote_error = thrift::Error::read_application_error_from_in_protocol(self.i_prot_mut())?;
+        self.i_prot_mut().read_message_end()?;
+        return Err(thrift::Error::Application(remote_error))
+      }
+      verify_expected_message_type(TMessageType::Reply, message_ident.message_type)?;
+      let result = LocatorCheckAdminResult::read_from_in_protocol(self.i_prot_mut())?;
+      self.i_prot_mut().read_message_end()?;
+      result.ok_or()
+    }
+  }
   fn health_probe(&mut self, padding: Vec<u8>) -> thrift::Result<HealthProbeReply> {
     (
       {
@@ -2513,7 +2546,8 @@ pub trait LocatorSyncHandler : BaseSyncHandler {
   /// Returns all member records of the node without changing them. Meant for status tools.
   fn handle_members(&self) -> thrift::Result<Gossip>;
   /// Returns true if the node can reach `location` right now. A caller uses this as an indirect
-  /// probe before it suspects a member.
+  /// probe before it suspects a member. Unless the caller has a node's certificate, `location` must be a
+  /// known member or, without TLS, have the caller's own address.
   fn handle_ping_req(&self, location: Location) -> thrift::Result<bool>;
   /// Turns this connection into a tunnel to the member at `location`, for a caller that cannot reach
   /// that member directly. After returning true, the node relays all bytes in both directions.
@@ -2531,6 +2565,11 @@ pub trait LocatorSyncHandler : BaseSyncHandler {
   fn handle_events(&self, after: i64, timeout_ms: i32) -> thrift::Result<Events>;
   /// Returns the node's clocks. Nodes of earlier releases may not know this method.
   fn handle_network_time(&self) -> thrift::Result<NetworkTime>;
+  /// Does nothing, but needs the same right as `die`, which has no reply that could report a denial.
+  #[allow(unused_variables)]
+  fn handle_check_admin(&self) -> thrift::Result<()> {
+    Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method check_admin"))
+  }
   /// Measures the node. The padding shows whether large messages get through in both directions.
   #[allow(unused_variables)]
   fn handle_health_probe(&self, padding: Vec<u8>) -> thrift::Result<HealthProbeReply> {
@@ -2597,6 +2636,9 @@ impl <H: LocatorSyncHandler> LocatorSyncProcessor<H> {
   }
   fn process_network_time(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     TLocatorProcessFunctions::process_network_time(&self.handler, incoming_sequence_number, i_prot, o_prot)
+  }
+  fn process_check_admin(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    TLocatorProcessFunctions::process_check_admin(&self.handler, incoming_sequence_number, i_prot, o_prot)
   }
   fn process_health_probe(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     TLocatorProcessFunctions::process_health_probe(&self.handler, incoming_sequence_number, i_prot, o_prot)
@@ -3032,6 +3074,43 @@ impl TLocatorProcessFunctions {
       },
     }
   }
+  pub fn process_check_admin<H: LocatorSyncHandler>(handler: &H, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let _ = LocatorCheckAdminArgs::read_from_in_protocol(i_prot)?;
+    match handler.handle_check_admin() {
+      Ok(_) => {
+        let message_ident = TMessageIdentifier::new("check_admin", TMessageType::Reply, incoming_sequence_number);
+        o_prot.write_message_begin(&message_ident)?;
+        let ret = LocatorCheckAdminResult {  };
+        ret.write_to_out_protocol(o_prot)?;
+        o_prot.write_message_end()?;
+        o_prot.flush()
+      },
+      Err(e) => {
+        match e {
+          thrift::Error::Application(app_err) => {
+            let message_ident = TMessageIdentifier::new("check_admin", TMessageType::Exception, incoming_sequence_number);
+            o_prot.write_message_begin(&message_ident)?;
+            thrift::Error::write_application_error_to_out_protocol(&app_err, o_prot)?;
+            o_prot.write_message_end()?;
+            o_prot.flush()
+          },
+          _ => {
+            let ret_err = {
+              ApplicationError::new(
+                ApplicationErrorKind::Unknown,
+                e.to_string()
+              )
+            };
+            let message_ident = TMessageIdentifier::new("check_admin", TMessageType::Exception, incoming_sequence_number);
+            o_prot.write_message_begin(&message_ident)?;
+            thrift::Error::write_application_error_to_out_protocol(&ret_err, o_prot)?;
+            o_prot.write_message_end()?;
+            o_prot.flush()
+          },
+        }
+      },
+    }
+  }
   pub fn process_health_probe<H: LocatorSyncHandler>(handler: &H, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     let args = LocatorHealthProbeArgs::read_from_in_protocol(i_prot)?;
     match handler.handle_health_probe(args.padding) {
@@ -3184,6 +3263,9 @@ impl <H: LocatorSyncHandler> TProcessor for LocatorSyncProcessor<H> {
       },
       "network_time" => {
         self.process_network_time(message_ident.sequence_number, i_prot, o_prot)
+      },
+      "check_admin" => {
+        self.process_check_admin(message_ident.sequence_number, i_prot, o_prot)
       },
       "health_probe" => {
         self.process_health_probe(message_ident.sequence_number, i_prot, o_prot)
@@ -4389,6 +4471,81 @@ impl LocatorNetworkTimeResult {
       fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
+// LocatorCheckAdminArgs
+//
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+struct LocatorCheckAdminArgs {
+}
+
+impl LocatorCheckAdminArgs {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<LocatorCheckAdminArgs> {
+    i_prot.read_struct_begin()?;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = LocatorCheckAdminArgs {};
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
+// LocatorCheckAdminResult
+//
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+struct LocatorCheckAdminResult {
+}
+
+impl LocatorCheckAdminResult {
+  fn ok_or(self) -> thrift::Result<()> {
+    Ok(())
+  }
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<LocatorCheckAdminResult> {
+    i_prot.read_struct_begin()?;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = LocatorCheckAdminResult {};
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
   }

@@ -3,6 +3,9 @@
 //! A node behind a firewall, or with a wrong `--advertise`, can call its peers but cannot be called. If it
 //! became a member, every write of its keys would wait for it. The check runs before the node sends its record
 //! to anyone, so a node that fails it is never on any ring.
+//!
+//! Without TLS, a member pings a stranger only at the address from which the stranger calls. A node that advertises
+//! another address proves it as a legacy node does: it sends `join`, and becomes known by answering at that address.
 
 use std::time::Duration;
 
@@ -79,7 +82,13 @@ impl Node {
     /// Asks `member` to call this node. Returns whether it succeeded, or `None` if the member did not say.
     fn ask_to_call_back(&self, member: &Location) -> Option<bool> {
         let me = self.location();
-        self.call(CHECK_TIMEOUT, member, |client| client.ping_req(me.into()))
-            .ok()
+        match self.call(CHECK_TIMEOUT, member, |client| client.ping_req(me.into())) {
+            Err(e) if e.is_denied() => {
+                self.call(CHECK_TIMEOUT, member, |client| client.join(me.into()))
+                    .ok()?;
+                Some(false)
+            }
+            answer => answer.ok(),
+        }
     }
 }

@@ -6,14 +6,16 @@ use std::time::Duration;
 use log::debug;
 
 use super::{Node, hangups};
+use crate::auth::Right;
 use crate::base::error::Error;
 use crate::base::location::Location;
+use crate::base::refusal::StoreError;
 use crate::locator::{LocatorSyncClient, TBaseSyncClient, TLocatorSyncClient};
 use crate::membership::{Failure, Gossip, config};
 use crate::rpc::dialer::{Input, Output, Timeouts};
 use crate::rpc::message::client_protocols;
 use crate::rpc::stream::Stream;
-use crate::rpc::tunnel;
+use crate::rpc::{caller, tunnel};
 
 /// How long one attempt to check a peer may take.
 pub(super) const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
@@ -104,9 +106,26 @@ impl Node {
     }
 
     /// Returns true if `location` replies to a ping. Blocks for up to the timeout of an indirect probe.
-    pub(crate) fn ping(&self, location: &Location) -> bool {
+    ///
+    /// # Errors
+    /// Fails without a call unless `location` is a known member or may be a joining caller. An answer of false would
+    /// keep a joiner of an earlier release out, whereas an error only makes it skip its check.
+    pub(crate) fn ping_for_caller(&self, location: &Location) -> Result<bool, StoreError> {
+        if self
+            .read(|membership| membership.status_of(location))
+            .is_none()
+        {
+            caller::check("ping_req to a node that is no member", Right::Node)?;
+            let is_callers = caller::address()
+                .is_some_and(|ip| location.address().parse() == Ok(ip.to_canonical()));
+            if !is_callers && !self.dialer().has_identity() {
+                let why =
+                    format_args!("{location} is neither a member nor at the caller's address");
+                return Err(StoreError::denied(why));
+            }
+        }
         let timeout = config::PING_REQ_TIMEOUT * self.patience();
-        self.call(timeout, location, |peer| peer.ping()).is_ok()
+        Ok(self.call(timeout, location, |peer| peer.ping()).is_ok())
     }
 
     /// Opens a tunnel for a caller that cannot reach a member directly. Connects to the member and

@@ -15,10 +15,11 @@
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs, UdpSocket};
 use std::ops::RangeInclusive;
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 
 use log::{info, warn};
 
+use crate::auth::{Gate, Purpose, Users};
 use crate::base::error::Error;
 use crate::base::location::Location;
 use crate::base::shutdown::Shutdown;
@@ -30,6 +31,8 @@ use crate::rpc::limits::{ServerLimits, http_limits};
 use crate::rpc::server::{Server, ServerHandle};
 use crate::rpc::tls::identity::Identity;
 use crate::sys::Mutex;
+
+const USERS_WITHOUT_TLS: &str = "without TLS, --users restricts only Redis clients: every process on the host has all rights at the Thrift port";
 
 /// Options that say where a service listens and which peers it accepts.
 #[derive(Debug, Clone)]
@@ -98,6 +101,7 @@ pub struct Endpoint {
     http_server: Mutex<Option<Server>>,
     /// The server of the Redis port, if the node has one. It is here so that its counters reach the metrics.
     pub(crate) redis_server: OnceLock<ServerHandle>,
+    pub(crate) gate: Arc<Gate>,
 }
 
 impl Endpoint {
@@ -109,9 +113,9 @@ impl Endpoint {
     ///   certificate, or the address to advertise is not the address of a single host.
     pub fn bind(options: &BindOptions) -> Result<Endpoint, Error> {
         let identity = &options.identity;
-        identity
-            .as_ref()
-            .map_or(Ok(()), Identity::require_usable_by_node)?;
+        if let Some(identity) = identity {
+            identity.require(Purpose::Unstated)?;
+        }
         let address = match (options.advertise, options.bind) {
             (Some(address), _) => check_advertised(address)?,
             (None, Some(bind)) if !bind.is_unspecified() => bind,
@@ -137,7 +141,47 @@ impl Endpoint {
             server: Mutex::new(Some(server)),
             http_server: Mutex::new(bind_http(options)?),
             redis_server: OnceLock::new(),
+            gate: Arc::default(),
         })
+    }
+
+    /// Restricts the clients of all ports to the rights of `users`. Call it before the endpoint is served, with the
+    /// options with which it was bound.
+    ///
+    /// # Errors
+    /// [`Error::Usage`] if other hosts could get around the users, or if nodes could not be told from clients.
+    pub(crate) fn restrict_to(&self, users: Users, options: &BindOptions) -> Result<(), Error> {
+        let is_open = |address: &IpAddr| !address.to_canonical().is_loopback();
+        let unprotected = |port: &str, remedy: &str| {
+            Err(Error::Usage(format!(
+                "--users cannot protect the {port} port, which other hosts can reach without TLS; use --tls-cert, \
+                 --tls-key and --tls-ca, or {remedy} to accept local connections only"
+            )))
+        };
+        match &options.identity {
+            Some(identity) => identity.require(Purpose::Node)?,
+            None if self.listened.iter().any(is_open) => {
+                return unprotected("Thrift", "--bind 127.0.0.1");
+            }
+            None if options.http.is_some_and(|http| is_open(&http.ip())) => {
+                return unprotected("HTTP", "--http 127.0.0.1:PORT");
+            }
+            None => warn!("{USERS_WITHOUT_TLS}"),
+        }
+        self.gate.users.get_or_init(|| Arc::new(users));
+        Ok(())
+    }
+
+    /// Returns a sentence for each problem with the users.
+    pub(crate) fn access_warnings(&self) -> Vec<String> {
+        let Some(users) = self.gate.users.get() else {
+            return Vec::new();
+        };
+        let mut warnings = users.warnings();
+        if !self.dialer.has_identity() {
+            warnings.push(USERS_WITHOUT_TLS.into());
+        }
+        warnings
     }
 
     /// Returns the advertised location.

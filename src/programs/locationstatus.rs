@@ -147,6 +147,12 @@ pub fn main() -> ExitCode {
 
 /// Asks a node to leave, and waits until its process has exited.
 fn leave(dialer: &Dialer, node: &Location) -> Result<(), Error> {
+    // Any other failure means that the node lacks the method, or shows again below.
+    if let Err(e) = dialer.call(LocatorSyncClient::new, node, |node| node.check_admin())
+        && e.is_denied()
+    {
+        return Err(e);
+    }
     dialer.call(LocatorSyncClient::new, node, |node| node.die())?;
     let asked = Instant::now();
     loop {

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use crate::base::error::Error;
 use crate::diststore::StoreSyncProcessor;
 use crate::node::Node;
-use crate::programs::cli::{self, NodeOptions, RedisOptions};
+use crate::programs::cli::{self, NodeOptions, RedisOptions, UserOptions};
 use crate::protocol::SERVICE;
 use crate::protocol::databases::DATABASES;
 use crate::protocol::limits::{MAX_KEY, MAX_VALUE, StoreLimits};
@@ -146,6 +146,15 @@ struct Options {
     #[command(flatten, next_help_heading = "Redis protocol")]
     redis: RedisOptions,
 
+    #[command(flatten)]
+    users: UserOptions,
+
+    /// Read a password from stdin, print its hash and exit
+    ///
+    /// Add password=HASH to a line of the --users file to let that user log in on the Redis port.
+    #[arg(long, help_heading = "Users")]
+    hash_password: bool,
+
     #[command(flatten, next_help_heading = None)]
     node: NodeOptions,
 }
@@ -179,7 +188,12 @@ fn cache_prefix(text: &str) -> Result<String, &'static str> {
 /// Runs the command and returns its exit status.
 pub fn main() -> ExitCode {
     cli::allocator::tune("storeserver");
-    cli::run(false, |options: Options| run(&options, Directory::open))
+    cli::run(false, |options: Options| {
+        if options.hash_password {
+            return cli::print_password_hash();
+        }
+        run(&options, Directory::open)
+    })
 }
 
 /// Runs the command in the simulator with the given command line. If `engine` is given, it replaces the database.
@@ -220,7 +234,10 @@ fn run(
     cli::end_while_starting();
     let mut bind = options.node.bind_options_for_any_threads(PORTS)?;
     refuse_to_convert_original(options)?;
-    let redis = options.redis.bind(&mut bind, &options.node.limits)?;
+    let users = options.users.load()?;
+    let redis = options
+        .redis
+        .bind(&mut bind, &options.node.limits, users.as_ref())?;
     cli::fit_to_threads(&mut bind, redis.is_some());
     let sync = match options.sync.as_str() {
         "interval" => SyncMode::Interval,
@@ -252,6 +269,9 @@ fn run(
         warn!("{e}");
     }
     let node = Node::bind(&bind, SERVICE)?;
+    if let Some(users) = users {
+        node.endpoint().restrict_to(users, &bind)?;
+    }
     let limits = StoreLimits {
         key: options.max_key as usize,
         value: options.max_value,

@@ -6,7 +6,7 @@
 use super::placement::KeyBytes;
 
 /// The number of databases.
-pub const DATABASES: usize = 16;
+pub const DATABASES: usize = crate::auth::DATABASES;
 
 /// The start of the stored keys of all databases but 0. It is part of the stored data and must never change. Any bytes
 /// can be a key, so the random letters are what keeps it apart from the keys that users choose.

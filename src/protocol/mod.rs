@@ -19,6 +19,7 @@ pub(crate) mod lock_holder;
 pub mod placement;
 pub mod primary_clocks;
 pub mod request;
+pub(crate) mod rights;
 pub mod scan;
 pub mod stripes;
 pub mod types;

@@ -1,14 +1,16 @@
 //! `Client`: the settings of one connection, and the commands that read and change them.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::task::Poll;
 use std::time::Duration;
 
 use super::hub::Subscriber;
+use super::logins::Attempt;
 use super::reply::{OK, Outcome, Reply, Resp, SYNTAX_ERROR, quoted};
 use super::service::Service;
 use super::syntax::{integer, is};
+use crate::auth::{Certificate, Guess, Login, Principal, Right};
 use crate::base::budget::{Reservation, Waker};
 use crate::protocol::databases::Database;
 use crate::protocol::updates::parse_number;
@@ -28,7 +30,11 @@ const MEMORY_WAIT: Duration = Duration::from_secs(30);
 pub(super) struct Client {
     pub service: Arc<Service>,
     pub resp: Resp,
-    pub is_authenticated: bool,
+    /// None until the client has authenticated.
+    pub principal: Option<Principal>,
+    /// Set only if the node has users.
+    certificate: Option<Certificate>,
+    attempt: Option<Arc<Attempt>>,
     pub database: Database,
     /// None while the connection has no subscriptions.
     pub subscriber: Option<Box<Subscriber>>,
@@ -36,24 +42,26 @@ pub(super) struct Client {
     pub memory: Reservation,
     waker: Option<Waker>,
     id: i64,
-    peer: SocketAddr,
+    login: Login,
     name: String,
     library: String,
     library_version: String,
 }
 
 impl Client {
-    pub fn new(service: &Arc<Service>, peer: SocketAddr) -> Client {
+    pub fn new(service: &Arc<Service>, login: Login) -> Client {
         Client {
             service: service.clone(),
             resp: Resp::Two,
-            is_authenticated: service.settings.password.is_none(),
+            principal: service.is_open().then_some(Principal::Unrestricted),
+            certificate: None,
+            attempt: None,
             id: service.last_client_id.fetch_add(1, Relaxed) + 1,
             database: Database::default(),
             subscriber: None,
             memory: service.store.work_memory().requests.open(MEMORY_WAIT),
             waker: None,
-            peer,
+            login,
             name: String::new(),
             library: String::new(),
             library_version: String::new(),
@@ -68,7 +76,7 @@ impl Client {
 
     pub fn reset(&mut self) {
         self.resp = Resp::Two;
-        self.is_authenticated = self.service.settings.password.is_none();
+        self.log_out();
         self.name.clear();
         self.database = Database::default();
         self.subscriber = None;
@@ -80,10 +88,7 @@ impl Client {
     }
 
     pub fn with_subscriber<T>(&mut self, change: impl FnOnce(&mut Subscriber) -> T) -> T {
-        let waker = self
-            .waker
-            .clone()
-            .expect("the connection belongs to an event loop");
+        let waker = self.waker();
         let new = || Box::new(Subscriber::new(&self.service.hub, self.id, waker));
         let result = change(self.subscriber.get_or_insert_with(new));
         // A subscriber that has lost messages stays, so that its connection is closed.
@@ -92,24 +97,89 @@ impl Client {
         result
     }
 
-    fn log_in(&mut self, user: &[u8], given: &[u8]) -> Outcome {
-        let password = self.service.settings.password.as_ref();
-        if password.is_some_and(|password| !password.matches(given)) || user != b"default" {
-            return Err(Reply::error(
-                "WRONGPASS invalid username-password pair or user is disabled.",
-            ));
+    fn waker(&self) -> Waker {
+        self.waker
+            .clone()
+            .expect("the connection belongs to an event loop")
+    }
+
+    pub fn is_authenticated(&self) -> bool {
+        self.principal.is_some()
+    }
+
+    /// Returns who the client is, or the error for a client that has yet to authenticate.
+    pub fn principal(&self) -> Result<&Principal, Reply> {
+        if let Some(principal) = &self.principal {
+            return Ok(principal);
         }
-        self.is_authenticated = true;
+        if let Some(holder) = self.holder() {
+            holder.check("a command without AUTH", Right::User)?;
+        }
+        Err(Reply::error("NOAUTH Authentication required."))
+    }
+
+    /// Authenticates the client if its certificate belongs to a user or a node.
+    pub fn present(&mut self, certificate: Certificate) {
+        self.certificate = Some(certificate);
+        self.log_out();
+    }
+
+    fn holder(&self) -> Option<Principal> {
+        Some(
+            self.service
+                .gate()
+                .admit(self.certificate.as_ref()?, &self.login),
+        )
+    }
+
+    /// Leaves the client with the rights that it has without a password.
+    fn log_out(&mut self) {
+        if !self.service.is_open() {
+            self.principal = self.holder().filter(|holder| holder.has(Right::User));
+        }
+    }
+
+    /// Is ready once the command may run. Only a command with a password ever waits.
+    pub fn poll_login(&mut self, command: &str, arguments: &[&[u8]]) -> Poll<Result<(), Reply>> {
+        let guess = match command {
+            "auth" => guess_of(arguments).ok(),
+            "hello" => Hello::parse(arguments).ok().and_then(|hello| hello.guess),
+            _ => None,
+        };
+        let Some(guess) = guess else {
+            return Poll::Ready(Ok(()));
+        };
+        let waker = self.waker();
+        self.service
+            .logins
+            .poll(&mut self.attempt, guess, &self.login, waker)
+    }
+
+    fn log_in(&mut self, guess: Guess<'_>) -> Outcome {
+        let password = self.service.settings.password.as_ref();
+        let principal = if self.service.has_users() {
+            self.service.gate().log_in(guess, &self.login)
+        } else if password.is_none_or(|password| password.matches(guess.password))
+            && guess.user == b"default"
+        {
+            Some(Principal::Unrestricted)
+        } else {
+            None
+        };
+        let wrong = Reply::error("WRONGPASS invalid username-password pair or user is disabled.");
+        self.principal = Some(principal.ok_or(wrong)?);
         Ok(OK)
     }
 
     fn describe(&self) -> String {
+        let user = self.principal.as_ref().and_then(Principal::user);
         format!(
-            "id={} addr={} name={} db={} user=default resp={} lib-name={} lib-ver={}\n",
+            "id={} addr={} name={} db={} user={} resp={} lib-name={} lib-ver={}\n",
             self.id,
-            self.peer,
+            self.login.peer,
             self.name,
             self.database.number(),
+            user.as_deref().unwrap_or("default"),
             self.resp as u8,
             self.library,
             self.library_version
@@ -117,51 +187,66 @@ impl Client {
     }
 }
 
-pub(super) fn hello(client: &mut Client, arguments: &[&[u8]]) -> Outcome {
-    let resp = match arguments.first().map(|version| parse_number(version)) {
-        None => client.resp,
-        Some(Some(2)) => Resp::Two,
-        Some(Some(3)) => Resp::Three,
-        Some(Some(_)) => return Err(Reply::error("NOPROTO unsupported protocol version")),
-        Some(None) => {
-            let text = "ERR Protocol version is not an integer or out of range";
-            return Err(Reply::error(text));
-        }
-    };
-    let (mut options, mut login, mut name) = (arguments.get(1..).unwrap_or_default(), None, None);
-    loop {
-        options = match options {
-            [] => break,
-            [option, user, password, rest @ ..] if is(option, "auth") => {
-                login = Some((user, password));
-                rest
-            }
-            [option, given, rest @ ..] if is(option, "setname") => {
-                name = Some(checked_name(given, "Client names")?);
-                rest
-            }
-            [option, ..] => {
-                let message = format!("Syntax error in HELLO option '{}'", quoted(option));
-                return Err(Reply::failure(message));
+/// The arguments of `HELLO`.
+struct Hello<'a> {
+    resp: Option<Resp>,
+    guess: Option<Guess<'a>>,
+    name: Option<String>,
+}
+
+impl<'a> Hello<'a> {
+    fn parse(arguments: &[&'a [u8]]) -> Result<Hello<'a>, Reply> {
+        let resp = match arguments.first().map(|version| parse_number(version)) {
+            None => None,
+            Some(Some(2)) => Some(Resp::Two),
+            Some(Some(3)) => Some(Resp::Three),
+            Some(Some(_)) => return Err(Reply::error("NOPROTO unsupported protocol version")),
+            Some(None) => {
+                let text = "ERR Protocol version is not an integer or out of range";
+                return Err(Reply::error(text));
             }
         };
+        let (mut options, mut guess, mut name) =
+            (arguments.get(1..).unwrap_or_default(), None, None);
+        loop {
+            options = match options {
+                [] => break,
+                [option, user, password, rest @ ..] if is(option, "auth") => {
+                    guess = Some(Guess { user, password });
+                    rest
+                }
+                [option, given, rest @ ..] if is(option, "setname") => {
+                    name = Some(checked_name(given, "Client names")?);
+                    rest
+                }
+                [option, ..] => {
+                    let message = format!("Syntax error in HELLO option '{}'", quoted(option));
+                    return Err(Reply::failure(message));
+                }
+            };
+        }
+        Ok(Hello { resp, guess, name })
     }
-    if let Some((user, password)) = login {
-        client.log_in(user, password)?;
+}
+
+pub(super) fn hello(client: &mut Client, arguments: &[&[u8]]) -> Outcome {
+    let Hello { resp, guess, name } = Hello::parse(arguments)?;
+    if let Some(guess) = guess {
+        client.log_in(guess)?;
     }
-    if !client.is_authenticated {
+    if !client.is_authenticated() {
         return Err(Reply::error(
-            "NOAUTH HELLO needs the password: send AUTH first, or use HELLO <proto> AUTH default <password>",
+            "NOAUTH HELLO needs the password: send AUTH first, or use HELLO <proto> AUTH <user> <password>",
         ));
     }
-    client.resp = resp;
+    client.resp = resp.unwrap_or(client.resp);
     if let Some(name) = name {
         client.name = name;
     }
     Ok(Reply::fields(vec![
         ("server", Reply::string(SERVER_NAME)),
         ("version", Reply::string(REDIS_VERSION)),
-        ("proto", Reply::Integer(resp as i64)),
+        ("proto", Reply::Integer(client.resp as i64)),
         ("id", Reply::Integer(client.id)),
         ("mode", Reply::string("standalone")),
         ("role", Reply::string("master")),
@@ -172,11 +257,21 @@ pub(super) fn hello(client: &mut Client, arguments: &[&[u8]]) -> Outcome {
 pub(super) fn auth(client: &mut Client, arguments: &[&[u8]]) -> Outcome {
     match arguments {
         // Clients recognize this error by its text.
-        [_] if client.service.settings.password.is_none() => Err(Reply::error(
+        [_] if client.service.is_open() => Err(Reply::error(
             "ERR AUTH <password> called without any password configured for the default user.",
         )),
-        [password] => client.log_in(b"default", password),
-        [user, password] => client.log_in(user, password),
+        _ => client.log_in(guess_of(arguments)?),
+    }
+}
+
+/// Parses the arguments of `AUTH`.
+fn guess_of<'a>(arguments: &[&'a [u8]]) -> Result<Guess<'a>, Reply> {
+    match arguments {
+        [password] => Ok(Guess {
+            user: b"default",
+            password,
+        }),
+        [user, password] => Ok(Guess { user, password }),
         _ => Err(SYNTAX_ERROR),
     }
 }

@@ -141,7 +141,7 @@ static COMMANDS: &[Command] = &[
     command("auth", -2, "[user],password", Connection(client::auth)),
     command("select", 2, "database", Connection(client::select)),
     command("client", -2, "ID|INFO|GETNAME|SETNAME|SETINFO,[argument ...]", Connection(client::client)),
-    command("info", -1, "[section ...]", Server(info::info)),
+    command("info", -1, "[section ...]", Connection(info::info)),
     command("config", -2, "GET,pattern,[pattern ...]", Server(info::config)),
     command("function", -2, "FLUSH", Server(info::function)),
     command("slowlog", -2, "GET|LEN,[count]", Server(info::empty_log)),
@@ -293,7 +293,9 @@ impl Command {
     pub fn is_slow(&self) -> bool {
         match self.handler {
             AllKeys(..) => true,
-            Server(_) => ["info", "config", "command", "script", "pubsub"].contains(&self.name),
+            Server(_) | Connection(_) => {
+                ["info", "config", "command", "script", "pubsub"].contains(&self.name)
+            }
             _ => false,
         }
     }

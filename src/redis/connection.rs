@@ -26,7 +26,7 @@ const MAX_BACKLOG: usize = 256 * 1024 * 1024;
 /// While the input has fewer bytes than this, as many again are received without a reservation.
 const SHORT_READ: usize = 8 * 1024;
 
-/// How often a connection checks whether its wait for memory has timed out, or whether others wait for its memory.
+/// How often a connection checks whether its wait for memory or a login is over, or others wait for its memory.
 const MEMORY_CHECK: Duration = Duration::from_secs(1);
 
 /// A client gets more time for a request, or for reading its replies, whenever it has moved this many bytes.
@@ -84,12 +84,16 @@ impl Connection {
     /// Prepares a connection that has just been accepted. Returns None if that fails. May read the TLS files.
     pub fn open(accepted: Accepted, updater: &Arc<Updater>) -> Option<Connection> {
         let (server, peer, now) = (&accepted.server, accepted.peer, Instant::now());
-        let stream = PolledStream::new(&accepted, READ_TIMEOUT);
+        let stream = PolledStream::new(
+            &accepted,
+            READ_TIMEOUT,
+            updater.service.settings.client_certificates,
+        );
         let stream = stream
             .map_err(|e| server.report_closing(peer, &e.into()))
             .ok()?;
         let handshake = (Awaited::Handshake, now + server.limits.handshake_timeout);
-        let client = Client::new(&updater.service, peer);
+        let client = Client::new(&updater.service, accepted.login());
         Some(Connection {
             input: Input::new(client.memory.sibling()),
             session: Session::new(client, updater.clone(), server.limits.max_message),
@@ -141,6 +145,12 @@ impl Connection {
             self.session.work(&mut self.input, need);
         } else if let Err(e) = self.stream.decrypt() {
             self.fail(&e.into());
+        } else if !self.stream.is_handshaking()
+            && self.session.client.service.has_users()
+            && let Some(identity) = &self.accepted.server.identity
+            && let Some(certificate) = self.stream.certificate(identity)
+        {
+            self.session.client.present(certificate);
         }
     }
 
@@ -149,7 +159,7 @@ impl Connection {
         !matches!(self.awaited, Some((Awaited::Handshake | Awaited::End, _)))
             && self.stream.is_writable()
             && !self.is_starved()
-            && self.session.client.is_authenticated
+            && self.session.client.is_authenticated()
             && self.session.client.subscriber.is_none()
             && self.received.elapsed() < EXPECTED_WITHIN
     }
@@ -223,9 +233,12 @@ impl Connection {
         let event = if !self.stream.is_writable() {
             self.wait_for(Awaited::Reading)?
         } else if self.is_starved() {
-            // This wait does not count against the client.
-            self.awaited
-                .take_if(|_| self.session.client.is_authenticated);
+            if self.session.client.is_authenticated() {
+                // This wait does not count against the client.
+                self.awaited = None;
+            } else {
+                self.wait_for(Awaited::Request)?;
+            }
             Next::Event(Instant::now() + MEMORY_CHECK)
         } else if self.has_all_input || self.session.end.is_some() {
             self.session.end.replace(Ok(())).transpose()?;
@@ -290,7 +303,7 @@ impl Connection {
             return false;
         }
         if !self.stream.is_writable() {
-            return self.session.client.is_authenticated && self.input.len() < self.max_backlog();
+            return self.session.client.is_authenticated() && self.input.len() < self.max_backlog();
         }
         // The output of a subscriber may never be empty.
         let is_answered =
@@ -385,7 +398,7 @@ impl Connection {
             .statistics
             .bytes_sent
             .fetch_add(sent as u64, Relaxed);
-        if sent > 0 && client.is_authenticated {
+        if sent > 0 && client.is_authenticated() {
             self.accepted.record_use();
             self.awaited
                 .take_if(|(awaited, _)| *awaited != Awaited::Reading);
@@ -401,7 +414,7 @@ impl Connection {
         self.moved += bytes;
         // Even an empty line, which has no reply, shows that the client is not idle.
         let is_idle = matches!(self.awaited, Some((Awaited::Request, _)));
-        if self.session.client.is_authenticated && (is_idle || self.moved >= PROGRESS) {
+        if self.session.client.is_authenticated() && (is_idle || self.moved >= PROGRESS) {
             (self.awaited, self.moved) = (None, 0);
         }
     }
@@ -413,13 +426,13 @@ impl Connection {
         let mut deadline = match awaited {
             // A subscriber may have nothing to say, and what waits for it has a limit of its own.
             Awaited::Request | Awaited::Reading if client.subscriber.is_some() => now + NO_TIMEOUT,
-            Awaited::Request if client.is_authenticated => now + limits.idle_timeout,
+            Awaited::Request if client.is_authenticated() => now + limits.idle_timeout,
             Awaited::Request => now + limits.idle_timeout.min(limits.first_call_timeout),
             _ => now + limits.message_timeout,
         };
         if let Some((before, until)) = self.awaited {
             // A client without the password gains no time by sending commands.
-            if before == awaited || (until < deadline && !client.is_authenticated) {
+            if before == awaited || (until < deadline && !client.is_authenticated()) {
                 (awaited, deadline) = (before, until);
             }
         }

@@ -218,7 +218,7 @@ impl EventLoop {
                 Need::Publish(messages) => service.store.bus.send(messages).then(move |answers| {
                     mailbox.post(Message::Answered(served, Answer::Published(answers)));
                 }),
-                Need::Memory => self.end_turn(served),
+                Need::Memory | Need::Login => self.end_turn(served),
                 Need::Write(_) | Need::Worker => self.hand_to_worker(Job::Meet(served, need)),
             }
         }

@@ -4,12 +4,13 @@ use std::fmt::Display;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use super::client::{REDIS_VERSION, SERVER_NAME};
+use super::client::{Client, REDIS_VERSION, SERVER_NAME};
 use super::hub::Kind;
 use super::reply::{OK, Outcome, Reply};
 use super::service::Service;
 use super::syntax::{integer, is, is_flush_mode};
 use super::{glob, keyspace};
+use crate::auth::{Action, Databases, Names, Principal, Right};
 use crate::protocol::databases::DATABASES;
 use crate::protocol::updates::parse_number;
 use crate::rpc::method_times::Times;
@@ -34,7 +35,8 @@ const SECTIONS: [(&str, Section); 8] = [
     ("Cluster", |_| lines(&[("cluster_enabled", &0)])),
 ];
 
-pub(super) fn info(service: &Service, arguments: &[&[u8]]) -> Outcome {
+pub(super) fn info(client: &mut Client, arguments: &[&[u8]]) -> Outcome {
+    let (service, principal) = (&client.service, client.principal()?);
     let is_named = |name: &str| arguments.iter().any(|argument| is(argument, name));
     let is_default = arguments.is_empty() || is_named("default");
     let is_wanted = |name: &str| {
@@ -48,9 +50,14 @@ pub(super) fn info(service: &Service, arguments: &[&[u8]]) -> Outcome {
         }
     }
     if is_named("keyspace") {
-        texts.push(describe_keys(service, keyspace::count(&service.store)?));
+        texts.push(describe_keys(
+            service,
+            principal,
+            keyspace::count(&service.store)?,
+        ));
     } else if is_wanted("keyspace") {
-        texts.extend(recent_counts(service).map(|counts| describe_keys(service, counts)));
+        texts
+            .extend(recent_counts(service).map(|counts| describe_keys(service, principal, counts)));
     }
     Ok(Reply::text(texts.join("\r\n")))
 }
@@ -165,13 +172,17 @@ fn recent_counts(service: &Service) -> Option<[Count; DATABASES]> {
     *last
 }
 
-fn describe_keys(service: &Service, counts: [Count; DATABASES]) -> String {
+fn describe_keys(service: &Service, principal: &Principal, counts: [Count; DATABASES]) -> String {
     let mut text = String::from("# Keyspace\r\n");
     for (number, count) in counts
         .iter()
         .enumerate()
         .filter(|(_, count)| count.keys > 0)
     {
+        let to_read = Right::To(Action::Read(Databases::One(number as u8)), Names::ALL);
+        if !principal.has(Right::Monitor) && !principal.has(to_read) {
+            continue;
+        }
         let ttl = count
             .average_expiry()
             .map_or(0, |date| (date - service.store.date()).max(0));

@@ -18,11 +18,13 @@
 //! | `group` | Combines the tasks that wait for one key into one write. |
 //! | `evaluation` | Applies a task to a key's entry. |
 //! | `script_host` | Runs the commands that a script calls. |
+//! | `rights` | Says which rights a command needs. |
 //! | `commands` | Lists the commands with their arguments and handlers. |
 //! | `info`, `keyspace`, `pubsub`, `scripting` | Answer commands about the server, all keys, channels and scripts. |
 //! | `client`, `service` | Hold the settings of a connection, and what all connections share. |
 //! | `need`, `task` | Define what a connection waits for, and what can happen to a key at one instant. |
 //! | `hub`, `cursors`, `script_cache`, `interpreters` | Hold subscriptions, `SCAN` positions, scripts and Lua states. |
+//! | `logins` | Makes a login wait for its slow hash, or for the penalty of a failure. |
 //! | `syntax`, `writes` | Turn the arguments of a command into operations, and operations into writes. |
 //! | `operation`, `lua` | Apply an operation to a key's entry, and run a script in a sandbox. |
 //! | `input`, `output`, `room` | Buffer requests and replies, and reserve memory for the values of a batch. |
@@ -45,6 +47,7 @@ mod info;
 mod input;
 mod interpreters;
 mod keyspace;
+mod logins;
 mod lua;
 mod mailbox;
 mod need;
@@ -56,6 +59,7 @@ mod pubsub;
 mod recent;
 mod reply;
 pub mod request;
+mod rights;
 mod room;
 mod script_cache;
 mod script_host;
@@ -115,7 +119,7 @@ pub(crate) struct RedisServer {
 }
 
 impl RedisServer {
-    /// Binds the port. With an identity, clients must present a certificate from its CA.
+    /// Binds the port. With an identity, it uses TLS.
     ///
     /// # Errors
     /// [`Error::Bind`] if the port is in use, or the address does not belong to this host.

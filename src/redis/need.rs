@@ -29,6 +29,8 @@ pub(super) enum Need {
     Worker,
     /// Memory that others are using. The connection is woken once it has the memory.
     Memory,
+    /// The verdict on a password. The connection waits for it in the same way as for memory.
+    Login,
 }
 
 /// What the store has returned for a [`Need`].

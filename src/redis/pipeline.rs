@@ -23,6 +23,7 @@ pub(super) enum Handled {
     Taken,
     AfterPipeline,
     NeedsWorker,
+    AfterLogin,
 }
 
 /// A command that waits for the replies to this many tasks.

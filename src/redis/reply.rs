@@ -181,6 +181,7 @@ impl From<StoreError> for Reply {
             RefusalKind::OutcomeUnknown => "OUTCOMEUNKNOWN",
             RefusalKind::Unavailable | RefusalKind::Aborted => "TRYAGAIN",
             RefusalKind::OutOfSpace => "OOM",
+            RefusalKind::Denied => "NOPERM",
             _ => "ERR",
         };
         Reply::Error(format!("{code} {error}").into())

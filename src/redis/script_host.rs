@@ -11,9 +11,11 @@ use super::lua::Host;
 use super::operation::State;
 use super::pubsub::{self, MESSAGE_OVERHEAD};
 use super::reply::{OK, Reply};
+use super::rights;
 use super::room::{Tab, Wanted};
 use super::service::Service;
 use super::task::{Effects, Invocation};
+use crate::auth::Principal;
 use crate::protocol::databases::Database;
 use crate::protocol::limits::MAX_VALUE;
 use crate::protocol::placement::KeyBytes;
@@ -67,6 +69,7 @@ pub(super) struct ScriptHost<'a> {
     /// The most bytes of one value, and of all messages.
     max_bytes: usize,
     is_read_only: bool,
+    principal: &'a Principal,
     database: Database,
     has_touched_key: bool,
     /// None if this thread must not block, and so cannot count receivers.
@@ -95,7 +98,7 @@ impl Host for ScriptHost<'_> {
 impl<'a> ScriptHost<'a> {
     pub fn new(
         service: &'a Service,
-        invocation: &Invocation,
+        invocation: &'a Invocation,
         key: &'a [u8],
         state: State,
         max_bytes: usize,
@@ -112,6 +115,7 @@ impl<'a> ScriptHost<'a> {
             key,
             max_bytes,
             is_read_only: invocation.is_read_only,
+            principal: &invocation.principal,
             database: invocation.database,
             has_touched_key: false,
             receivers,
@@ -136,6 +140,11 @@ impl<'a> ScriptHost<'a> {
             return Err(
                 Reply::error("ERR Write commands are not allowed from read-only scripts.").into(),
             );
+        }
+        if let Principal::Client(user) = self.principal
+            && let Some(right) = rights::missing(user, self.database, command, arguments)
+        {
+            return Err(Reply::from(user.deny(command.name, right)).into());
         }
         match command.handler {
             Handler::Key(..) | Handler::Keys(_) => self.apply(command, arguments),

@@ -62,6 +62,7 @@ impl Eval {
             is_read_only: self.is_read_only || cached.script.is_read_only,
             cached,
             database,
+            principal: client.principal()?.clone(),
             resp: client.resp,
             seed: service.next_seed.fetch_add(1, Relaxed),
             effects: Default::default(),

@@ -7,12 +7,15 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
 use super::cursors::Cursors;
 use super::hub::Hub;
 use super::interpreters::Interpreters;
+use super::logins::Logins;
 use super::operation::State;
 use super::password::Password;
 use super::script_cache::{Origin, ScriptCache};
+use crate::auth::Gate;
 use crate::diststore::{BusAnswer, BusMessage, BusTopic};
 use crate::protocol::databases::DATABASES;
 use crate::rpc::server::ServerHandle;
+use crate::rpc::tls::identity::ClientCertificates;
 use crate::store::access::Count;
 use crate::store::thrift_port::StoreHandler;
 use crate::sys::{Instant, Mutex, random_bits};
@@ -30,6 +33,7 @@ pub(crate) enum Transactions {
 pub(crate) struct Settings {
     pub password: Option<Password>,
     pub transactions: Transactions,
+    pub client_certificates: ClientCertificates,
 }
 
 pub(super) struct Service {
@@ -46,6 +50,7 @@ pub(super) struct Service {
     pub scripts: ScriptCache,
     pub interpreters: Interpreters,
     pub cursors: Cursors,
+    pub logins: Logins,
 }
 
 /// The figures that only `INFO` reports.
@@ -82,6 +87,7 @@ impl Service {
         server: ServerHandle,
     ) -> Arc<Service> {
         let service = Arc::new(Service {
+            logins: Logins::new(&store.local_node().endpoint().gate),
             hub: Hub::new(&store.work_memory().subscribers),
             store,
             settings,
@@ -101,6 +107,19 @@ impl Service {
             .bus
             .listen(move |message| listener.upgrade()?.answer(message));
         service
+    }
+
+    pub fn gate(&self) -> &Gate {
+        &self.store.local_node().endpoint().gate
+    }
+
+    pub fn has_users(&self) -> bool {
+        self.gate().users.get().is_some()
+    }
+
+    /// Returns true if clients need not authenticate.
+    pub fn is_open(&self) -> bool {
+        self.settings.password.is_none() && !self.has_users()
     }
 
     /// Sends one message to the ports of all members, and waits for their answers.

@@ -16,13 +16,14 @@ use super::need::{Answer, Effort, Need, TURN_BYTES};
 use super::operation::Operation;
 use super::output::{BUFFER, Output};
 use super::pipeline::{Handled, MAX_PIPELINE, Pipeline};
-use super::pubsub;
 use super::reply::{OK, Reply};
 use super::request::ProtocolError;
 use super::syntax::is;
 use super::task::{KeyTask, Task};
 use super::transaction::Transaction;
 use super::updater::Updater;
+use super::{pubsub, rights};
+use crate::auth::Principal;
 use crate::base::budget::{Shortage, UNIT, Use};
 use crate::protocol::placement::KeyBytes;
 use crate::rpc::server_state::Closing;
@@ -61,7 +62,7 @@ pub(super) struct Session {
     max_message: usize,
     /// The memory of the commands in the pipeline, the transaction or the batch.
     command_bytes: usize,
-    /// True if the last need was [`Need::Memory`].
+    /// True if the last need was [`Need::Memory`] or [`Need::Login`].
     is_starved: bool,
 }
 
@@ -138,7 +139,7 @@ impl Session {
         let need = self
             .take_requests(input, effort)
             .or_else(|| self.run_commands(input, effort));
-        self.is_starved = matches!(need, Some(Need::Memory));
+        self.is_starved = matches!(need, Some(Need::Memory | Need::Login));
         need
     }
 
@@ -205,7 +206,7 @@ impl Session {
                     return self.accept(Answer::Published(self.store().bus.send(messages).wait()));
                 }
                 Need::Worker => (),
-                Need::Memory => return,
+                Need::Memory | Need::Login => return,
             }
             next = self.advance(input, Effort::Unlimited);
         }
@@ -259,6 +260,7 @@ impl Session {
                 Handled::Taken => input.consume(length),
                 Handled::AfterPipeline => break,
                 Handled::NeedsWorker => return Some(Need::Worker),
+                Handled::AfterLogin => return Some(Need::Login),
             }
             self.command_bytes += kept;
             bytes += length;
@@ -305,7 +307,7 @@ impl Session {
     }
 
     fn max_request(&self) -> usize {
-        if self.client.is_authenticated {
+        if self.client.is_authenticated() {
             self.max_message
         } else {
             MAX_ANONYMOUS_REQUEST
@@ -337,16 +339,31 @@ impl Session {
             return Handled::Taken;
         }
         let counted_as = command.map_or(UNKNOWN, |command| command.name);
-        if !self.client.is_authenticated
+        if !self.client.is_authenticated()
             && !["auth", "hello", "quit", "reset"].contains(&counted_as)
+            && let Err(error) = self.client.principal()
         {
-            return self.refuse(counted_as, &Reply::error("NOAUTH Authentication required."));
+            return self.refuse(counted_as, &error);
         }
         let Some(command) = command else {
             return self.refuse(UNKNOWN, &commands::unknown(name, arguments));
         };
         if let Err(refusal) = self.admit(command, arguments) {
             return self.refuse(command.name, &refusal);
+        }
+        let database = self.transaction.database().unwrap_or(self.client.database);
+        if let Some(Principal::Client(user)) = &self.client.principal
+            && let Some(right) = rights::missing(user, database, command, arguments)
+        {
+            // The request is handled again after the pipeline, and its denial must be counted only once.
+            if !self.pipeline.is_empty() {
+                return Handled::AfterPipeline;
+            }
+            if command.name == "watch" {
+                self.transaction.fail_watch();
+            }
+            let denial = user.deny(command.name, right);
+            return self.refuse(command.name, &denial.into());
         }
         match command.handler {
             _ if self.transaction.has_begun() => (),
@@ -370,6 +387,11 @@ impl Session {
         }
         if !self.pipeline.is_empty() {
             return Handled::AfterPipeline;
+        }
+        match self.client.poll_login(command.name, arguments) {
+            Poll::Ready(Ok(())) => (),
+            Poll::Ready(Err(error)) => return self.refuse(command.name, &error),
+            Poll::Pending => return Handled::AfterLogin,
         }
         let is_slow = command.is_slow() || (command.name == "exec" && self.transaction.is_slow());
         if is_slow && effort == Effort::Brief {

@@ -7,6 +7,7 @@ use super::operation::Operation;
 use super::reply::{Reply, Resp};
 use super::room::{Tab, Wanted};
 use super::script_cache::Cached;
+use crate::auth::Principal;
 use crate::diststore::BusMessage;
 use crate::protocol::databases::{Database, MARKER};
 use crate::protocol::placement::KeyBytes;
@@ -62,6 +63,7 @@ pub(super) struct Invocation {
     pub keys: Vec<Vec<u8>>,
     pub values: Vec<Vec<u8>>,
     pub is_read_only: bool,
+    pub principal: Principal,
     pub database: Database,
     pub resp: Resp,
     /// All runs get the same random numbers.

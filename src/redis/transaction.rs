@@ -77,6 +77,16 @@ impl Transaction {
         self.stage = Stage::Open(Queue::default());
     }
 
+    /// Returns the database in which the next queued command will run, or None before `MULTI`.
+    pub fn database(&self) -> Option<Database> {
+        self.has_begun().then_some(self.database)
+    }
+
+    /// Records that a `WATCH` was refused, so that the transaction does not run without it.
+    pub fn fail_watch(&mut self) {
+        self.is_unguarded = true;
+    }
+
     /// Makes `EXEC` fail, if a transaction has begun.
     pub fn fail(&mut self) {
         if self.has_begun() {

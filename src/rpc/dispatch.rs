@@ -4,7 +4,7 @@
 //! * A **oneway** call never gets a reply, not even an exception. The stubs of legacy nodes send oneway
 //!   calls as ordinary calls, so the server must be given the names of the oneway methods.
 //! * Without TLS, a **local** method is only accepted from this machine. With TLS it is accepted from
-//!   every peer.
+//!   every peer, unless the node has users. It then needs the right `admin`.
 //! * After an **application exception**, the server skips the rest of the call. This is needed because
 //!   generated code does not read the arguments of an unknown method, or any arguments after a
 //!   malformed one. If the end of the call cannot be found, the server closes the connection.
@@ -13,6 +13,7 @@
 
 mod arguments;
 
+use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -25,8 +26,9 @@ use thrift::server::{TProcessor, handle_process_result};
 use thrift::{ProtocolError, ProtocolErrorKind};
 
 use self::arguments::Arguments;
+use crate::auth::{Gate, Right};
 use crate::base::error::message;
-use crate::base::refusal::StoreError;
+use crate::base::refusal::{ACCESS_DENIED, StoreError};
 use crate::diststore::Refused;
 use crate::rpc::call_memory::{self, Tariff};
 use crate::rpc::caller;
@@ -85,11 +87,39 @@ pub(crate) trait Protocol: Send + Sync + 'static {
 pub(super) struct Thrift {
     pub processor: Box<dyn TProcessor + Send + Sync>,
     pub methods: Methods,
+    pub rules: Rules,
+}
+
+/// Says who may call which method.
+#[derive(Default)]
+pub(crate) struct Rules {
+    pub gate: Arc<Gate>,
+    /// Every user may call the methods that are not listed.
+    pub rights: BTreeMap<String, Right<'static>>,
+}
+
+impl Rules {
+    fn check(&self, method: &str) -> Result<(), StoreError> {
+        if caller::has(Right::Node) {
+            return Ok(());
+        }
+        match self.rights.get(method) {
+            Some(right) => caller::check(method, *right),
+            // The name could be any text, and must not reach the log.
+            None => caller::check("a call", Right::User),
+        }
+    }
 }
 
 impl Protocol for Thrift {
     fn serve(&self, connection: &Connection, stream: Stream) -> Result<(), Closing> {
-        caller::set_connection(&stream.tcp);
+        caller::set_connection(&stream.tcp, connection.principal(&stream, &self.rules.gate));
+        // The fast path of somebody else's service checks no rights.
+        let fast_path = if caller::has(Right::User) {
+            self.methods.fast_path.as_deref()
+        } else {
+            None
+        };
         let state = &connection.server;
         let is_trusted = state.identity.is_some() || stream.is_local();
         let limits = &state.limits;
@@ -121,16 +151,20 @@ impl Protocol for Thrift {
             deferred.iter().for_each(|deferred| deferred.wait());
             times.start(input.transport.buffered());
             let mut defer = || Some(deferred?.defer(times.defer()));
-            let handled = match self.try_fast_path(&mut input, &mut output, &mut defer) {
-                Some(handled) => handled,
-                None => self.dispatch(&mut input, &mut output, is_trusted),
-            };
+            let handled =
+                match Thrift::try_fast_path(fast_path, &mut input, &mut output, &mut defer) {
+                    Some(handled) => handled,
+                    None => self.dispatch(&mut input, &mut output, is_trusted),
+                };
             if call_memory::take().is_some() {
                 output.transport.shrink();
             }
             let exception = check_handled(handled, &input, &output)?;
             times.stop(exception.is_some(), output.transport.is_refusal());
-            if let Some(exception) = exception {
+            // Denials have their own log lines and their own counter.
+            if let Some(exception) = exception
+                && !exception.starts_with(ACCESS_DENIED)
+            {
                 state.report_exception(connection.peer, exception);
             }
             state.counters.calls.fetch_add(1, Relaxed);
@@ -149,15 +183,14 @@ impl Protocol for Thrift {
 impl Thrift {
     /// Handles one call without the processor, if it is buffered completely and known.
     fn try_fast_path(
-        &self,
+        fast_path: Option<&dyn FastPath>,
         input: &mut Input,
         output: &mut Output,
         defer: &mut dyn FnMut() -> Option<Responder>,
     ) -> Option<thrift::Result<()>> {
         let (input, output) = (&mut input.transport, &mut output.transport);
-        let fast_path = self.methods.fast_path.as_ref()?;
         let buffered = input.buffered();
-        let Some(length) = fast_path.try_handle(buffered, output.message(), defer) else {
+        let Some(length) = fast_path?.try_handle(buffered, output.message(), defer) else {
             output.message().clear();
             return None;
         };
@@ -194,6 +227,8 @@ impl Thrift {
             let allowed = "is only accepted from the node's own machine or over TLS";
             let why = format!("refused {}(): this method {allowed}", header.name);
             handle_process_result(&header, Err(why.into()), output)?;
+        } else if let Err(denial) = self.rules.check(&header.name) {
+            handle_process_result(&header, Err(denial.reason().into()), output)?;
         } else {
             self.processor.process(&mut arguments, output)?;
         }

@@ -19,8 +19,8 @@
 //! member (`tunnel`). With `watch`, a client can give up a blocked call before its timeout. `polled` is a
 //! stream that never blocks, for a port that serves many connections in one thread. On a host with few
 //! threads, new connections may have to wait in the `lobby`.
-//! `call_memory` makes large calls wait until the node has memory for them. `caller` tells a handler that its
-//! caller has left.
+//! `call_memory` makes large calls wait until the node has memory for them. `caller` tells a handler what its
+//! caller may do, and whether the caller has left.
 //!
 //! [`discover`] finds peers on this host and behind a host name, and checks what they offer.
 

@@ -10,8 +10,10 @@ use std::time::Duration;
 
 use rustls::ServerConnection;
 
+use crate::auth::Certificate;
 use crate::rpc::server_state::Connection;
 use crate::rpc::tls::errors::describe;
+use crate::rpc::tls::identity::{ClientCertificates, Identity};
 use crate::sys::{Event, TcpStream, keep_alive, receive_now, send_now};
 
 /// Both directions of a connection. An operation that would have to wait returns None.
@@ -30,13 +32,17 @@ struct Socket {
 
 impl PolledStream {
     /// Prepares the stream of a new connection. May read the TLS files.
-    pub fn new(connection: &Connection, read_timeout: Duration) -> io::Result<PolledStream> {
+    pub fn new(
+        connection: &Connection,
+        read_timeout: Duration,
+        clients: ClientCertificates,
+    ) -> io::Result<PolledStream> {
         connection.tcp.set_nodelay(true)?;
         connection.tcp.set_read_timeout(Some(read_timeout))?;
         keep_alive(&connection.tcp)?;
         let mut tls = None;
         if let Some(identity) = &connection.server.identity {
-            tls = Some(Box::new(identity.server_side()?));
+            tls = Some(Box::new(identity.server_side(clients)?));
         }
         let socket = Socket {
             tcp: connection.tcp.clone(),
@@ -46,6 +52,11 @@ impl PolledStream {
             next_read_blocks: false,
         };
         Ok(PolledStream { socket, tls })
+    }
+
+    /// Describes the client's certificate, if it has presented one. The handshake must be over.
+    pub fn certificate(&self, identity: &Identity) -> Option<Certificate> {
+        identity.certificate_of(self.tls.as_ref()?)
     }
 
     pub fn on_event(&mut self, event: Event) {

@@ -35,7 +35,7 @@ use log::{debug, warn};
 use thrift::server::TProcessor;
 
 use crate::diststore::ServerStats;
-use crate::rpc::dispatch::{Methods, Protocol, Thrift};
+use crate::rpc::dispatch::{Methods, Protocol, Rules, Thrift};
 use crate::rpc::limits::ServerLimits;
 use crate::rpc::lobby::Lobby;
 use crate::rpc::method_times::Times;
@@ -121,8 +121,22 @@ impl Server {
     /// Handlers run on the thread of their connection and may block. Each connection handles one call
     /// at a time.
     pub fn run(self, processor: impl TProcessor + Send + Sync + 'static, methods: Methods) {
+        self.run_with_rules(processor, methods, Rules::default());
+    }
+
+    /// Works like [`run`](Server::run), but denies the calls that `rules` does not allow.
+    pub(crate) fn run_with_rules(
+        self,
+        processor: impl TProcessor + Send + Sync + 'static,
+        methods: Methods,
+        rules: Rules,
+    ) {
         let processor = Box::new(processor);
-        let protocol = Arc::new(Thrift { processor, methods });
+        let protocol = Arc::new(Thrift {
+            processor,
+            methods,
+            rules,
+        });
         let start =
             move |connection| start_connection(connection, protocol.clone(), &shares().thrift);
         let state = self.handle.state.clone();

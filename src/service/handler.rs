@@ -56,6 +56,7 @@ use std::sync::Arc;
 
 use log::info;
 
+use crate::auth::Right;
 use crate::base::error::Error;
 use crate::base::location::Location;
 use crate::membership::Event;
@@ -97,8 +98,8 @@ pub trait BaseHandler: Send + Sync {
     }
 
     /// Returns the names of the methods of your own interface that are restricted to trusted callers. A
-    /// caller is trusted if it runs on this machine or, with TLS, has a valid certificate. `die` and
-    /// `debug` are always restricted. Called once, before the server starts.
+    /// caller is trusted if it runs on this machine or, with TLS, has a valid certificate. With `--users`, it also
+    /// needs the right `admin`. `die` and `debug` are always restricted. Called once, before the server starts.
     fn local_methods(&self) -> Vec<String> {
         Vec::new()
     }
@@ -108,6 +109,12 @@ pub trait BaseHandler: Send + Sync {
     #[doc(hidden)]
     fn member_methods(&self) -> Vec<String> {
         Vec::new()
+    }
+
+    /// Returns rights, each with the names of the service's methods that need it, separated by spaces.
+    #[doc(hidden)]
+    fn method_rights(&self) -> &[(Right<'static>, &str)] {
+        &[]
     }
 
     /// Returns an optional handler that answers performance-critical calls of your own interface

@@ -68,15 +68,19 @@ impl KeyStatus {
                 holders.push(location.clone());
             }
         }
-        let mut copies = parallel_map_for_client(&holders, PARALLEL, |location| {
+        let copies = parallel_map_for_client(&holders, PARALLEL, |location| {
             let began = Instant::now();
-            let held = call(dialer, location, |node| node.held_copy(key.to_vec()));
-            CopyStatus {
+            let held = match call(dialer, location, |node| node.held_copy(key.to_vec())) {
+                Err(e) if e.is_denied() => return Err(e),
+                held => held,
+            };
+            Ok(CopyStatus {
                 location: location.clone(),
                 held: held.ok(),
                 time: began.elapsed(),
-            }
+            })
         });
+        let mut copies = copies.into_iter().collect::<Result<Vec<_>, _>>()?;
         let order = |copy: &CopyStatus| holders.iter().position(|node| *node == copy.location);
         copies.sort_by_key(order);
         let nodes = placement.members().map(|node| node.location.clone());

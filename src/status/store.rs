@@ -1,5 +1,6 @@
 //! `StoreStatus`: what the nodes of a store hold, and the progress of a rebalance.
 
+mod access;
 mod output;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -401,16 +402,20 @@ fn ask(dialer: &Dialer, peer: &Location) -> Result<StoreStatus, Error> {
         .clone()
         .map(|member| (&member.location, &member.tags))
         .collect();
-    let mut nodes = parallel_map(&ring.shares(), PARALLEL, |(location, share)| {
-        let stats = call(dialer, location, |node| node.stats(true));
-        NodeStatus {
+    let nodes = parallel_map(&ring.shares(), PARALLEL, |(location, share)| {
+        let stats = match call(dialer, location, |node| node.stats(true)) {
+            Err(e) if e.is_denied() => return Err(e),
+            stats => stats,
+        };
+        Ok(NodeStatus {
             location: (*location).clone(),
             share: *share,
             is_legacy: stats.as_ref().is_err_and(Error::is_unknown_method),
             stats: stats.ok(),
             tags: tags.get(location).copied().cloned().unwrap_or_default(),
-        }
+        })
     });
+    let mut nodes = nodes.into_iter().collect::<Result<Vec<_>, _>>()?;
     nodes.sort_by(|one, other| one.location.cmp(&other.location));
     let down = members.filter(|member| member.status == Status::Down);
     let mut down: BTreeSet<Location> = down.map(|member| member.location.clone()).collect();

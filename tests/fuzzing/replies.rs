@@ -109,6 +109,7 @@ impl Replies {
             "ping_req" => client.ping_req(locator::Location::default()).map(drop),
             "tunnel" => client.tunnel(Default::default()).map(drop),
             "declare_gone" => client.declare_gone(Default::default()).map(drop),
+            "check_admin" => client.check_admin(),
             "network_time" => client.network_time().map(drop),
             "health_probe" => client.health_probe(Vec::new()).map(drop),
             "health_examine" => client

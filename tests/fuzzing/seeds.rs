@@ -300,6 +300,7 @@ fn requests() -> Vec<Seed> {
         about_a_member("a member that is gone", |c| c.declare_gone(location(9903))),
         request("tunnel", |c| c.tunnel(location(9902))),
         request("declare_gone", |c| c.declare_gone(location(9903))),
+        request("check_admin", |c| c.check_admin()),
         request("network_time", |c| c.network_time()),
         request("events", |c| c.events(-1, 1_000)),
         request("get", |c| c.get(key())),
@@ -542,6 +543,7 @@ fn replies() -> Vec<Seed> {
     vec![
         empty_reply("ping"),
         empty_reply("end_turn"),
+        empty_reply("check_admin"),
         empty_reply("forget_directories"),
         reply("evict", TType::I32, &|o| o.write_i32(7)),
         empty_reply("clear_tombstones"),

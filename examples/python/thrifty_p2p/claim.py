@@ -30,7 +30,13 @@ CLOCK_MARGIN = 0.2  # how far the cluster time may jump ahead when another node 
 RETRY_PAUSE = 0.1
 POLL_PAUSE = 1.0  # between two looks at a lock without a watch, and between two attempts to delete it
 MAX_RACES = 3  # how often a step is repeated at once because the key's version has changed under it
-FINAL = (RefusalKind.INVALID, RefusalKind.OUT_OF_SPACE, RefusalKind.OVER_LIMIT, RefusalKind.UNSUPPORTED)
+FINAL = (
+    RefusalKind.DENIED,
+    RefusalKind.INVALID,
+    RefusalKind.OUT_OF_SPACE,
+    RefusalKind.OVER_LIMIT,
+    RefusalKind.UNSUPPORTED,
+)
 LOCKS_LEVEL, QUEUES_LEVEL = 1, 2  # the feature levels that all members need
 
 log = logging.getLogger("thrifty_p2p")

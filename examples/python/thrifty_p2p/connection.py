@@ -78,6 +78,11 @@ def is_unknown_method(error: BaseException | None) -> bool:
     return isinstance(error, TApplicationException) and error.type == TApplicationException.UNKNOWN_METHOD
 
 
+def is_denial(error: BaseException) -> bool:
+    """Recognizes a denial by a method that cannot throw `Refused`. The interface fixes these words."""
+    return isinstance(error, TApplicationException) and str(error).startswith("access denied: ")
+
+
 class Stream:
     """Adapts a socket to the interface that Thrift's buffered transport needs.
 

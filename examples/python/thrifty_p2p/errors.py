@@ -21,6 +21,7 @@ class RefusalKind(Enum):
     ABORTED = 7
     NOT_A_NUMBER = 8
     OVERFLOW = 9
+    DENIED = 10
 
 
 class Error(Exception):

@@ -18,8 +18,8 @@ from typing import TypeVar
 
 from .address import FIRST_PORT, all_peers, location_of
 from .cancellation import current_scope
-from .connection import FAILURES, CallFailed, Connection, ShouldLeave, now
-from .errors import Refused, Unavailable, refusal_kind
+from .connection import FAILURES, CallFailed, Connection, ShouldLeave, is_denial, now
+from .errors import RefusalKind, Refused, Unavailable, refusal_kind
 from .gen.diststore import ttypes
 from .liveness import Liveness
 from .tls import Renewing, Tls
@@ -114,7 +114,7 @@ class Peers:
         contact, timeout = self.contact, min(QUESTION_TIMEOUT, deadline - now())
         if contact == name or self.has_failed(contact) or timeout < PROBE_TIMEOUT:
             return
-        with suppress(CallFailed):
+        with suppress(CallFailed, Refused):
             if self.call(contact, lambda node: node.stub.ping_req(location_of(name)), timeout):
                 self.start_relaying()
 
@@ -147,6 +147,8 @@ class Peers:
             kind = refusal_kind(e.kind, e.reason or "")
             raise Refused(f"{name} refuses: {e.reason}", kind=kind) from None
         except (CallFailed, *FAILURES) as e:
+            if is_denial(e):
+                raise Refused(f"{name} refuses: {e}", kind=RefusalKind.DENIED) from None
             self._failed_at[name] = now()
             self._idle.pop(name, None)
             # A firewall may have forgotten all connections, and each of them would cost another timeout.

@@ -156,7 +156,7 @@ class Outage:
         except Error as e:
             # A failover can crowd the watchers onto fewer nodes, and that must not end a running watch.
             has_no_room = e.kind is RefusalKind.OVER_LIMIT and not self._has_succeeded
-            if has_no_room or e.kind in (RefusalKind.UNSUPPORTED, RefusalKind.INVALID):
+            if has_no_room or e.kind in (RefusalKind.UNSUPPORTED, RefusalKind.INVALID, RefusalKind.DENIED):
                 raise
             if not self._is_failing:
                 log.warning("the watch of %.60r is interrupted and keeps trying: %s", self._key, e)

@@ -264,10 +264,10 @@ impl Claim {
 
 /// Returns true if an error will not go away when the cluster recovers.
 fn is_final(error: &Error) -> bool {
-    use RefusalKind::{Invalid, OutOfSpace, OverLimit, Unsupported};
+    use RefusalKind::{Denied, Invalid, OutOfSpace, OverLimit, Unsupported};
     matches!(error, Error::Usage(_))
         || matches!(
             error.refusal_kind(),
-            Some(Invalid | OutOfSpace | OverLimit | Unsupported)
+            Some(Denied | Invalid | OutOfSpace | OverLimit | Unsupported)
         )
 }

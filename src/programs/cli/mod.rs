@@ -14,6 +14,7 @@ mod options;
 mod redis;
 mod signals;
 mod streams;
+mod users;
 mod watch;
 
 use std::ffi::OsString;
@@ -50,18 +51,21 @@ pub(crate) use signals::{
 pub use signals::{end_on_signals, end_with_success, finish_early_on_signals};
 pub(crate) use streams::{keep_streams_closed, open_file};
 pub use streams::{open, stdout};
+pub(crate) use users::{UserOptions, print_password_hash};
 pub use watch::{View, watch};
 
 /// Builds the last paragraph of a client command's `--help`. The first argument describes the statuses below 2.
-/// The second is appended to the description of status 4, and may describe higher statuses.
+/// The second is appended to the description of status 4, and may describe 5 and 6. A third describes those above 7.
 macro_rules! client_statuses {
-    ($first:literal, $last:literal) => {
+    ($first:literal, $last:literal $(, $highest:literal)?) => {
         concat!(
             "Exit status: ",
             $first,
             "; 2 if the arguments or the input are invalid; 3 if no suitable node can be reached; 4 if \
              the operation failed or timed out",
             $last,
+            "; 7 if access was denied",
+            $($highest,)?
             "."
         )
     };
@@ -117,6 +121,9 @@ const MISSING: u8 = 1;
 
 /// The exit status if a conditional write found a different version than it expected.
 const DIFFERS: u8 = 5;
+
+/// The exit status if the user lacks a right.
+const DENIED: u8 = 7;
 
 /// The exit status if a call failed.
 pub const FAILED: u8 = 4;
@@ -234,6 +241,14 @@ fn run_command<O: FromArgMatches, T: Termination>(
     status
 }
 
+#[derive(Args)]
+struct ServiceOptions {
+    #[command(flatten)]
+    options: NodeOptions,
+    #[command(flatten)]
+    users: UserOptions,
+}
+
 /// Runs a node with a custom service, and can serve as the whole `main` function. It parses the standard node
 /// options, starts logging, binds the first free port from 9900 upward, and joins or starts a cluster. It then
 /// serves until a signal makes the node leave, and returns the exit status.
@@ -253,14 +268,18 @@ where
 {
     let program = std::env::args().next().unwrap_or_default();
     let name = Path::new(&program).file_name().unwrap_or_default();
-    let command = NodeOptions::augment_args(Command::new(name.to_string_lossy().into_owned()));
+    let command = ServiceOptions::augment_args(Command::new(name.to_string_lossy().into_owned()));
     let command = command.about(about).version(env!("CARGO_PKG_VERSION"));
     let command = command.disable_help_flag(true).after_help(NODE_STATUSES);
-    run_command(command, false, |options: NodeOptions| {
+    run_command(command, false, |ServiceOptions { options, users }| {
         end_while_starting();
+        let users = users.load()?;
         let mut bind = options.bind_options(PORTS)?;
         options.wait_for_route(&mut bind)?;
         let node = Node::bind(&bind, service_type)?;
+        if let Some(users) = users {
+            node.endpoint().restrict_to(users, &bind)?;
+        }
         let at_risk = || "the other nodes will have to detect that this node is down".into();
         end_node_on_signals(&node, at_risk);
         let peers = options.peers(&node);
@@ -313,6 +332,7 @@ pub fn status_of_condition(key: &[u8], result: Conditional) -> ExitCode {
 /// Returns the exit status for an error.
 pub fn status(error: &Error) -> ExitCode {
     ExitCode::from(match error {
+        Error::Remote(..) if error.is_denied() => DENIED,
         // The address may be assigned to the host a moment later, so a service manager must try again.
         Error::Bind(_, e) if e.kind() == io::ErrorKind::AddrNotAvailable => FAILED,
         Error::BadLocation(_) | Error::Bind(..) | Error::Usage(_) => 2,

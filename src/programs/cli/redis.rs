@@ -1,23 +1,24 @@
 //! `RedisOptions`: the options of a store node's Redis port.
 
+use std::io::{self, Read};
 use std::net::SocketAddr;
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
-use std::{env, fs::File, io::Read};
+use std::{env, fs::File};
 
+use ::log::warn;
 use clap::Args;
 
 use super::limits::{LimitOptions, fit_two_ports};
 use super::options::listen_address;
+use crate::auth::{MAX_PASSWORD, Users};
 use crate::base::error::Error;
 use crate::node::endpoint::BindOptions;
 use crate::redis::{Password, RedisServer, Settings, Transactions, port_limits};
+use crate::rpc::tls::identity::ClientCertificates;
 
 /// The variable that holds the password. It is not an option, because every user can see a command line.
 const PASSWORD_VARIABLE: &str = "THRIFTY_REDIS_PASSWORD";
-
-/// The longest password, in bytes. A client that has not authenticated may only send small requests.
-const MAX_PASSWORD: usize = 4096;
 
 /// The options that open and protect the Redis port.
 #[derive(Debug, Args)]
@@ -33,9 +34,21 @@ pub(crate) struct RedisOptions {
     /// Require Redis clients to send the password in this file
     ///
     /// Without this option, the password is taken from the environment variable THRIFTY_REDIS_PASSWORD, if that
-    /// is set. The password protects only the Redis port. Use TLS to protect the Thrift port.
+    /// is set. The password protects only the Redis port. Use TLS and --users to protect all ports.
     #[arg(long, value_name = "FILE", requires = "redis")]
     redis_password_file: Option<PathBuf>,
+
+    /// Whether Redis clients need a certificate if the node uses TLS
+    ///
+    /// With `optional`, a client can log in with just a password, as in rediss://user:password@host. That needs
+    /// --users or --redis-password-file.
+    #[arg(
+        long,
+        value_name = "MODE",
+        default_value = "required",
+        requires = "redis"
+    )]
+    redis_client_certs: ClientCertificates,
 
     /// Allow a Redis port that other hosts can reach, although it has neither a password nor TLS
     #[arg(long, requires = "redis")]
@@ -65,19 +78,13 @@ impl RedisOptions {
         &self,
         node: &mut BindOptions,
         options: &LimitOptions,
+        users: Option<&Users>,
     ) -> Result<Option<RedisServer>, Error> {
         let Some(address) = self.redis else {
             return Ok(None);
         };
         let password = self.password()?;
-        let is_protected = password.is_some() || node.identity.is_some();
-        if !is_protected && !address.ip().to_canonical().is_loopback() && !self.redis_unprotected {
-            return Err(Error::Usage(format!(
-                "anyone who can connect to the Redis port at {address} could read, write and delete \
-                 everything; set a password with --redis-password-file or {PASSWORD_VARIABLE}, enable TLS, \
-                 or pass --redis-unprotected if this is intended"
-            )));
-        }
+        self.check_protection(address, node, password.as_ref(), users)?;
         fit_two_ports(&mut node.limits);
         let (limits, identity) = (
             port_limits(&node.limits, options.idle_timeout()),
@@ -86,13 +93,61 @@ impl RedisOptions {
         let settings = Settings {
             password,
             transactions: self.redis_transactions,
+            client_certificates: self.redis_client_certs,
         };
         RedisServer::bind(address, limits, identity, settings).map(Some)
     }
 
+    /// Refuses the options that would leave the port open by mistake, and warns about a password that protects little.
+    fn check_protection(
+        &self,
+        address: SocketAddr,
+        node: &BindOptions,
+        password: Option<&Password>,
+        users: Option<&Users>,
+    ) -> Result<(), Error> {
+        let (has_tls, has_logins) = (
+            node.identity.is_some(),
+            password.is_some() || users.is_some(),
+        );
+        if password.is_some() && users.is_some() {
+            return Err(Error::Usage(format!(
+                "--users cannot be combined with --redis-password-file or {PASSWORD_VARIABLE}; give that password \
+                 to a user named default instead"
+            )));
+        }
+        if self.redis_client_certs == ClientCertificates::Optional && !(has_tls && has_logins) {
+            let message = "--redis-client-certs optional needs TLS, and either --users or --redis-password-file";
+            return Err(Error::Usage(message.into()));
+        }
+        if !has_tls
+            && !has_logins
+            && !address.ip().to_canonical().is_loopback()
+            && !self.redis_unprotected
+        {
+            return Err(Error::Usage(format!(
+                "anyone who can connect to the Redis port at {address} could read, write and delete \
+                 everything; set a password with --redis-password-file or {PASSWORD_VARIABLE}, enable TLS, \
+                 or pass --redis-unprotected if this is intended"
+            )));
+        }
+        if password.is_some() {
+            let who = if has_tls {
+                "with a certificate"
+            } else {
+                "who can connect to it"
+            };
+            warn!(
+                "the Redis password does not protect the Thrift port, which is open to anyone {who} and serves the \
+                 same keys; use TLS with --users to protect all ports"
+            );
+        }
+        Ok(())
+    }
+
     fn password(&self) -> Result<Option<Password>, Error> {
         let (bytes, source) = match (&self.redis_password_file, env::var_os(PASSWORD_VARIABLE)) {
-            (Some(path), _) => (read_password(path)?, path.display().to_string()),
+            (Some(path), _) => (read_password_file(path)?, path.display().to_string()),
             // As with the other variables, an empty one counts as unset.
             (None, Some(text)) if !text.is_empty() => (text.into_vec(), PASSWORD_VARIABLE.into()),
             (None, _) => return Ok(None),
@@ -106,17 +161,22 @@ impl RedisOptions {
     }
 }
 
-/// Reads a password from a file, without the line ending that editors add.
-fn read_password(path: &Path) -> Result<Vec<u8>, Error> {
+fn read_password_file(path: &Path) -> Result<Vec<u8>, Error> {
+    let failed = |e| {
+        Error::Usage(format!(
+            "cannot read the Redis password from {}: {e}",
+            path.display()
+        ))
+    };
+    File::open(path).and_then(read_password).map_err(failed)
+}
+
+/// Reads a password, without the line ending that editors add.
+pub(super) fn read_password(input: impl Read) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
-    let limit = 2 * MAX_PASSWORD as u64;
-    let read = File::open(path).and_then(|file| file.take(limit).read_to_end(&mut bytes));
-    if let Err(e) = read {
-        let path = path.display();
-        return Err(Error::Usage(format!(
-            "cannot read the Redis password from {path}: {e}"
-        )));
-    }
+    input
+        .take(2 * MAX_PASSWORD as u64)
+        .read_to_end(&mut bytes)?;
     while matches!(bytes.last(), Some(b'\r' | b'\n')) {
         bytes.pop();
     }

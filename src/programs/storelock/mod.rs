@@ -48,9 +48,9 @@ const AFTER_HELP: &str = concat!(
     job that is stopped, for example by Ctrl-Z, keeps its lock.\n\n",
     cli::client_statuses!(
         "the status of the command",
-        "; 5 if somebody else holds the lock (with --no-wait or --wait); 6 if the lock was lost; 126 if the \
-         command cannot be run; 127 if it was not found; 128 plus the number of the signal that killed the \
-         command"
+        "; 5 if somebody else holds the lock (with --no-wait or --wait); 6 if the lock was lost",
+        "; 126 if the command cannot be run; 127 if it was not found; 128 plus the number of the signal that killed \
+         the command"
     )
 );
 

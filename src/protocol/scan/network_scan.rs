@@ -92,6 +92,7 @@ impl<'a, N: Network> Members<'a, N> {
             }
             last_error = match self.ask_once(&read) {
                 Ok(parts) => return Ok(parts),
+                Err(e) if e.is_denied() => return Err(e),
                 // A member sends `Refused` if a retry can help, for example during a rebalance. Any other
                 // exception would be repeated on every attempt, so the scan gives up.
                 Err(e) if matches!(e, Error::Remote(..)) && !e.is_refused() => return Err(e),

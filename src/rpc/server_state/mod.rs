@@ -13,6 +13,7 @@ use log::{debug, warn};
 
 use self::eviction::ConnectionTable;
 pub(crate) use self::eviction::{Caller, Usage};
+use crate::auth::{Gate, Login, Principal};
 use crate::base::log_limit::LogLimiter;
 use crate::base::plural::counted;
 use crate::base::shutdown::Shutdown;
@@ -111,6 +112,25 @@ impl Connection {
         tcp.set_write_timeout(Some(limits.message_timeout))?;
         let tcp = tcp.clone();
         Ok(Some(Stream::new(tcp, tls)))
+    }
+
+    pub fn login(&self) -> Login {
+        Login {
+            tcp: Arc::downgrade(&self.tcp),
+            peer: self.peer,
+        }
+    }
+
+    /// Identifies the peer of the stream that [`open`](Connection::open) has returned.
+    pub fn principal(&self, stream: &Stream, gate: &Gate) -> Principal {
+        let (Some(identity), Some(tls)) = (&self.server.identity, &stream.tls) else {
+            return Principal::Unrestricted;
+        };
+        let certificate = tls.inspect(|tls| identity.certificate_of(tls));
+        gate.admit(
+            &certificate.expect("the handshake requires a certificate"),
+            &self.login(),
+        )
     }
 
     /// Returns a permit from `share` for this connection's thread. Blocks for a moment if the share is used up.

@@ -15,7 +15,11 @@ use rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, ServerConfig,
     SignatureScheme,
 };
+use x509_cert::certificate::{CertificateInner, Raw};
+use x509_cert::der::Decode;
+use x509_cert::ext::pkix::ExtendedKeyUsage;
 
+use crate::auth::{Certificate, Purpose};
 use crate::base::error::Error;
 use crate::base::watched_file::unusable;
 use crate::rpc::tls::errors::certificate_problem;
@@ -27,8 +31,9 @@ pub(super) struct Credentials {
     pub files: Files,
     pub client: Arc<ClientConfig>,
     pub server: Arc<ServerConfig>,
-    /// The certificate is not usable by a node.
-    pub is_client_only: bool,
+    /// Like `server`, but also accepts clients without a certificate.
+    pub lenient_server: Arc<ServerConfig>,
+    pub purpose: Purpose,
     /// When the certificate expires, or an intermediate certificate if that is earlier.
     pub expires: Option<UnixTime>,
     /// When the certificate of the CA that issued it expires. `None` if the CA file lacks that CA.
@@ -36,6 +41,7 @@ pub(super) struct Credentials {
     chain: Vec<CertificateDer<'static>>,
     /// Checks the certificate in the same way as peers with the same CA file do.
     verifier: Arc<dyn ClientCertVerifier>,
+    nodes: AnyNodeOfCa,
 }
 
 /// Whether peers accept a certificate, from the worst case to the best.
@@ -58,9 +64,18 @@ impl Credentials {
         let key = private_key(&files.key)?;
         let authorities = certificates(&files.authority)?;
         let provider = Arc::new(ring::default_provider());
-        let (verifier, nodes) =
-            verifiers(&provider, &authorities).map_err(|e| unusable(&files.authority, e))?;
-        let is_client_only = nodes.is_client_certificate(&chain);
+        let Verifiers {
+            callers: verifier,
+            lenient,
+            nodes,
+        } = verifiers(&provider, &authorities).map_err(|e| unusable(&files.authority, e))?;
+        // Other faults of this process's own certificate only lead to warnings.
+        let purpose = match nodes.verify(&chain) {
+            Err(rustls::Error::InvalidCertificate(
+                CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. },
+            )) => Purpose::Client,
+            _ => read_as_node(&chain).purpose,
+        };
         let mismatch = |e| match e {
             rustls::Error::InvalidCertificate(e) => unusable(
                 &files.certificate,
@@ -73,14 +88,16 @@ impl Credentials {
             }
         };
         let server = server_config(&provider, verifier.clone(), chain.clone(), key.clone_key());
-        let client = client_config(&provider, nodes, chain.clone(), key);
+        let lenient_server = server_config(&provider, lenient, chain.clone(), key.clone_key());
+        let client = client_config(&provider, nodes.clone(), chain.clone(), key);
         let (client, server) = (client.map_err(mismatch)?, server.map_err(mismatch)?);
+        let lenient_server = Arc::new(lenient_server.map_err(mismatch)?);
         let expires = expiry::last_valid(&*verifier, &chain);
         // While a CA is being replaced, the file lists several. Only the ones that vouch for this certificate
         // matter, and the certificate is usable for as long as any of them is.
         let ends = authorities.iter().filter_map(|authority| {
             let authority = slice::from_ref(authority);
-            let (verifier, _) = verifiers(&provider, authority).ok()?;
+            let verifier = verifiers(&provider, authority).ok()?.callers;
             verify(&*verifier, &chain, expires?).ok()?;
             expiry::last_valid(&*verifier, authority)
         });
@@ -89,11 +106,23 @@ impl Credentials {
             files,
             client: Arc::new(client),
             server: Arc::new(server),
-            is_client_only,
+            lenient_server,
+            purpose,
+            nodes,
             expires,
             chain,
             verifier,
         })
+    }
+
+    /// Describes the certificate of a caller whose handshake has succeeded.
+    pub fn describe(&self, chain: &[CertificateDer<'_>]) -> Certificate {
+        let mut certificate = read_as_node(chain);
+        // The whole chain counts, because an intermediate CA may be limited to clients.
+        if self.nodes.verify(chain).is_err() {
+            certificate.purpose = Purpose::Client;
+        }
+        certificate
     }
 
     /// Checks that peers are at least as likely to accept these credentials as the `current` ones. The certificate
@@ -178,11 +207,33 @@ fn verify(
         .map(drop)
 }
 
-/// Returns the verifiers for the certificates of callers and of called nodes, which trust these `authorities`.
+/// Describes a certificate on the assumption that it is valid for a TLS server.
+fn read_as_node(chain: &[CertificateDer<'_>]) -> Certificate {
+    let parsed = chain
+        .first()
+        .and_then(|own| CertificateInner::<Raw>::from_der(own).ok());
+    let fields = parsed.as_ref().map(CertificateInner::tbs_certificate);
+    let name = fields.and_then(|fields| fields.subject().common_name().ok()?);
+    let usage = fields.and_then(|fields| fields.get_extension::<ExtendedKeyUsage>().ok()?);
+    Certificate {
+        name: name
+            .map(|name| name.value().into_owned())
+            .unwrap_or_default(),
+        purpose: usage.map_or(Purpose::Unstated, |_| Purpose::Node),
+    }
+}
+
+/// The verifiers for the certificates of callers, of callers that need none, and of called nodes.
+struct Verifiers {
+    callers: Arc<dyn ClientCertVerifier>,
+    lenient: Arc<dyn ClientCertVerifier>,
+    nodes: AnyNodeOfCa,
+}
+
 fn verifiers(
     provider: &Arc<CryptoProvider>,
     authorities: &[CertificateDer<'static>],
-) -> Result<(Arc<dyn ClientCertVerifier>, AnyNodeOfCa), Box<dyn std::error::Error>> {
+) -> Result<Verifiers, Box<dyn std::error::Error>> {
     let mut roots = RootCertStore::empty();
     for authority in authorities {
         roots.add(authority.clone())?;
@@ -190,7 +241,11 @@ fn verifiers(
     let roots = Arc::new(roots);
     let callers = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone());
     let nodes = WebPkiServerVerifier::builder_with_provider(roots, provider.clone());
-    Ok((callers.build()?, AnyNodeOfCa(nodes.build()?)))
+    Ok(Verifiers {
+        lenient: callers.clone().allow_unauthenticated().build()?,
+        callers: callers.build()?,
+        nodes: AnyNodeOfCa(nodes.build()?),
+    })
 }
 
 fn client_config(
@@ -227,25 +282,17 @@ fn server_config(
 }
 
 /// Accepts every node with a certificate of the CA, whatever its name (see [`identity`](super::identity)).
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 struct AnyNodeOfCa(Arc<WebPkiServerVerifier>);
 
 impl AnyNodeOfCa {
-    /// Returns true if the certificate is valid but does not allow server authentication, which a node
-    /// needs.
-    fn is_client_certificate(&self, chain: &[CertificateDer<'_>]) -> bool {
-        use CertificateError::{InvalidPurpose, InvalidPurposeContext};
-        let Some((own, intermediates)) = chain.split_first() else {
-            return false;
-        };
+    /// Checks that a node could serve with this certificate now.
+    fn verify(&self, chain: &[CertificateDer<'_>]) -> Result<ServerCertVerified, rustls::Error> {
+        let (own, intermediates) = chain
+            .split_first()
+            .ok_or(rustls::Error::NoCertificatesPresented)?;
         let name = ServerName::from(IpAddr::from(Ipv4Addr::LOCALHOST));
-        let verified = self.verify_server_cert(own, intermediates, &name, &[], UnixTime::now());
-        matches!(
-            verified,
-            Err(rustls::Error::InvalidCertificate(
-                InvalidPurpose | InvalidPurposeContext { .. }
-            ))
-        )
+        self.verify_server_cert(own, intermediates, &name, &[], UnixTime::now())
     }
 }
 

@@ -3,18 +3,18 @@
 //! Each cluster has its own certificate authority (CA). Both sides of every connection present a
 //! certificate from that CA over TLS 1.3. Any other peer is rejected before it can make a call.
 //!
-//! **Names in certificates are not checked.** A node is identified by its IP address, and any member
-//! may advertise any address. A process with a certificate from the CA can join as a node and receive
+//! **The names of nodes are not checked.** A node is identified by its IP address, and any member
+//! may advertise any address. A process with a node's certificate from the CA can join and receive
 //! keys, whatever name its certificate has. Checking names would add no protection, but would lock out
 //! hosts whose addresses change and clients that look for a node at 127.0.0.1. The CA must therefore be
 //! dedicated to the cluster, and must not be a company-wide CA.
 //!
 //! The *extended key usage* is checked if a certificate has one. A node's certificate must allow both
 //! server and client authentication. A certificate that only allows client authentication is not
-//! accepted for a node.
+//! accepted for a node, and cannot call the methods that nodes call on each other.
 //!
 //! TLS sessions are not resumed, so the certificate is verified for every connection. Revocation lists
-//! are not supported. Use short-lived certificates, and switch to a new CA if a private key is
+//! are not supported. Use short-lived certificates, and switch to a new CA if a node's private key is
 //! compromised.
 //!
 //! **Renewed files are picked up without a restart.** A node reads its files every second, and a client reads
@@ -25,13 +25,13 @@ use std::fmt;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use log::{info, warn};
 use rustls::pki_types::{ServerName, UnixTime};
-use rustls::{ClientConnection, ServerConnection};
+use rustls::{ClientConnection, CommonState, ServerConnection};
 
+use crate::auth::{Certificate, Purpose};
 use crate::base::error::Error;
 use crate::base::shutdown::Shutdown;
 use crate::base::watched_file::unusable;
@@ -56,9 +56,12 @@ const RENEWAL_TIME: Duration = Duration::from_secs(3);
 /// How often a warning that has not changed is logged again.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
-/// Why a node cannot use a certificate, as a phrase that can follow "the certificate".
-const CLIENT_ONLY: &str =
-    "is a client certificate: a node needs a certificate that also allows server authentication";
+/// Whether a port accepts clients that present no certificate.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum ClientCertificates {
+    Required,
+    Optional,
+}
 
 /// A certificate with its private key, and the trusted CA.
 ///
@@ -71,8 +74,8 @@ pub struct Identity {
 struct Shared {
     /// The credentials for new connections.
     current: ArcSwap<Credentials>,
-    /// A node uses this identity, so a renewed certificate must be usable by a node too.
-    is_for_node: AtomicBool,
+    /// What a renewed certificate must allow at least. The lock is held only briefly.
+    required: Mutex<Purpose>,
     /// Held while the files are read. Nobody waits for it, so a disk that hangs stops only one thread.
     checks: Mutex<Checks>,
     /// Since when the files have been unusable, and the latest reason. The lock is held only briefly.
@@ -117,24 +120,35 @@ impl Identity {
         checks.log(credentials.warnings());
         let shared = Arc::new(Shared {
             current: ArcSwap::from_pointee(credentials),
-            is_for_node: AtomicBool::new(false),
+            required: Mutex::new(Purpose::Client),
             checks: Mutex::new(checks),
             failure: Mutex::new(None),
         });
         Ok(Identity { shared })
     }
 
-    /// Checks that a node can use this identity, and requires the same of every renewed certificate.
+    /// Checks that the certificate allows at least `purpose`, and requires the same of every renewed certificate.
     ///
     /// # Errors
-    /// [`Error::Usage`]: the certificate allows client authentication only.
-    pub(crate) fn require_usable_by_node(&self) -> Result<(), Error> {
-        if self.shared.current.load().is_client_only {
-            let message = format!("the certificate given with --tls-cert {CLIENT_ONLY}");
-            return Err(Error::Usage(message));
+    /// [`Error::Usage`] if it does not.
+    pub(crate) fn require(&self, purpose: Purpose) -> Result<(), Error> {
+        if let Some(why) = shortcoming(self.shared.current.load().purpose, purpose) {
+            return Err(Error::Usage(format!(
+                "the certificate given with --tls-cert {why}"
+            )));
         }
-        self.shared.is_for_node.store(true, Relaxed);
+        *self.shared.required.lock() = purpose;
         Ok(())
+    }
+
+    /// Describes the certificate that the peer of a connection has presented, if any.
+    pub(crate) fn certificate_of(&self, connection: &CommonState) -> Option<Certificate> {
+        Some(
+            self.shared
+                .current
+                .load()
+                .describe(connection.peer_certificates()?),
+        )
     }
 
     /// Returns the expiry dates and the problems of the credentials in use. Reads no file.
@@ -193,8 +207,8 @@ impl Identity {
         let renewed = Credentials::new(files)?;
         renewed.check_can_replace(&current)?;
         let file = &renewed.files.certificate;
-        if renewed.is_client_only && self.shared.is_for_node.load(Relaxed) {
-            return Err(unusable(file, format!("it {CLIENT_ONLY}")));
+        if let Some(why) = shortcoming(renewed.purpose, *self.shared.required.lock()) {
+            return Err(unusable(file, format!("it {why}")));
         }
         let mut line = "reloaded the TLS files".to_owned();
         if let Some(end) = renewed.expires {
@@ -236,13 +250,31 @@ impl Identity {
         if Timed::new(&tcp, timeout).is_closed()? {
             return Ok(None);
         }
-        let tls = self.server_side()?;
+        let tls = self.server_side(ClientCertificates::Required)?;
         TlsStream::handshake(tcp, tls.into(), timeout, record_timeout, None).map(Some)
     }
 
     /// Returns the server's state for a connection whose handshake has yet to begin. May read the files.
-    pub(crate) fn server_side(&self) -> io::Result<ServerConnection> {
-        ServerConnection::new(self.credentials().server.clone()).map_err(io::Error::other)
+    pub(crate) fn server_side(&self, clients: ClientCertificates) -> io::Result<ServerConnection> {
+        let config = match clients {
+            ClientCertificates::Required => self.credentials().server.clone(),
+            ClientCertificates::Optional => self.credentials().lenient_server.clone(),
+        };
+        ServerConnection::new(config).map_err(io::Error::other)
+    }
+}
+
+/// Returns why a node cannot use a certificate, as a phrase that can follow "the certificate".
+fn shortcoming(purpose: Purpose, required: Purpose) -> Option<&'static str> {
+    match purpose {
+        _ if purpose >= required => None,
+        Purpose::Client => Some(
+            "is a client certificate: a node needs a certificate that also allows server authentication",
+        ),
+        _ => Some(
+            "has no extended key usage, so a node with --users would take it for a client's: first give all nodes \
+             certificates with extendedKeyUsage = serverAuth, clientAuth",
+        ),
     }
 }
 

@@ -65,6 +65,11 @@ impl TlsStream {
         }))
     }
 
+    /// Lets `look` examine the state of the connection.
+    pub(crate) fn inspect<T>(&self, look: impl FnOnce(&Connection) -> T) -> T {
+        look(&self.tls.lock())
+    }
+
     /// Reads what is available. Blocks for the TCP stream's read timeout.
     pub(crate) fn read(&self, buffer: &mut [u8]) -> io::Result<usize> {
         let mut tls = self.tls.lock();

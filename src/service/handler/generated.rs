@@ -81,7 +81,10 @@ impl<H: LocatorHandler> LocatorSyncHandler for H {
 
     fn handle_ping_req(&self, location: locator::Location) -> thrift::Result<bool> {
         let location = Location::try_from(&location).map_err(|e| e.to_string())?;
-        Ok(self.node().ping(&location))
+        Ok(self
+            .node()
+            .ping_for_caller(&location)
+            .map_err(String::from)?)
     }
 
     fn handle_tunnel(&self, location: locator::Location) -> thrift::Result<bool> {
@@ -104,6 +107,11 @@ impl<H: LocatorHandler> LocatorSyncHandler for H {
 
     fn handle_network_time(&self) -> thrift::Result<locator::NetworkTime> {
         Ok(self.node().tell_time())
+    }
+
+    fn handle_check_admin(&self) -> thrift::Result<()> {
+        // The server has checked the right already.
+        Ok(())
     }
 
     fn handle_health_probe(&self, padding: Vec<u8>) -> thrift::Result<locator::HealthProbeReply> {

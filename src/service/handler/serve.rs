@@ -3,15 +3,18 @@
 //! The log lines `Starting the server at …` and `done.` come from the original program, and must keep their
 //! wording.
 
+use std::collections::BTreeMap;
+
 use log::{info, warn};
 use thrift::server::TProcessor;
 
 use super::{BaseHandler, LocatorHandler, service_chain};
+use crate::auth::Right;
 use crate::base::error::Error;
 use crate::base::location::Location;
 use crate::membership::Event;
 use crate::node::endpoint::Endpoint;
-use crate::rpc::dispatch::Methods;
+use crate::rpc::dispatch::{Methods, Rules};
 use crate::rpc::server::ServerHandle;
 use crate::service::http::HttpService;
 use crate::sys::{shares, thread};
@@ -27,6 +30,22 @@ const MEMBER_METHODS: &[&str] = &[
     "join",
     "add",
     "remove",
+];
+
+/// The rights that the methods of `locator.Locator` need. The local methods need [`Right::Admin`] too.
+const LOCATOR_RIGHTS: &[(Right<'static>, &str)] = &[
+    // Clients look for a node with these, and would report a denial as "no peer found".
+    (Right::Anyone, "ping service_type service_types"),
+    (
+        Right::User,
+        "get_all get_node members ping_req events network_time",
+    ),
+    (Right::Admin, "declare_gone check_admin"),
+    // The calls in a tunnel arrive with the certificate of the node that relays them.
+    (
+        Right::Node,
+        "join remove add exchange tunnel health_probe health_examine health_verdict",
+    ),
 ];
 
 /// Runs a service whose interface extends `locator.Base`. Blocks until its
@@ -49,7 +68,8 @@ where
             "HTTP is only available for cluster nodes, and this service does not join a cluster";
         return Err(Error::Usage(reason.into()));
     }
-    while_serving(&handler, processor, || {
+    // This service may have methods of its own that are named like a locator's, such as `add`.
+    while_serving(&handler, processor, &[], || {
         info!("Starting the server at {}...", endpoint.location());
         endpoint.shutdown().wait();
     })?;
@@ -82,7 +102,7 @@ where
     node.prepare_to_join(peers);
     let watcher = handler.clone();
     let http = start_http(&handler)?;
-    let served = while_serving(&handler, processor, || {
+    let served = while_serving(&handler, processor, LOCATOR_RIGHTS, || {
         let may_join = |peer: &Location| handler.may_join(peer);
         let on_change = move |changes: &[Event]| watcher.ring_changed(changes);
         let joined = node.join_network(&handler.service_type(), peers, may_join, on_change);
@@ -127,6 +147,7 @@ fn start_http<H: LocatorHandler>(handler: &H) -> Result<Option<ServerHandle>, Er
 fn while_serving<H, P, T>(
     handler: &H,
     processor: impl FnOnce(H) -> P,
+    inherited: &[(Right<'static>, &str)],
     body: impl FnOnce() -> T,
 ) -> Result<T, Error>
 where
@@ -137,9 +158,11 @@ where
     server.set_member_methods([service_chain(MEMBER_METHODS), handler.member_methods()].concat());
     let handle = server.handle();
     let (processor, methods) = (processor(handler.clone()), methods(handler));
+    let rules = rules(handler, inherited, &methods);
+    follow_users_file(handler.endpoint())?;
     let shutdown = handler.endpoint().shutdown().clone();
     let run = move || {
-        server.run(processor, methods);
+        server.run_with_rules(processor, methods, rules);
         // The server also stops if it cannot start a thread. The service must then shut down.
         shutdown.request();
     };
@@ -166,6 +189,39 @@ fn follow_tls_files(endpoint: &Endpoint) {
             "cannot start a thread, so the TLS files are only checked when a connection opens: {e}"
         );
     }
+}
+
+/// Starts the thread that applies the changes to the file of users until the shutdown, if there is such a file.
+fn follow_users_file(endpoint: &Endpoint) -> Result<(), Error> {
+    let Some(users) = endpoint.gate.users.get().cloned() else {
+        return Ok(());
+    };
+    let shutdown = endpoint.shutdown().clone();
+    let thread = thread::Builder::new().name("users".into());
+    thread
+        .spawn(move || users.follow_file(&shutdown))
+        .map(drop)
+        .map_err(Error::Io)
+}
+
+/// Collects the rights for the methods of the handler's interface and of the interface that it extends.
+fn rules<H: BaseHandler>(
+    handler: &H,
+    inherited: &[(Right<'static>, &str)],
+    methods: &Methods,
+) -> Rules {
+    let mut rights = BTreeMap::new();
+    for (right, names) in inherited.iter().chain(handler.method_rights()) {
+        rights.extend(names.split(' ').map(|name| (name.to_owned(), *right)));
+    }
+    for name in &methods.local {
+        let right = rights.entry(name.clone()).or_insert(Right::Admin);
+        if *right != Right::Node {
+            *right = Right::Admin;
+        }
+    }
+    let gate = handler.endpoint().gate.clone();
+    Rules { gate, rights }
 }
 
 /// Collects the oneway and local methods of the library's interfaces and of the handler's interface.

@@ -7,6 +7,7 @@ use std::fmt::Display;
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::Source;
+use crate::auth::Gate;
 use crate::membership::Status;
 use crate::node::{Count, Node};
 use crate::rpc::method_times::{BOUNDS, Times};
@@ -80,6 +81,9 @@ refutations counter Number of times that this node has refuted a suspicion that 
 tls_certificate_expiry_timestamp_seconds gauge When the TLS certificate that this node uses expires, in Unix time
 tls_ca_expiry_timestamp_seconds gauge When the certificate of the CA that issued this node's certificate expires, in Unix time
 tls_reload_failing gauge 1 if the TLS files on disk cannot be used, so that this node keeps their previous contents
+access_denials counter Number of requests that this node has denied because the client lacked a right
+failed_logins counter Number of logins with a wrong password or an unknown user
+users_reload_failing gauge 1 if the file of users on disk cannot be used, so that this node keeps its previous contents
 store_keys gauge Number of keys stored on this node, not counting deleted keys
 store_primary_keys gauge Number of keys for which this node is the primary
 store_size_bytes gauge Estimated memory used by the keys and values on this node
@@ -249,6 +253,14 @@ impl Metrics {
         self.add("tls_reload_failing", u8::from(tls.is_reload_failing));
     }
 
+    fn add_access(&mut self, gate: &Gate) {
+        self.add("access_denials", gate.audit.denials.load(Relaxed));
+        if let Some(users) = gate.users.get() {
+            self.add("failed_logins", gate.audit.failed_logins.load(Relaxed));
+            self.add("users_reload_failing", u8::from(users.failure().is_some()));
+        }
+    }
+
     fn add_membership(&mut self, node: &Node) {
         let members = node.members();
         let states = [Status::Alive, Status::Suspect, Status::Down, Status::Left];
@@ -289,6 +301,7 @@ pub(super) fn encode(source: &dyn Source, format: Format) -> String {
     if let Some(tls) = node.tls_status() {
         metrics.add_tls(&tls);
     }
+    metrics.add_access(&node.endpoint().gate);
     source.add_metrics(&mut metrics);
     match format {
         Format::Text => metrics.text,

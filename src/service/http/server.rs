@@ -7,7 +7,9 @@ use serde_json::{Value, json};
 use super::cache::Cache;
 use super::request::{Next, Request, Requests};
 use super::{Source, metrics};
+use crate::auth::{Action, Principal, Right};
 use crate::base::error::Error;
+use crate::protocol::rights::to_key;
 use crate::rpc::dispatch::Protocol;
 use crate::rpc::server_state::{Closing, Connection};
 use crate::rpc::stats::CloseReason;
@@ -88,6 +90,7 @@ impl Protocol for HttpService {
             idle_timeout: limits.first_call_timeout,
             buffer: Vec::new(),
         };
+        let principal = connection.principal(&stream, &self.source.node().endpoint().gate);
         let send = |bytes: Vec<u8>| stream.write_all(&bytes, limits.message_timeout);
         while !server.stopping.is_requested() {
             let request = match requests.next()? {
@@ -99,7 +102,7 @@ impl Protocol for HttpService {
                     return Err(Closing::new(CloseReason::Malformed, reason));
                 }
             };
-            let answer = self.answer(&request);
+            let answer = self.answer(&request, &principal);
             send(answer.encode(request.is_head, request.keeps_alive))?;
             connection.record_use();
             if !request.keeps_alive {
@@ -119,7 +122,15 @@ impl HttpService {
         }
     }
 
-    fn answer(&self, request: &Request) -> Answer {
+    fn answer(&self, request: &Request, principal: &Principal) -> Answer {
+        let right = match request.path.as_str() {
+            "/livez" | "/servingz" | "/readyz" => Right::Anyone,
+            "/key.json" => to_key(Action::Read, &request.query),
+            _ => Right::Monitor,
+        };
+        if let Err(denial) = principal.check("an HTTP request", right) {
+            return Answer::new("403 Forbidden", TEXT, format!("{denial}\n"));
+        }
         let source = &*self.source;
         match request.path.as_str() {
             "/" => page(),

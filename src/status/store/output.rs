@@ -50,10 +50,16 @@ impl StoreStatus {
         let faults: String = faults
             .map(|(member, fault)| format!("{member} is out of service: {fault}\n"))
             .collect();
+        let access: String = self
+            .access_warnings()
+            .into_iter()
+            .map(|warning| warning + "\n")
+            .collect();
         let notes = self.evictions()
             + &self.tombstones()
             + &special
             + &faults
+            + &access
             + &self
                 .unevenness()
                 .map_or_else(String::new, |note| note + "\n");
@@ -129,6 +135,7 @@ impl StoreStatus {
             "keys_per_second": self.keys_per_second,
             "down": self.down.iter().map(Location::name).collect::<Vec<_>>(),
             "out_of_service": self.out_of_service(),
+            "access_warnings": self.access_warnings(),
             "nodes": self.nodes.iter().map(NodeStatus::json).collect::<Vec<_>>(),
         })
     }
@@ -312,6 +319,7 @@ impl NodeStatus {
             "stalled_by": self.names(|stats| &stats.stalled_by),
             "certificate_expires_at": self.stat(|stats| stats.certificate_expires_at),
             "tls_warnings": self.tls_warnings(),
+            "users_digest": self.users_digest(),
             "cut_links": self.names(|stats| &stats.cut_links),
             "superseded": self.stat(|stats| stats.superseded),
             "server": self.server().map(server_json),

@@ -72,20 +72,31 @@ impl Scanner {
         // table has a million keys.
         let end = if is_busy { cursor.stripe + 1 } else { STRIPES };
         let span = span_of(range);
+        // A scan without a prefix is how dumps read all databases.
+        let is_covered = |key: &[u8]| span.prefix.is_empty() || is_listed(key, span.prefix);
         let select = |row: &Row<'_>| {
             // A pending deletion may still be rolled back. It is selected so that the scan notices it below,
             // instead of omitting a key that keeps its value.
             if !row.may_have_value() || !span.contains(row.key().bytes) {
                 return None;
             }
-            // A scan without a prefix is how dumps read all databases.
-            if !span.prefix.is_empty() && !is_listed(row.key().bytes, span.prefix) {
+            if !is_covered(row.key().bytes) {
                 return None;
             }
             size_if_primary(&routing, row, with_values)
         };
         let table = &self.storage.table;
         let mut page = table.page_by(cursor, PAGE, end, |_| true, select);
+        // The cursor names the last key that was visited, and the caller may have no right to keys outside the prefix.
+        // Such a page therefore goes on to its next key, or to the end of the stripe.
+        while let Some(next) = &page.next
+            && next.after.as_ref().is_some_and(|key| !is_covered(key))
+        {
+            let rest = table.page_by(next, 1, next.stripe + 1, |_| true, select);
+            page.entries.extend(rest.entries);
+            page.pending.extend(rest.pending);
+            page.next = rest.next;
+        }
         self.drop_expired(&mut page.entries, &mut page.pending)?;
         self.check_page(placement_id, &page.pending)?;
         let listed = self.listed(page.entries, with_values);

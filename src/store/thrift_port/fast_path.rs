@@ -7,7 +7,7 @@
 //!
 //! This module therefore handles any complete call that is encoded exactly as generated clients encode it.
 //! Other encodings, such as an old-style header or an extra field, fall through to the generated code. The
-//! fuzzer checks that both paths produce the same bytes.
+//! fuzzer checks that both paths produce the same bytes. A call that must be denied falls through too.
 //!
 //! A custom reader for the rest of the Thrift protocol made no measurable difference.
 
@@ -21,15 +21,18 @@ use super::codec::{
     put_reply_header, split_fetch, split_fetch_as_owner, split_increment, split_write, write_reply,
 };
 use super::tariffs;
+use crate::auth::{Action, Right};
 use crate::base::budget::{Budget, Reservation, UNIT, Use};
 use crate::base::refusal::{RefusalKind, StoreError};
 use crate::protocol::placement::{Key, KeyBytes, ProcessId};
 use crate::protocol::request::{Executed, Terms};
+use crate::protocol::rights::to_key;
 use crate::protocol::types::{call_deadline, ttl_of};
 use crate::protocol::versions::{Entry, Value};
 use crate::protocol::wire::NOT_AN_OWNER;
 use crate::rpc::batcher::SendMode;
 use crate::rpc::call_memory::{self, Tariff};
+use crate::rpc::caller;
 use crate::rpc::dispatch::FastPath;
 use crate::rpc::responder::Responder;
 use crate::store::client_reads::fetch::Fetcher;
@@ -63,6 +66,11 @@ impl FastPath for FastCalls {
     fn tariff(&self, method: &str) -> Option<Tariff<'_>> {
         tariffs::of_method(&self.memory, method)
     }
+}
+
+/// Returns None unless the caller has this right.
+fn require(right: Right<'_>) -> Option<()> {
+    caller::has(right).then_some(())
 }
 
 type Fetched = Result<Option<Entry>, StoreError>;
@@ -102,6 +110,7 @@ impl FastCalls {
         defer: &mut dyn FnMut() -> Option<Responder>,
     ) -> Option<usize> {
         let (sequence, key, rest) = split_fetch(call)?;
+        require(to_key(Action::Read, key))?;
         let length = call.len() - rest.len();
         let placed = Key::new(key);
         let route = self.fetcher.direct_route(placed);
@@ -150,6 +159,7 @@ impl FastCalls {
 
     fn try_fetch_as_owner(&self, call: &[u8], reply: &mut Vec<u8>) -> Option<usize> {
         let (sequence, asked, rest) = split_fetch_as_owner(call)?;
+        require(Right::Node)?;
         let keys: Vec<Key<'_>> = asked.keys.into_iter().map(Key::new).collect();
         let held = self.lookup.read_as_replica(asked.placement_id, &keys);
         put_reply_header(FETCH_AS_OWNER, sequence, reply);
@@ -167,6 +177,7 @@ impl FastCalls {
         defer: &mut dyn FnMut() -> Option<Responder>,
     ) -> Option<usize> {
         let (sequence, (key, value), rest) = split_write(call)?;
+        require(to_key(Action::Write, key))?;
         let mutation = (key.to_vec(), Some(Value::of(key, value)));
         let request = self.writer.request(mutation);
         // A write that fails these checks falls through to the generated code, which sends the refusal.
@@ -188,6 +199,7 @@ impl FastCalls {
         defer: &mut dyn FnMut() -> Option<Responder>,
     ) -> Option<usize> {
         let (sequence, asked, rest) = split_increment(call)?;
+        require(to_key(Action::Write, asked.key))?;
         let terms = Terms::increment(asked.amount, ttl_of(asked.ttl));
         let request = self.writer.request_with((asked.key.to_vec(), None), terms);
         self.writer.check_writes([&request]).ok()?;

@@ -1,4 +1,4 @@
-//! The store's Thrift methods. Each one decodes its arguments, calls one component, and encodes the reply.
+//! The store's Thrift methods. Each one decodes and checks its arguments, calls one component, and encodes the reply.
 
 use std::time::Duration;
 
@@ -6,17 +6,22 @@ use log::debug;
 
 use super::StoreHandler;
 use super::fast_path::fetch_within;
-use super::monitoring::node_stats;
+use super::monitoring::{for_any_user, node_stats};
+use super::rights::{check_prefix, check_read, check_write};
 use super::tariffs;
+use crate::auth::Right;
+use crate::base::refusal::{MAY_HAVE_TAKEN_EFFECT, RefusalKind, StoreError};
 use crate::diststore::{self as wire, StoreSyncHandler};
 use crate::protocol::lifetime::Lifetime;
 use crate::protocol::placement::{Key, ProcessId};
 use crate::protocol::request::{Condition, WriteReply, WriteRequest};
+use crate::protocol::rights::TO_READ_ALL;
 use crate::protocol::types::{call_deadline, ttl_of};
 use crate::protocol::wire::{
     NOT_AN_OWNER, from_update, invalid, members, refused, to_read_result, to_requests,
 };
 use crate::rpc::call_memory::Tariff;
+use crate::rpc::caller;
 use crate::store::rebalance::Pull;
 use crate::store::storage::key_log::Place;
 use crate::store::writing::turns::Turn;
@@ -63,6 +68,9 @@ impl StoreHandler {
 
     /// Sends a client's writes to their primaries, and encodes the results.
     fn execute(&self, requests: Vec<WriteRequest>) -> thrift::Result<Vec<wire::WriteResult>> {
+        requests
+            .iter()
+            .try_for_each(|request| check_write(&request.key))?;
         let results = self.writer.write_requests(requests)?;
         let reply = |result| match result {
             Ok(executed) => WriteReply::from(executed),
@@ -75,7 +83,7 @@ impl StoreHandler {
     /// Executes writes that were sent to the process with this generation as their primary.
     fn execute_as_primary(
         &self,
-        requests: Vec<WriteRequest>,
+        mut requests: Vec<WriteRequest>,
         generation: i64,
     ) -> wire::PrimaryReply {
         self.throttle.record_call();
@@ -83,14 +91,40 @@ impl StoreHandler {
             generation,
             ..self.view.routing().me().clone()
         };
-        let replies = self.inbox.execute(&primary, requests);
-        let results: Vec<wire::WriteResult> = replies.into_iter().map(Into::into).collect();
+        // Each write is denied by itself, because a client combines the writes of unrelated threads in one call.
+        let mut denials = Vec::with_capacity(requests.len());
+        requests.retain(|request| {
+            let denial = self.check_attempt(request).err();
+            let is_allowed = denial.is_none();
+            denials.push(denial);
+            is_allowed
+        });
+        let mut executed = self.inbox.execute(&primary, requests).into_iter();
+        let replies = denials
+            .into_iter()
+            .map_while(|denial| denial.map(WriteReply::Refused).or_else(|| executed.next()));
+        let results: Vec<wire::WriteResult> = replies.map(Into::into).collect();
         wire::PrimaryReply::new(results, self.view.clock_ms() as i64)
+    }
+
+    /// Checks the right to a write whose result will speak for all its attempts. An earlier attempt may have been
+    /// allowed, by another node or before the user lost the right.
+    fn check_attempt(&self, request: &WriteRequest) -> Result<(), StoreError> {
+        let Err(denial) = check_write(&request.key) else {
+            return Ok(());
+        };
+        let users = self.view.node.endpoint().gate.users.get();
+        if request.is_retry || users.is_some_and(|users| users.has_revoked_since(request.started)) {
+            let reason = format!("{denial}; an earlier attempt {MAY_HAVE_TAKEN_EFFECT}");
+            return Err(RefusalKind::OutcomeUnknown.because(reason));
+        }
+        Err(denial)
     }
 }
 
 impl StoreSyncHandler for StoreHandler {
     fn handle_get(&self, key: Vec<u8>) -> thrift::Result<Vec<u8>> {
+        check_read(&key).map_err(String::from)?;
         let deadline = if self.view.node.has_legacy() {
             Instant::now() + LEGACY_GET_TIMEOUT
         } else {
@@ -104,24 +138,28 @@ impl StoreSyncHandler for StoreHandler {
     }
 
     fn handle_put(&self, key: Vec<u8>, value: Vec<u8>) -> thrift::Result<()> {
+        check_write(&key).map_err(String::from)?;
         debug!("received {}", Key::new(&key));
         self.oneway.put(key, value);
         Ok(())
     }
 
     fn handle_write(&self, key: Vec<u8>, value: Vec<u8>) -> thrift::Result<i64> {
+        check_write(&key)?;
         debug!("received {}", Key::new(&key));
         let outcome = self.try_write(&key, Some(&value), None)?;
         Ok(outcome.version)
     }
 
     fn handle_fetch(&self, key: Vec<u8>) -> thrift::Result<wire::ReadResult> {
+        check_read(&key)?;
         let budget = &self.work_memory.requests;
         let held = fetch_within(budget, &self.fetcher, &key, call_deadline())?;
         Ok(to_read_result(held))
     }
 
     fn handle_unset(&self, key: Vec<u8>) -> thrift::Result<bool> {
+        check_write(&key)?;
         let outcome = self.try_write(&key, None, None)?;
         Ok(outcome.existed)
     }
@@ -132,24 +170,29 @@ impl StoreSyncHandler for StoreHandler {
         value: Vec<u8>,
         version: i64,
     ) -> thrift::Result<wire::WriteResult> {
+        check_write(&key)?;
         let outcome = self.try_write(&key, Some(&value), Some(version))?;
         Ok(WriteReply::Done(outcome).into())
     }
 
     fn handle_unset_if(&self, key: Vec<u8>, version: i64) -> thrift::Result<wire::WriteResult> {
+        check_write(&key)?;
         let outcome = self.try_write(&key, None, Some(version))?;
         Ok(WriteReply::Done(outcome).into())
     }
 
     fn handle_increment(&self, key: Vec<u8>, amount: i64, ttl: i64) -> thrift::Result<i64> {
+        check_write(&key)?;
         Ok(self.increment(&key, amount, ttl_of(ttl))?)
     }
 
     fn handle_touch(&self, key: Vec<u8>, ttl: i64) -> thrift::Result<bool> {
+        check_write(&key)?;
         Ok(self.touch(&key, ttl_of(ttl), None)?.existed)
     }
 
     fn handle_write_keeping_ttl(&self, key: Vec<u8>, value: Vec<u8>) -> thrift::Result<i64> {
+        check_write(&key)?;
         Ok(self.write_keeping_ttl(&key, &value, None)?.version)
     }
 
@@ -168,6 +211,7 @@ impl StoreSyncHandler for StoreHandler {
     }
 
     fn handle_fetch_many(&self, keys: Vec<Vec<u8>>) -> thrift::Result<Vec<wire::ReadResult>> {
+        keys.iter().try_for_each(|key| check_read(key))?;
         let held = self.tariff().read_within(
             || self.fetcher.fetch_many(&keys),
             |held| held.iter().map(tariffs::of_entry).sum(),
@@ -181,6 +225,7 @@ impl StoreSyncHandler for StoreHandler {
         cursor: Vec<u8>,
         limit: i32,
     ) -> thrift::Result<wire::KeyPage> {
+        check_prefix(&prefix)?;
         Ok(self.tariff().read_within(
             || self.lister.list_keys(&prefix, &cursor, limit),
             |page| tariffs::of_page(&page.keys),
@@ -193,6 +238,7 @@ impl StoreSyncHandler for StoreHandler {
         version: i64,
         timeout: i32,
     ) -> thrift::Result<wire::ReadResult> {
+        check_read(&key)?;
         let wait = || self.watches.wait_for_change(&key, version, timeout);
         Ok(to_read_result(
             self.tariff().read_within(wait, tariffs::of_entry)?,
@@ -205,6 +251,7 @@ impl StoreSyncHandler for StoreHandler {
         cursor: Vec<u8>,
         timeout: i32,
     ) -> thrift::Result<wire::ChangedKeys> {
+        check_prefix(&prefix)?;
         Ok(self.watches.wait_for_prefix(&prefix, &cursor, timeout)?)
     }
 
@@ -215,6 +262,7 @@ impl StoreSyncHandler for StoreHandler {
         timeout: i32,
         is_forwarded: bool,
     ) -> thrift::Result<bool> {
+        check_write(&key)?;
         Ok(self
             .watches
             .wait_for_lock(&key, waited, timeout, is_forwarded)?)
@@ -245,6 +293,10 @@ impl StoreSyncHandler for StoreHandler {
         range: wire::KeyRange,
         with_values: bool,
     ) -> thrift::Result<wire::ScannedKeys> {
+        match range.prefix.as_deref().unwrap_or_default() {
+            [] => caller::check("a scan of all databases", TO_READ_ALL)?,
+            prefix => check_prefix(prefix)?,
+        }
         let cursor = cursor.try_into().map_err(invalid)?;
         let scan = || {
             self.scanner
@@ -261,6 +313,7 @@ impl StoreSyncHandler for StoreHandler {
         limit: i32,
         with_values: bool,
     ) -> thrift::Result<wire::SortedKeys> {
+        check_prefix(range.prefix.as_deref().unwrap_or_default())?;
         let scan = || {
             self.scanner
                 .scan_sorted(placement_id as u64, &range, limit, with_values)
@@ -457,7 +510,15 @@ impl StoreSyncHandler for StoreHandler {
     }
 
     fn handle_stats(&self, count_primary: bool) -> thrift::Result<wire::NodeStats> {
-        Ok(node_stats(self, count_primary))
+        if count_primary {
+            caller::check("the status", Right::Monitor).map_err(String::from)?;
+        }
+        let stats = node_stats(self, count_primary);
+        Ok(if caller::has(Right::Monitor) {
+            stats
+        } else {
+            for_any_user(stats)
+        })
     }
 
     fn handle_forget_directories(&self) -> thrift::Result<()> {
@@ -465,6 +526,7 @@ impl StoreSyncHandler for StoreHandler {
     }
 
     fn handle_held_copy(&self, key: Vec<u8>) -> thrift::Result<wire::HeldCopy> {
+        check_read(&key).map_err(String::from)?;
         let held = self.storage.table.look_up(Key::new(&key));
         let value = held.as_ref().and_then(|held| held.entry.value.as_ref());
         Ok(wire::HeldCopy {

@@ -5,6 +5,7 @@ mod codec;
 mod fast_path;
 mod methods;
 mod monitoring;
+mod rights;
 mod tariffs;
 
 use std::ops::Deref;
@@ -15,6 +16,7 @@ use log::info;
 
 use self::fast_path::FastCalls;
 use self::monitoring::VisibleStore;
+use crate::auth::Right;
 use crate::base::error::Error;
 use crate::base::location::Location;
 use crate::base::plural::counted;
@@ -98,6 +100,10 @@ impl BaseHandler for StoreHandler {
             "clear_tombstones",
             "evict",
         ])
+    }
+
+    fn method_rights(&self) -> &[(Right<'static>, &str)] {
+        &rights::METHODS
     }
 
     fn fast_path(&self) -> Option<Arc<dyn FastPath>> {

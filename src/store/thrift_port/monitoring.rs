@@ -143,6 +143,7 @@ pub(super) fn node_stats(store: &Store, count_primary: bool) -> wire::NodeStats 
     let has_awaited_keys = !store.view.rebalance().awaited().is_empty();
     let tls = store.view.node.tls_status();
     let expires = tls.as_ref().and_then(|tls| tls.expires);
+    let endpoint = store.view.node.endpoint();
     wire::NodeStats {
         keys: Some(keys as i64),
         primary_keys: count_primary.then(|| primary_keys(store) as i64),
@@ -152,7 +153,7 @@ pub(super) fn node_stats(store: &Store, count_primary: bool) -> wire::NodeStats 
         serving: Some(routing.is_serving() && !store.view.node.is_out_of_service()),
         keys_received: Some(store.puller.received.load(Relaxed) as i64),
         placement_id: Some(routing.current().id() as i64),
-        server: Some(store.view.node.endpoint().server().stats()),
+        server: Some(endpoint.server().stats()),
         silent: Some(silent.iter().map(Into::into).collect()),
         silent_for: Some(silent_for.map_or(0, |time| time.as_millis() as i64)),
         superseded: Some(store.losses.total() as i64),
@@ -177,6 +178,15 @@ pub(super) fn node_stats(store: &Store, count_primary: bool) -> wire::NodeStats 
         stalled_by: Some(stalled_by.iter().map(Into::into).collect()),
         certificate_expires_at: expires.map(|seconds| seconds as i64 * 1_000),
         tls_warnings: tls.map(|tls| tls.warnings),
+        users_digest: Some(
+            endpoint
+                .gate
+                .users
+                .get()
+                .map(|users| users.digest())
+                .unwrap_or_default(),
+        ),
+        access_warnings: Some(endpoint.access_warnings()),
         node_id: store.restart.claim().map(DirectoryClaim::id),
         node_age: store.restart.claim().map(DirectoryClaim::age),
         program: Some(env!("CARGO_PKG_VERSION").into()),
@@ -187,6 +197,20 @@ pub(super) fn node_stats(store: &Store, count_primary: bool) -> wire::NodeStats 
                 .map(|node| (&node.location).into())
                 .collect(),
         ),
+    }
+}
+
+/// Keeps only what clients need for their locks and scans.
+pub(super) fn for_any_user(stats: wire::NodeStats) -> wire::NodeStats {
+    wire::NodeStats {
+        replicas: stats.replicas,
+        stops_on_split: stats.stops_on_split,
+        program: stats.program,
+        serving: stats.serving,
+        is_stopped: stats.is_stopped,
+        phase: stats.phase,
+        placement_id: stats.placement_id,
+        ..Default::default()
     }
 }
 

@@ -305,7 +305,8 @@ class Iface(thrifty_p2p.gen.locator.Locator.Iface):
 
     def stats(self, count_primary):
         """
-        Returns the state of this node. If `count_primary` is true, it also sets `primary_keys`.
+        Returns the state of this node. If `count_primary` is true, it also sets `primary_keys`. A user without the
+        right `monitor` must pass false, and learns only how the cluster is configured and whether it is settled.
 
         Parameters:
          - count_primary
@@ -1426,7 +1427,8 @@ class Client(thrifty_p2p.gen.locator.Locator.Client, Iface):
 
     def stats(self, count_primary):
         """
-        Returns the state of this node. If `count_primary` is true, it also sets `primary_keys`.
+        Returns the state of this node. If `count_primary` is true, it also sets `primary_keys`. A user without the
+        right `monitor` must pass false, and learns only how the cluster is configured and whether it is settled.
 
         Parameters:
          - count_primary

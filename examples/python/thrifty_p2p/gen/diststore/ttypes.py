@@ -37,6 +37,7 @@ class RefusalKind(TBase):
     ABORTED = 7
     NOT_A_NUMBER = 8
     OVERFLOW = 9
+    DENIED = 10
 
     _VALUES_TO_NAMES = {
         1: "OUTCOME_UNKNOWN",
@@ -48,6 +49,7 @@ class RefusalKind(TBase):
         7: "ABORTED",
         8: "NOT_A_NUMBER",
         9: "OVERFLOW",
+        10: "DENIED",
     }
 
     _NAMES_TO_VALUES = {
@@ -60,6 +62,7 @@ class RefusalKind(TBase):
         "ABORTED": 7,
         "NOT_A_NUMBER": 8,
         "OVERFLOW": 9,
+        "DENIED": 10,
     }
 
 
@@ -777,6 +780,9 @@ class NodeStats(TBase):
      - evicted_keys: The number of keys that this process has evicted as their primary. It is absent if no cache is declared.
      - is_making_room: As in `ReplicateResult`.
      - keeps_tombstones_for: If tombstones pile up for missing data directories, for how many more milliseconds they are kept.
+     - users_digest: The start of the SHA-256 of the file of users that is in force, or empty if the node has no users. It is absent
+    if the node is too old to restrict any client.
+     - access_warnings: A sentence for each problem with the node's users, such as a file that cannot be used.
 
     """
 
@@ -813,10 +819,12 @@ class NodeStats(TBase):
         'evicted_keys',
         'is_making_room',
         'keeps_tombstones_for',
+        'users_digest',
+        'access_warnings',
     )
 
 
-    def __init__(self, keys=None, primary_keys=None, bytes=None, replicas=None, phase=None, serving=None, keys_received=None, placement_id=None, server=None, silent=None, silent_for=None, superseded=None, cut_links=None, is_stopped=None, stops_on_split=None, program=None, missing=None, full_disk=None, out_of_service=None, fault=None, stalled_by=None, certificate_expires_at=None, tls_warnings=None, full_memory=None, node_id=None, node_age=None, outdated=None, side_keys=None, lacks_keys=None, evicted_keys=None, is_making_room=None, keeps_tombstones_for=None,):
+    def __init__(self, keys=None, primary_keys=None, bytes=None, replicas=None, phase=None, serving=None, keys_received=None, placement_id=None, server=None, silent=None, silent_for=None, superseded=None, cut_links=None, is_stopped=None, stops_on_split=None, program=None, missing=None, full_disk=None, out_of_service=None, fault=None, stalled_by=None, certificate_expires_at=None, tls_warnings=None, full_memory=None, node_id=None, node_age=None, outdated=None, side_keys=None, lacks_keys=None, evicted_keys=None, is_making_room=None, keeps_tombstones_for=None, users_digest=None, access_warnings=None,):
         self.keys = keys
         self.primary_keys = primary_keys
         self.bytes = bytes
@@ -849,6 +857,8 @@ class NodeStats(TBase):
         self.evicted_keys = evicted_keys
         self.is_making_room = is_making_room
         self.keeps_tombstones_for = keeps_tombstones_for
+        self.users_digest = users_digest
+        self.access_warnings = access_warnings
 
 
 class HeldCopy(TBase):
@@ -1921,6 +1931,8 @@ NodeStats.thrift_spec = (
     (42, TType.I64, 'evicted_keys', None, None, ),  # 42
     (43, TType.BOOL, 'is_making_room', None, None, ),  # 43
     (44, TType.I64, 'keeps_tombstones_for', None, None, ),  # 44
+    (45, TType.STRING, 'users_digest', 'UTF8', None, ),  # 45
+    (46, TType.LIST, 'access_warnings', (TType.STRING, 'UTF8', False), None, ),  # 46
 )
 all_structs.append(HeldCopy)
 HeldCopy.thrift_spec = (

@@ -82,7 +82,8 @@ class Iface(thrifty_p2p.gen.locator.Base.Iface):
     def ping_req(self, location):
         """
         Returns true if the node can reach `location` right now. A caller uses this as an indirect
-        probe before it suspects a member.
+        probe before it suspects a member. Unless the caller has a node's certificate, `location` must be a
+        known member or, without TLS, have the caller's own address.
 
         Parameters:
          - location
@@ -132,6 +133,13 @@ class Iface(thrifty_p2p.gen.locator.Base.Iface):
     def network_time(self):
         """
         Returns the node's clocks. Nodes of earlier releases may not know this method.
+
+        """
+        pass
+
+    def check_admin(self):
+        """
+        Does nothing, but needs the same right as `die`, which has no reply that could report a denial.
 
         """
         pass
@@ -360,7 +368,8 @@ class Client(thrifty_p2p.gen.locator.Base.Client, Iface):
     def ping_req(self, location):
         """
         Returns true if the node can reach `location` right now. A caller uses this as an indirect
-        probe before it suspects a member.
+        probe before it suspects a member. Unless the caller has a node's certificate, `location` must be a
+        known member or, without TLS, have the caller's own address.
 
         Parameters:
          - location
@@ -534,6 +543,34 @@ class Client(thrifty_p2p.gen.locator.Base.Client, Iface):
             return result.success
         raise TApplicationException(TApplicationException.MISSING_RESULT, "network_time failed: unknown result")
 
+    def check_admin(self):
+        """
+        Does nothing, but needs the same right as `die`, which has no reply that could report a denial.
+
+        """
+        self.send_check_admin()
+        self.recv_check_admin()
+
+    def send_check_admin(self):
+        self._oprot.writeMessageBegin('check_admin', TMessageType.CALL, self._seqid)
+        args = check_admin_args()
+        args.write(self._oprot)
+        self._oprot.writeMessageEnd()
+        self._oprot.trans.flush()
+
+    def recv_check_admin(self):
+        iprot = self._iprot
+        (fname, mtype, rseqid) = iprot.readMessageBegin()
+        if mtype == TMessageType.EXCEPTION:
+            x = TApplicationException()
+            x.read(iprot)
+            iprot.readMessageEnd()
+            raise x
+        result = check_admin_result()
+        result.read(iprot)
+        iprot.readMessageEnd()
+        return
+
     def health_probe(self, padding):
         """
         Measures the node. The padding shows whether large messages get through in both directions.
@@ -662,6 +699,7 @@ class Processor(thrifty_p2p.gen.locator.Base.Processor, Iface, TProcessor):
         self._processMap["declare_gone"] = Processor.process_declare_gone
         self._processMap["events"] = Processor.process_events
         self._processMap["network_time"] = Processor.process_network_time
+        self._processMap["check_admin"] = Processor.process_check_admin
         self._processMap["health_probe"] = Processor.process_health_probe
         self._processMap["health_examine"] = Processor.process_health_examine
         self._processMap["health_verdict"] = Processor.process_health_verdict
@@ -923,6 +961,29 @@ class Processor(thrifty_p2p.gen.locator.Base.Processor, Iface, TProcessor):
             msg_type = TMessageType.EXCEPTION
             result = TApplicationException(TApplicationException.INTERNAL_ERROR, 'Internal error')
         oprot.writeMessageBegin("network_time", msg_type, seqid)
+        result.write(oprot)
+        oprot.writeMessageEnd()
+        oprot.trans.flush()
+
+    def process_check_admin(self, seqid, iprot, oprot):
+        args = check_admin_args()
+        args.read(iprot)
+        iprot.readMessageEnd()
+        result = check_admin_result()
+        try:
+            self._handler.check_admin()
+            msg_type = TMessageType.REPLY
+        except TTransport.TTransportException:
+            raise
+        except TApplicationException as ex:
+            logging.exception('TApplication exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = ex
+        except Exception:
+            logging.exception('Unexpected exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = TApplicationException(TApplicationException.INTERNAL_ERROR, 'Internal error')
+        oprot.writeMessageBegin("check_admin", msg_type, seqid)
         result.write(oprot)
         oprot.writeMessageEnd()
         oprot.trans.flush()
@@ -1407,6 +1468,26 @@ class network_time_result(TBase):
 all_structs.append(network_time_result)
 network_time_result.thrift_spec = (
     (0, TType.STRUCT, 'success', [NetworkTime, None], None, ),  # 0
+)
+
+
+class check_admin_args(TBase):
+
+    __slots__ = (
+    )
+
+all_structs.append(check_admin_args)
+check_admin_args.thrift_spec = (
+)
+
+
+class check_admin_result(TBase):
+
+    __slots__ = (
+    )
+
+all_structs.append(check_admin_result)
+check_admin_result.thrift_spec = (
 )
 
 

@@ -1,0 +1,67 @@
+//! `Account`: a user's current entry and open connections.
+
+use std::net::{Shutdown, SocketAddr};
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Weak};
+
+use super::entry::Entry;
+use crate::sys::{ArcSwap, Mutex, TcpStream};
+
+/// An account only ever gains rights. If the user loses one, the account is revoked and another takes its place.
+pub(super) struct Account {
+    pub entry: ArcSwap<Entry>,
+    /// Set once a node's certificate with this user's name has been seen.
+    pub has_node_certificate: AtomicBool,
+    /// None once the account is revoked. The lock is held only to add or take logins.
+    logins: Mutex<Option<Vec<Weak<Login>>>>,
+}
+
+/// A connection, for as long as it acts as one user.
+#[derive(Clone)]
+pub(crate) struct Login {
+    pub tcp: Weak<TcpStream>,
+    pub peer: SocketAddr,
+}
+
+impl Account {
+    pub fn new(entry: Entry) -> Arc<Account> {
+        Arc::new(Account {
+            entry: ArcSwap::from_pointee(entry),
+            has_node_certificate: AtomicBool::new(false),
+            logins: Mutex::new(Some(Vec::new())),
+        })
+    }
+
+    /// Makes sure that the connection is closed when the account is revoked.
+    pub fn add(&self, login: &Arc<Login>) {
+        let mut logins = self.logins.lock();
+        let Some(logins) = &mut *logins else {
+            return login.close();
+        };
+        if logins.len() == logins.capacity() {
+            logins.retain(|login| login.strong_count() > 0);
+            // This leaves enough room that the sweeps take constant time for each login.
+            logins.reserve(logins.len());
+        }
+        logins.push(Arc::downgrade(login));
+    }
+
+    /// Closes all connections, and denies the requests that have already arrived on them.
+    pub fn revoke(&self) {
+        let logins = self.logins.lock().take().unwrap_or_default();
+        // The connections go first, so that no client is denied a right that it keeps in the next account.
+        for login in logins.iter().filter_map(Weak::upgrade) {
+            login.close();
+        }
+        self.entry.store(Arc::default());
+    }
+}
+
+impl Login {
+    fn close(&self) {
+        if let Some(tcp) = self.tcp.upgrade() {
+            // The client may have closed it already.
+            let _ = tcp.shutdown(Shutdown::Both);
+        }
+    }
+}

@@ -1,0 +1,119 @@
+//! `PasswordHash`: what a node knows about a user's password.
+//!
+//! The file has an Argon2 hash, which is slow on purpose. Many applications log in for every request, so a node
+//! computes that hash only until it has seen the right password. From then on it compares keyed SHA-256 digests, whose
+//! key exists only in the memory of this process.
+
+use std::sync::{LazyLock, OnceLock};
+
+use argon2::password_hash::{PasswordHasher, PasswordVerifier, phc};
+use argon2::{Algorithm, Argon2, Params, Version};
+use ring::hmac;
+
+use crate::sys::random_bits;
+
+/// The longest password, in bytes. A client that has not authenticated may only send small requests.
+pub(crate) const MAX_PASSWORD: usize = 4096;
+
+/// The most memory that a hash may ask for, in KiB, and the most passes over that memory.
+const MAX_MEMORY: u32 = 128 * 1024;
+const MAX_PASSES: u32 = 16;
+
+static DIGEST_KEY: LazyLock<hmac::Key> =
+    LazyLock::new(|| hmac::Key::new(hmac::HMAC_SHA256, &random_bits().to_be_bytes()));
+
+/// Returns the hash of a password for the file of users, with a random salt.
+pub(crate) fn hash_password(password: &[u8]) -> String {
+    let hash = Argon2::default().hash_password_with_salt(password, &random_bits().to_be_bytes());
+    hash.expect("the parameters are valid").to_string()
+}
+
+/// A name and a password that a client has sent. It has no `Debug`, so that it cannot end up in a log.
+#[derive(Clone, Copy)]
+pub(crate) struct Guess<'a> {
+    pub user: &'a [u8],
+    pub password: &'a [u8],
+}
+
+/// What can be said about a guess at once, from the worst case to the best.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Verdict {
+    Wrong,
+    /// Only the slow hash can tell.
+    Unknown,
+    Right,
+}
+
+pub(super) struct PasswordHash {
+    slow: phc::PasswordHash,
+    /// The digest of the right password, once a client has sent it.
+    digest: OnceLock<hmac::Tag>,
+}
+
+impl PasswordHash {
+    /// Parses a hash. The error does not repeat `text`, which may be a password that somebody forgot to hash.
+    pub fn parse(text: &str) -> Result<PasswordHash, String> {
+        let invalid = "password= needs an Argon2 hash; make one with storeserver --hash-password, and put it in \
+                       single quotes if it passes through a shell";
+        let slow = phc::PasswordHash::new(text).or(Err(invalid))?;
+        let params = Params::try_from(&slow).or(Err(invalid))?;
+        if Algorithm::new(slow.algorithm.as_str()).is_err()
+            || slow
+                .version
+                .is_some_and(|version| Version::try_from(version).is_err())
+            || slow.hash.is_none()
+        {
+            return Err(invalid.into());
+        }
+        if params.m_cost() > MAX_MEMORY || params.t_cost() > MAX_PASSES {
+            return Err(format!(
+                "a hash may have at most m={MAX_MEMORY} and t={MAX_PASSES}"
+            ));
+        }
+        let digest = OnceLock::new();
+        Ok(PasswordHash { slow, digest })
+    }
+
+    pub fn judge(&self, password: &[u8]) -> Verdict {
+        match self.digest.get() {
+            None => Verdict::Unknown,
+            Some(digest) if hmac::verify(&DIGEST_KEY, password, digest.as_ref()).is_ok() => {
+                Verdict::Right
+            }
+            Some(_) => Verdict::Wrong,
+        }
+    }
+
+    /// Computes the slow hash if necessary, and remembers the password if it is right.
+    pub fn learn(&self, password: &[u8]) {
+        if self.digest.get().is_none()
+            && Argon2::default()
+                .verify_password(password, &self.slow)
+                .is_ok()
+        {
+            self.digest
+                .get_or_init(|| hmac::sign(&DIGEST_KEY, password));
+        }
+    }
+}
+
+impl PartialEq for PasswordHash {
+    fn eq(&self, other: &PasswordHash) -> bool {
+        self.slow == other.slow
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_right_password_is_remembered() {
+        let hash = PasswordHash::parse(&hash_password(b"secret")).unwrap();
+        hash.learn(b"wrong");
+        assert_eq!(hash.judge(b"wrong"), Verdict::Unknown);
+        hash.learn(b"secret");
+        assert_eq!(hash.judge(b"secret"), Verdict::Right);
+        assert_eq!(hash.judge(b"wrong"), Verdict::Wrong);
+    }
+}

@@ -1,0 +1,102 @@
+//! `Principal`: the node or user at the other end of one connection.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+use super::account::{Account, Login};
+use super::right::{Right, shown};
+use crate::base::log_limit::LogLimiter;
+use crate::base::refusal::StoreError;
+
+/// Cloning is cheap.
+#[derive(Clone)]
+pub(crate) enum Principal {
+    /// A node, or anybody at a port that cannot tell its callers apart.
+    Unrestricted,
+    Client(Arc<Restricted>),
+}
+
+pub(crate) struct Restricted {
+    name: Vec<u8>,
+    /// None if the node has no users. The client may then do everything that is not reserved for nodes.
+    account: Option<Arc<Account>>,
+    login: Arc<Login>,
+    audit: Arc<Audit>,
+}
+
+/// Logs and counts what a node has turned away.
+#[derive(Default)]
+pub(crate) struct Audit {
+    pub denials: AtomicU64,
+    pub failed_logins: AtomicU64,
+    pub(super) log: LogLimiter,
+}
+
+impl Principal {
+    pub(super) fn client(
+        name: &[u8],
+        account: Option<Arc<Account>>,
+        login: &Login,
+        audit: &Arc<Audit>,
+    ) -> Principal {
+        let login = Arc::new(login.clone());
+        if let Some(account) = &account {
+            account.add(&login);
+        }
+        Principal::Client(Arc::new(Restricted {
+            name: name.to_vec(),
+            account,
+            login,
+            audit: audit.clone(),
+        }))
+    }
+
+    /// Returns the name of the user, in a form without spaces or control characters.
+    pub fn user(&self) -> Option<String> {
+        match self {
+            Principal::Client(client) if client.account.is_some() => Some(shown(&client.name)),
+            _ => None,
+        }
+    }
+
+    pub fn has(&self, right: Right<'_>) -> bool {
+        match self {
+            Principal::Unrestricted => true,
+            Principal::Client(client) => client.has(right),
+        }
+    }
+
+    /// Checks a right that `operation` needs. Logs and counts a denial.
+    pub fn check(&self, operation: &str, right: Right<'_>) -> Result<(), StoreError> {
+        match self {
+            Principal::Client(client) if !client.has(right) => Err(client.deny(operation, right)),
+            _ => Ok(()),
+        }
+    }
+}
+
+impl Restricted {
+    pub fn has(&self, right: Right<'_>) -> bool {
+        match &self.account {
+            Some(account) => right == Right::Anyone || account.entry.load().allows(right),
+            None => right != Right::Node,
+        }
+    }
+
+    /// Logs and counts that the client lacks a right, and returns the refusal.
+    #[cold]
+    pub fn deny(&self, operation: &str, right: Right<'_>) -> StoreError {
+        let name = shown(&self.name);
+        let who = match &self.account {
+            None => format!("the client \"{name}\""),
+            Some(_) if self.has(Right::User) => format!("the user \"{name}\""),
+            Some(_) => format!("\"{name}\" is not in the file of users, and so"),
+        };
+        let denial = StoreError::denied(format_args!("{who} lacks {right} (for {operation})"));
+        self.audit.denials.fetch_add(1, Relaxed);
+        self.audit
+            .log
+            .warn(format_args!("request from {}: {denial}", self.login.peer));
+        denial
+    }
+}

@@ -1,0 +1,37 @@
+//! Says which right each Thrift method of the store needs, and checks the keys of a call.
+
+use crate::auth::{Action, Right};
+use crate::base::refusal::StoreError;
+use crate::protocol::rights::{to_key, to_list};
+use crate::rpc::caller;
+
+/// What the server checks before it reads the arguments of a call.
+pub(super) const METHODS: [(Right<'static>, &str); 4] = [
+    // The handlers of these methods check the keys.
+    (
+        Right::Anyone,
+        "get put write fetch unset write_if unset_if increment touch write_keeping_ttl write_many update_many \
+         fetch_many list_keys wait_for_change wait_for_prefix wait_for_lock scan scan_sorted write_as_primary \
+         update_as_primary held_copy",
+    ),
+    (Right::User, "topology stats"),
+    (Right::Admin, "forget_directories"),
+    (
+        Right::Node,
+        "replicate wait_until_finished recall_writes fetch_as_owner wait_as_owner wait_for_commits confirm report \
+         rebalance_status pull pull_writes count_keys scan_from take_turn end_turn deliver finish_writes \
+         clear_tombstones evict",
+    ),
+];
+
+pub(super) fn check_read(key: &[u8]) -> Result<(), StoreError> {
+    caller::check("a read", to_key(Action::Read, key))
+}
+
+pub(super) fn check_write(key: &[u8]) -> Result<(), StoreError> {
+    caller::check("a write", to_key(Action::Write, key))
+}
+
+pub(super) fn check_prefix(prefix: &[u8]) -> Result<(), StoreError> {
+    caller::check("all keys of the prefix", to_list(prefix))
+}
