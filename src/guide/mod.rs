@@ -7,7 +7,7 @@
 //!   [recipes for counters, locks and watches](crate::guide::recipes).
 //! - **Operating it:** [a production setup](crate::guide::production);
 //!   [adding, replacing and restarting nodes](crate::guide::operations); [data on disk](crate::guide::durability);
-//!   [memory and caches](crate::guide::memory);
+//!   [memory and caches](crate::guide::memory); [users and security](crate::guide::security);
 //!   [TLS](crate::guide::tls); [status and metrics](crate::guide::monitoring);
 //!   [backup and import](crate::guide::backup);
 //!   [upgrades and legacy nodes](crate::guide::upgrades).
@@ -33,7 +33,7 @@ macro_rules! pages {
 pages! {
     all start
     work redis applications python rust recipes
-    production operations durability memory tls monitoring backup upgrades
+    production operations durability memory security tls monitoring backup upgrades
     consistency failures limits performance
     architecture contributing glossary
 }

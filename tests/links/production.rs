@@ -231,7 +231,7 @@ impl Site {
     fn wait_for_reply(&self, command: &str, reply: &str) {
         let [_, write] = blocks("Connect your applications");
         let script = edited(&write, "set fruit apple", command);
-        self.wait_for(&format!("timeout 30 {script}"), reply);
+        self.wait_for(&format!("timeout 30 env {script}"), reply);
     }
 
     #[track_caller]
@@ -245,7 +245,7 @@ fn install_certificates(site: &mut Site, days: u32) {
     let [_, issue, install] = blocks("Create the certificates");
     let issue = edited(&issue, "-days 365", &format!("-days {days}"));
     site.run(ADMIN, &issue);
-    site.run(ADMIN, &format!("cd client\n{install}"));
+    site.run(ADMIN, &format!("cd admin\n{install}"));
     for node in NODES {
         site.run(node, &format!("cd $ADDRESS\n{install}"));
     }
@@ -257,7 +257,10 @@ fn set_up(site: &mut Site) {
     install_certificates(site, 365);
 
     let [start, _] = blocks("Start the nodes");
+    let [create_users, install_users] = blocks("Create the users");
+    site.run(ADMIN, &create_users);
     for node in NODES.into_iter().rev() {
+        site.run(node, &install_users);
         site.run(node, &start);
     }
     site.settle();

@@ -129,6 +129,16 @@ fn the_commands_of_the_tls_page_print_what_it_shows() {
     run_page("src/guide/tls.md", 25, typed_slowly);
 }
 
+#[test]
+fn the_commands_of_the_security_page_print_what_it_shows() {
+    if Command::new("redis-cli").arg("--version").output().is_err() || !is_free(6383) {
+        skip("redis-cli is not installed, or port 6383 is not free");
+        return;
+    }
+    example("certificates");
+    run_page("src/guide/security.md", 12, typed_slowly);
+}
+
 /// Cargo compiles both.
 #[test]
 fn the_client_of_the_guide_is_that_of_the_documentation() {
