@@ -161,3 +161,12 @@ pub fn settle<'a>(nodes: impl IntoIterator<Item = &'a NodeProcess>) -> Duration 
 pub fn stats(location: &Location) -> Option<NodeStats> {
     call(StoreSyncClient::new, location, |peer| peer.stats(true)).ok()
 }
+
+/// Returns the Redis port that a node has logged.
+pub fn redis_port(node: &NodeProcess) -> u16 {
+    const LOGGED: &str = " is the Redis port of this node";
+    node.wait_for(LOGGED);
+    let lines = node.lines();
+    let start = lines.iter().find_map(|line| line.strip_suffix(LOGGED));
+    start.unwrap().rsplit(':').next().unwrap().parse().unwrap()
+}

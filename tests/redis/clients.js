@@ -35,6 +35,13 @@ function keyvAt(port) {
 }
 
 const tests = {
+  // Takes a URL instead of the ports.
+  async login() {
+    const store = new IoRedis(process.argv[3]);
+    assert.equal(await store.incr("shop:count"), 1);
+    await assert.rejects(store.get("blog:a"), /NOPERM .* read@2=blog:a/);
+  },
+
   async plain() {
     const io = ioRedis(ports[0]);
     assert.equal(await io.set("fruit", "äpfel 🍎", "EX", 60), "OK");

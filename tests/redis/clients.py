@@ -1,4 +1,4 @@
-"""Runs redis-py against two nodes: clients.py FUNCTION PORT PORT, or clients.py tls PORT CERTIFICATES."""
+"""Runs redis-py against nodes: clients.py FUNCTION ARGUMENT... Most functions take two ports."""
 
 import sys
 from concurrent.futures import ThreadPoolExecutor
@@ -109,6 +109,14 @@ def pubsub(*ports):
         assert receive(subscriber) == ("unsubscribe", channel, 1)
         assert receive(subscriber) == ("punsubscribe", "news.*", 0)
         assert other.publish(channel, "unheard") == 0
+
+
+def login(url):
+    for protocol in 2, 3:
+        store = redis.from_url(url, protocol=protocol)
+        with store.lock("shop:lock"):
+            assert store.set("shop:a", "1") and store.get("shop:a") == b"1"
+        assert isinstance(error_of(store.get, "blog:a"), redis.exceptions.NoPermissionError)
 
 
 def tls(port, directory):

@@ -194,6 +194,34 @@ fn redis_py_works_over_tls() {
 }
 
 #[test]
+fn redis_py_and_ioredis_log_in_over_tls_with_just_a_url() {
+    let certificates = Certificates::new();
+    let [users, ca] = ["users", "ca.pem"].map(|file| certificates.path(file));
+    let hash = succeed(
+        Command::new(command_path("storeserver")).arg("--hash-password"),
+        "secret",
+    );
+    std::fs::write(&users, format!("shop write@2=shop:* password={hash}")).unwrap();
+    let node = start(&with(
+        &["--users", &users, "--redis-client-certs=optional"],
+        &certificates.options("node"),
+    ));
+    let url = format!("rediss://shop:secret@127.0.0.1:{}/2", port_of(&node));
+    if let Some(mut script) = script("clients.py", "redis") {
+        succeed(
+            script.args(["login", &format!("{url}?ssl_ca_certs={ca}")]),
+            "",
+        );
+    }
+    if let Some(mut script) = script("clients.js", "ioredis") {
+        succeed(
+            script.args(["login", &url]).env("NODE_EXTRA_CA_CERTS", ca),
+            "",
+        );
+    }
+}
+
+#[test]
 fn redis_py_works() {
     run("clients.py", "redis", "plain", DEFAULT);
 }

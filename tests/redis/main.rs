@@ -24,6 +24,7 @@ use std::io;
 use std::net::TcpStream;
 use std::process::Command;
 
+use common::stores::redis_port as port_of;
 use common::{NodeProcess, SOON, skip};
 use resp::Resp;
 
@@ -33,14 +34,6 @@ const REDIS: [&str; 2] = ["--redis", "0"];
 /// Starts a cluster of one node with a Redis port.
 fn start(options: &[&str]) -> NodeProcess {
     NodeProcess::start("storeserver", &[&REDIS, options, &["--bootstrap"]].concat())
-}
-
-fn port_of(node: &NodeProcess) -> u16 {
-    const LOGGED: &str = " is the Redis port of this node";
-    node.wait_for(LOGGED);
-    let lines = node.lines();
-    let start = lines.iter().find_map(|line| line.strip_suffix(LOGGED));
-    start.unwrap().rsplit(':').next().unwrap().parse().unwrap()
 }
 
 fn connect_to(port: u16) -> io::Result<Resp<TcpStream>> {

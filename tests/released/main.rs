@@ -20,6 +20,7 @@ mod api;
 mod api_a2023ba;
 #[rustfmt::skip]
 mod api_b845df0;
+mod access;
 mod commands;
 mod directories;
 mod features;

@@ -1,14 +1,15 @@
-"""Tests that a client picks up a renewed certificate, and accepts the same CAs as the nodes."""
+"""Tests that a client picks up a renewed certificate, accepts the same CAs as nodes, and reports denials."""
 
 from __future__ import annotations
 
 import shutil
 import subprocess
 import unittest
+from collections.abc import Callable
 
-from nodes import Case
+from nodes import Case, eventually
 
-from thrifty_p2p import Store, Tls
+from thrifty_p2p import RefusalKind, Refused, Store, Tls
 
 EXTENSIONS = {
     "ca": "basicConstraints = critical, CA:true",
@@ -31,9 +32,43 @@ class TlsTest(Case):
             subprocess.run(["openssl", *command.split()], cwd=self.directory, check=True, capture_output=True)
         return Tls(*(self.directory / file for file in (f"{name}.pem", f"{name}.key", f"{ca}.pem")))
 
-    def node_of(self, ca: str, at: str = "127.0.0.1:0") -> str:
+    def node_of(self, ca: str, *options: str, at: str = "127.0.0.1:0") -> str:
         cert, key, authority = map(str, self.issue(f"node-of-{ca}", "node", ca))
-        return self.node("--bootstrap", "--tls-cert", cert, "--tls-key", key, "--tls-ca", authority, at=at)
+        return self.node(
+            "--bootstrap", "--tls-cert", cert, "--tls-key", key, "--tls-ca", authority, *options, at=at
+        )
+
+    def test_every_call_reports_a_denial_by_its_kind(self) -> None:
+        self.issue("root", "ca", None)
+        users = self.directory / "users"
+        users.write_text("shop write=shop:*")
+        node = self.node_of("root", "--users", str(users))
+        shop = Store(node, tls=self.issue("shop", "client", "root"))
+        calls: list[Callable[[str], object]] = [
+            lambda key: shop.put(key, "1"),
+            shop.get,
+            shop.increment,
+            lambda key: list(shop.keys(key)),
+            lambda key: next(shop.watch(key)),
+            lambda key: next(shop.watch_prefix(key)),
+            lambda key: shop.lock(key + ":lock").release(),
+        ]
+
+        def is_denied(call: Callable[..., object], *arguments: str) -> bool:
+            try:
+                call(*arguments)
+            except Refused as e:
+                return e.kind is RefusalKind.DENIED and not e.may_have_taken_effect
+            return False
+
+        for call in calls:
+            call("shop:a")
+            self.assertTrue(is_denied(call, "blog:a"))
+        self.assertTrue(is_denied(shop.status))
+        users.write_text("blog read=*")
+        eventually("the user is removed", lambda: is_denied(shop.get, "shop:a"))
+        for call in calls:
+            self.assertTrue(is_denied(call, "shop:a"))
 
     def test_the_ca_may_be_an_intermediate_one(self) -> None:
         self.issue("root", "ca", None)

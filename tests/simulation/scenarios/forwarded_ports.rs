@@ -1,4 +1,4 @@
-//! Tests clients that can reach their peer, but not the addresses that the members advertise.
+//! Tests clients and nodes behind a gateway, whose addresses differ from those that the members advertise.
 
 use std::io::{self, Write};
 use std::net::Shutdown;
@@ -8,10 +8,11 @@ use std::time::Duration;
 use thrifty_p2p::bulk::progress::Progress;
 use thrifty_p2p::bulk::{dump, load};
 use thrifty_p2p::client::{RingClient, StoreClient};
+use thrifty_p2p::locator::TLocatorSyncClient;
 use thrifty_p2p::sys::simulated::net::{TcpStream, listen};
 use thrifty_p2p::sys::simulated::thread;
 
-use crate::cluster::{Cluster, location};
+use crate::cluster::{Cluster, call, location};
 use crate::kernel::Link::{Drops, Rejects};
 use crate::kernel::{self, Host, address_of, ms, now, sleep};
 use crate::run::{simulate, simulate_seeds};
@@ -154,5 +155,20 @@ fn a_client_behind_a_load_balancer_leaves_a_node_that_does_not_serve() {
             // This client has one address, so it reports the refusal. Its next call makes a new connection.
             store.get(b"a").or_else(|_| store.get(b"a")).unwrap();
         }
+    });
+}
+
+#[test]
+fn a_node_pings_another_address_than_the_callers_only_once_a_joiner_has_answered_there() {
+    simulate_seeds(2, |seed| {
+        let mode = ["continue", "stop"][seed as usize % 2];
+        let mut cluster = Cluster::of(2, &format!("--on-split {mode}"));
+        forward(&[3]);
+        let ping = || call(1, |node| node.ping_req((&location(GATEWAY)).into()));
+        assert!(ping().is_err_and(|e| e.is_denied()));
+        let advertised = address_of(GATEWAY);
+        cluster.start_with(3, &format!("-h {} --advertise {advertised}", location(1)));
+        cluster.settle_among(&[1, 2, GATEWAY]);
+        assert!(ping().unwrap());
     });
 }

@@ -1,0 +1,94 @@
+//! Tests passwords on the Redis port.
+
+use std::fs;
+use std::io::Write;
+use std::time::{Duration, Instant};
+
+use crate::resp::encode;
+use crate::site::{Site, password};
+
+#[test]
+fn a_password_replaces_the_certificate_until_the_connection_is_reset() {
+    let site = Site::new(&format!(
+        "shop\ndefault {}\nblog {}",
+        password("one"),
+        password("two")
+    ));
+    let node = site.start();
+    let mut client = site.redis(&node, Some("shop"));
+    for (commands, user) in [
+        (&["auth shop one"][..], "shop"),
+        (&["multi", "auth one", "exec"], "default"),
+        (&["hello 3 auth blog two"], "blog"),
+        (&["reset"], "shop"),
+    ] {
+        client.pipeline(commands);
+        assert!(
+            client
+                .call("client info")
+                .contains(&format!(" user={user} ")),
+            "{commands:?}"
+        );
+    }
+    assert!(
+        site.redis(&node, None)
+            .pipeline(&["auth one", "reset", "ping"])[2]
+            .starts_with("-NOAUTH")
+    );
+}
+
+#[test]
+fn failed_logins_are_slow_and_counted_while_the_right_password_gets_through() {
+    let site = Site::new(&format!("shop {}", password("right")));
+    let node = site.start();
+    let began = Instant::now();
+    let guesses = [
+        "auth shop guess",
+        "auth guess shop",
+        "hello 3 auth shop guess",
+    ];
+    let mut guessers = [(); 10].map(|()| site.redis(&node, None));
+    for guesser in &mut guessers {
+        guesser
+            .0
+            .get_mut()
+            .write_all(&guesses.map(encode).concat())
+            .unwrap();
+    }
+    assert_eq!(site.redis(&node, None).call("auth shop right"), "+OK");
+    for seconds in 1..=3 {
+        for guesser in &mut guessers {
+            assert!(guesser.receive().unwrap().starts_with("-WRONGPASS"));
+            assert!(began.elapsed() >= Duration::from_secs(seconds));
+        }
+    }
+    assert_eq!(site.metric(&node, "failed_logins_total"), 30);
+    node.wait_for("wrong password for the user \"shop\"");
+    node.wait_for("there is no such user");
+    assert!(!node.says("guess"));
+}
+
+#[test]
+fn a_client_needs_a_certificate_unless_the_option_lets_a_password_suffice() {
+    let site = Site::new("");
+    let file = site.certificates.path("password");
+    fs::write(&file, "secret").unwrap();
+    let strict = site.start_with(&["--bootstrap", "--redis-password-file", &file]);
+    assert!(site.redis(&strict, None).try_call("auth secret").is_err());
+    strict.wait_for("the Redis password does not protect the Thrift port");
+    let lenient = site.start_with(&[
+        "--bootstrap",
+        "--redis-password-file",
+        &file,
+        "--redis-client-certs=optional",
+    ]);
+    for certificate in [None, Some("client")] {
+        let replies = site
+            .redis(&lenient, certificate)
+            .pipeline(&["ping", "auth secret", "ping"]);
+        assert_eq!(
+            replies,
+            ["-NOAUTH Authentication required.", "+OK", "+PONG"]
+        );
+    }
+}

@@ -1,0 +1,17 @@
+//! Tests that each client gets only the access that its certificate and the file of users give it.
+
+#[path = "../common/mod.rs"]
+mod common;
+
+#[path = "../fuzzing/methods.rs"]
+mod methods;
+#[path = "../redis/resp.rs"]
+#[allow(dead_code)] // The tables have their scripts inline.
+mod resp;
+
+mod changes;
+mod clients;
+mod logins;
+mod setup;
+mod site;
+mod table;
