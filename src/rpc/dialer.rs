@@ -162,6 +162,19 @@ impl Dialer {
         body(&mut client(input, output)).map_err(|e| stream.call_error(location, e))
     }
 
+    /// Works like [`call_with_timeouts`](Dialer::call_with_timeouts), but gets around a cut link.
+    pub(crate) fn call_by_detour<C, T>(
+        &self,
+        timeouts: Timeouts,
+        client: impl FnOnce(Input, Output) -> C,
+        location: &Location,
+        body: impl FnOnce(&mut C) -> thrift::Result<T>,
+    ) -> Result<T, Error> {
+        let stream = self.open_by_detour(timeouts, location, |_| ())?;
+        let (input, output) = client_protocols(stream.clone(), timeouts.reply);
+        body(&mut client(input, output)).map_err(|e| stream.call_error(location, e))
+    }
+
     /// Opens a connection and returns a client that can make several calls on it. Blocks for at most
     /// `timeouts`.
     ///

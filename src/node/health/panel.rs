@@ -89,7 +89,8 @@ impl Node {
             if !self.knows_health_checks(examiner) {
                 return None;
             }
-            let finding = self.dialer().call_with_timeouts(
+            // Among four members, a removal needs the vote of an examiner behind a cut link too.
+            let finding = self.dialer().call_by_detour(
                 timeouts,
                 LocatorSyncClient::new,
                 examiner,

@@ -12,7 +12,7 @@ use crate::kernel::{
 use crate::long::amount;
 use crate::meter::{Meter, RECOVERY_TIME};
 use crate::run::simulate_seeds;
-use crate::scene::{NO_PULLS, NO_REPLICATION, Scene, next_call};
+use crate::scene::{NO_PULLS, NO_REPLICATION, Scene, next_call, owners};
 use crate::story::{has_logged, hosts_that_logged};
 use crate::trial::{CLOSED_PORT, MODES, RETURN, Trial, WITHDRAWAL};
 
@@ -53,6 +53,19 @@ fn the_ends_of_a_cut_link_keep_their_votes_for_a_node_that_is_faulty() {
             Defect::Network(NoOutgoing(Firewall::Rejects)).inflict(cluster, bad);
         });
         trial.finish();
+    });
+}
+
+#[test]
+fn the_only_accuser_collects_a_vote_from_across_a_cut_link() {
+    simulate_seeds(2, |seed| {
+        let cluster = Cluster::of(4, &format!("{} --replicas 2", MODES[seed as usize % 2]));
+        let [primary, bad, _, far] = owners("large");
+        cut_link(&cluster, primary, far);
+        assert!(eventually(RECOVERY_TIME, || has_logged(primary, " is cut")));
+        Defect::Network(PacketSize(1_400)).inflict(&cluster, bad);
+        let is_written = || client(primary).put(b"large", &[0; 5_000]).is_ok();
+        assert!(eventually(RECOVERY_TIME, is_written) && has_logged(bad, WITHDRAWAL));
     });
 }
 
