@@ -145,8 +145,11 @@ fn a_node_that_is_only_just_too_slow_does_not_return_because_it_is_idle() {
         }
         trial.take_out(CLOSED_PORT);
         Defect::repair(&trial.cluster, trial.bad);
-        Defect::Processor(ProcessorFault::Slow(ms(9))).inflict(&trial.cluster, trial.bad);
-        trial.keep_busy();
+        // This is tolerated in service, but not on probation. A slow processor would scatter across both limits.
+        let delay = Link::DelaysCalls("health_probe", ms(90));
+        trial.cluster.spoil(&trial.healthy, &[trial.bad], delay);
+        // The node would not stand out from peers whose own packets are late.
+        kernel::without_late_packets(|| trial.keep_busy());
         assert!(!has_logged(trial.bad, RETURN));
         trial.finish();
     });
