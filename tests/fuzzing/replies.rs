@@ -297,7 +297,7 @@ impl Decoder for ConnectionReplies {
                 let _ = stream.shutdown(Shutdown::Write);
                 let _ = io::copy(&mut stream, &mut io::sink());
             });
-            self.call(&name)
+            self.call(&name, reply)
         });
         Coverage {
             method: method(&name),
@@ -307,11 +307,21 @@ impl Decoder for ConnectionReplies {
     }
 }
 
+fn refuses_topology(reply: &[u8]) -> bool {
+    let input = TBinaryInputProtocol::with_config(reply, false, limits(Some(65_536)));
+    let output = TBinaryOutputProtocol::new(io::sink(), true);
+    matches!(
+        StoreSyncClient::new(input, output).topology(),
+        Err(thrift::Error::User(_))
+    )
+}
+
 impl ConnectionReplies {
-    fn call(&mut self, name: &str) -> Result<(), Error> {
+    fn call(&mut self, name: &str, reply: &[u8]) -> Result<(), Error> {
         let peer = &self.location;
         match name {
-            "topology" => RingClient::connect(peer).map(drop),
+            // After a refusal, a client waits on purpose for the peer to join its cluster.
+            "topology" if !refuses_topology(reply) => RingClient::connect(peer).map(drop),
             _ => call(StoreSyncClient::new, peer, |client| {
                 self.replies.receive(name, client)
             }),
