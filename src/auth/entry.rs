@@ -99,6 +99,13 @@ pub(super) fn parse(contents: &[u8]) -> Result<BTreeMap<Vec<u8>, Entry>, String>
         let Some(name) = words.next() else {
             continue;
         };
+        // Otherwise a line that is meant to continue the previous one could create a user named admin.
+        if !line.starts_with(name) {
+            return Err(failed(
+                1,
+                "the line is indented, but each user must be on one line".into(),
+            ));
+        }
         let name = parse_user(name).map_err(|why| failed(1, why))?;
         if entries.contains_key(&name) {
             return Err(failed(
@@ -117,8 +124,8 @@ pub(super) fn parse(contents: &[u8]) -> Result<BTreeMap<Vec<u8>, Entry>, String>
 }
 
 fn parse_user(word: &str) -> Result<Vec<u8>, String> {
-    if word.contains(['=', '*']) {
-        return Err("a line must start with the name of a user, without = or *".into());
+    if word.contains(['=', '*', '"']) || word.ends_with(':') {
+        return Err("a line must start with just the name of a user".into());
     }
     decode(word)
 }
@@ -146,16 +153,18 @@ fn parse_action(text: &str) -> Result<Action, String> {
 }
 
 fn parse_grant(action: Action, names: &str) -> Result<Grant, String> {
+    if names.contains([',', '"', '\'']) {
+        return Err(
+            "there are no lists or quotes; repeat the right, or write , \" ' as %2C %22 %27".into(),
+        );
+    }
     match names.split_once('*') {
         None if names.is_empty() => {
             Err("expected a name, a prefix followed by *, or just * for all".into())
         }
         None => Ok(Grant::Exactly(action, decode(names)?)),
         Some((prefix, "")) => Ok(Grant::Prefix(action, decode(prefix)?)),
-        Some(_) => Err(
-            "* can only end a prefix; repeat the right for each prefix, or write %2A for a star"
-                .into(),
-        ),
+        Some(_) => Err("* can only end a prefix; write %2A for a star".into()),
     }
 }
 
@@ -234,7 +243,7 @@ mod tests {
     #[test]
     fn a_file_may_come_from_any_editor() {
         for end in ["\n", "\r\n", "\r"] {
-            let text = ["\u{feff}a\tmonitor # admin", "", "# b", "  c%20d admin "].join(end);
+            let text = ["\u{feff}a\tmonitor # admin", "", "# b", "c%20d admin "].join(end);
             let entries = parse(text.as_bytes()).unwrap();
             assert_eq!(Vec::from_iter(entries.keys()), [&b"a"[..], b"c d"]);
             assert!(!entries[&b"a"[..]].allows(Right::Admin));
@@ -258,7 +267,9 @@ mod tests {
             (costly, "line 1, word 2: a hash may have"),
             ("a admin secret", "line 1, word 3: expected password="),
             ("a read=", "line 1, word 2: expected a name"),
-            ("a read=a*,b*", "line 1, word 2: * can only"),
+            ("a read=a*b", "line 1, word 2: * can only"),
+            ("a read=a,b*", "line 1, word 2: there are no lists"),
+            ("a\n admin", "line 2, word 1: the line is indented"),
             ("a read@16=*", "line 1, word 2: a database"),
             ("a publish@1=*", "line 1, word 2: channels"),
             ("a read=5%", "line 1, word 2: % must"),

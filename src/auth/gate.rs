@@ -19,7 +19,7 @@ pub(crate) struct Gate {
 /// What a verified certificate says about its holder.
 #[derive(Clone)]
 pub(crate) struct Certificate {
-    /// The common name. It is empty if there is none, and no user has that name.
+    /// The common name. It is empty unless there is exactly one, and no user has that name.
     pub name: String,
     pub purpose: Purpose,
 }

@@ -8,7 +8,13 @@ use percent_encoding::{AsciiSet, CONTROLS, percent_encode};
 pub const DATABASES: usize = 16;
 
 /// The ASCII characters that cannot stand for themselves in a name.
-const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'%').add(b'*');
+const ESCAPED: &AsciiSet = &CONTROLS
+    .add(b' ')
+    .add(b'%')
+    .add(b'*')
+    .add(b',')
+    .add(b'"')
+    .add(b'\'');
 
 /// The most bytes of a name that a message repeats.
 const MAX_SHOWN: usize = 100;

@@ -104,7 +104,7 @@ impl Users {
         for (name, account) in revoked {
             account.revoke();
             info!(
-                "disconnected the user {}, who has lost a right or a password",
+                "the user {} has lost a right or a password, and with it any open connections",
                 shown(&name)
             );
         }

@@ -61,7 +61,7 @@ impl RingClient {
     /// # Errors
     /// Fails in the same cases as [`list`](RingClient::list).
     pub fn count(&self, prefix: &[u8]) -> Result<u64, Error> {
-        let (mut scan, mut count) = (Scan::new(self, prefix, false), 0);
+        let (mut scan, mut count) = (Scan::by_keys(self, prefix, false), 0);
         while let Some(chunk) = scan.next_chunk()? {
             let listed = chunk
                 .keys

@@ -31,6 +31,7 @@ pub(crate) struct Scan<'a> {
     client: &'a RingClient,
     prefix: &'a [u8],
     with_values: bool,
+    has_all_databases: bool,
     /// The scan that is used until it fails. `direct` then continues where it has stopped.
     sorted: Option<SortedScan<'a, RingClient>>,
     direct: NetworkScan<'a, RingClient>,
@@ -49,10 +50,18 @@ struct Listing<'a> {
 impl<'a> Scan<'a> {
     /// Creates a scan of the keys that start with `prefix`. It also reads their values if `with_values` is true.
     pub fn new(client: &'a RingClient, prefix: &'a [u8], with_values: bool) -> Scan<'a> {
-        let sorted =
-            (!prefix.is_empty()).then(|| SortedScan::new(client, (prefix, b""), with_values));
+        if prefix.is_empty() {
+            Scan::by_stripes(client, prefix, with_values)
+        } else {
+            Scan::by_keys(client, prefix, with_values)
+        }
+    }
+
+    /// Works like [`new`](Scan::new), but an empty prefix needs no right to other databases than 0, and may omit them.
+    pub fn by_keys(client: &'a RingClient, prefix: &'a [u8], with_values: bool) -> Scan<'a> {
         Scan {
-            sorted,
+            sorted: Some(SortedScan::new(client, (prefix, b""), with_values)),
+            has_all_databases: false,
             ..Scan::by_stripes(client, prefix, with_values)
         }
     }
@@ -63,6 +72,7 @@ impl<'a> Scan<'a> {
         let direct = NetworkScan::new(client, range, with_values);
         Scan {
             sorted: None,
+            has_all_databases: prefix.is_empty(),
             client,
             prefix,
             with_values,
@@ -113,7 +123,7 @@ impl<'a> Scan<'a> {
             page.keys
                 .retain(|listed| stripe_of(Key::new(&listed.key)) >= first_stripe);
             (listing.keys, listing.cursor) = (page.keys.into(), page.cursor);
-            if listing.cursor.is_none() && listing.prefix.is_empty() {
+            if listing.cursor.is_none() && listing.prefix.is_empty() && self.has_all_databases {
                 (listing.prefix, listing.cursor) = (MARKER, Some(Vec::new()));
             }
         }

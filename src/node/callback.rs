@@ -5,7 +5,8 @@
 //! to anyone, so a node that fails it is never on any ring.
 //!
 //! Without TLS, a member pings a stranger only at the address from which the stranger calls. A node that advertises
-//! another address proves it as a legacy node does: it sends `join`, and becomes known by answering at that address.
+//! another address proves it as a legacy node does: it sends `join`, and answers at that address. That already makes
+//! it a member, but only if it can be called.
 
 use std::time::Duration;
 
@@ -36,8 +37,14 @@ impl Node {
     /// # Errors
     /// Fails if the members keep reporting that they cannot connect.
     pub(super) fn check_callback(&self, peer: &Location) -> Result<(), Error> {
-        if !self.fails_to_call_back(peer) {
-            return Ok(());
+        match self.ask_to_call_back(peer) {
+            Ok(false) => (),
+            Err(e) if e.is_denied() => {
+                return Err(Error::NoPeer(format!("this node may not join: {e}")));
+            }
+            // A legacy node cannot be asked, and a peer that has stopped answering fails the join later, with a more
+            // fitting error.
+            Ok(true) | Err(_) => return Ok(()),
         }
         let me = self.location();
         info!("waiting until the members can connect to this node at {me}");
@@ -59,7 +66,7 @@ impl Node {
                 break;
             }
             let called = parallel_map(&callers, callers.len(), |caller| {
-                self.ask_to_call_back(caller)
+                self.ask_to_call_back(caller).ok()
             });
             if called.contains(&Some(true)) {
                 return Ok(());
@@ -73,22 +80,15 @@ impl Node {
         )))
     }
 
-    /// Returns true if `member` reports that it cannot reach this node. A legacy node cannot be asked, and a
-    /// peer that has stopped answering fails the join later, with a more fitting error.
-    fn fails_to_call_back(&self, member: &Location) -> bool {
-        self.ask_to_call_back(member) == Some(false)
-    }
-
-    /// Asks `member` to call this node. Returns whether it succeeded, or `None` if the member did not say.
-    fn ask_to_call_back(&self, member: &Location) -> Option<bool> {
+    /// Asks `member` to call this node, and returns whether it succeeded.
+    fn ask_to_call_back(&self, member: &Location) -> Result<bool, Error> {
         let me = self.location();
         match self.call(CHECK_TIMEOUT, member, |client| client.ping_req(me.into())) {
-            Err(e) if e.is_denied() => {
-                self.call(CHECK_TIMEOUT, member, |client| client.join(me.into()))
-                    .ok()?;
-                Some(false)
+            Err(e) if e.is_denied() && !self.dialer().has_identity() => {
+                self.call(CHECK_TIMEOUT, member, |client| client.join(me.into()))?;
+                Ok(false)
             }
-            answer => answer.ok(),
+            answer => answer,
         }
     }
 }

@@ -184,6 +184,12 @@ impl Node {
             Request::Exchange(_) => self.call_and_watch(timeout, peer, request),
             _ => self.call(timeout, peer, request),
         });
+        // A helper that has not heard of the target yet has still answered.
+        if matches!(action.request, Request::PingReq(_))
+            && outcome.as_ref().is_err_and(Error::is_denied)
+        {
+            return Some(Ok(Reply::PingReq(false)));
+        }
         if let Err(Error::Io(e)) = &outcome {
             warn!("skipped a call to {peer} because of a local error: {e}");
             return None;

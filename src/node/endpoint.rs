@@ -32,7 +32,8 @@ use crate::rpc::server::{Server, ServerHandle};
 use crate::rpc::tls::identity::Identity;
 use crate::sys::Mutex;
 
-const USERS_WITHOUT_TLS: &str = "without TLS, --users restricts only Redis clients: every process on the host has all rights at the Thrift port";
+const USERS_WITHOUT_TLS: &str = "without TLS, --users restricts only Redis clients, whose passwords travel in clear \
+    text; every process on the host has all rights at the Thrift port";
 
 /// Options that say where a service listens and which peers it accepts.
 #[derive(Debug, Clone)]

@@ -167,7 +167,14 @@ impl Client {
             None
         };
         let wrong = Reply::error("WRONGPASS invalid username-password pair or user is disabled.");
-        self.principal = Some(principal.ok_or(wrong)?);
+        let principal = principal.ok_or(wrong)?;
+        // The subscriptions would outlive a revocation of the user who made them.
+        if self.subscriber.is_some() && principal.user() != self.principal()?.user() {
+            return Err(Reply::error(
+                "ERR a connection cannot change its user while it has subscriptions",
+            ));
+        }
+        self.principal = Some(principal);
         Ok(OK)
     }
 

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use super::reply::Reply;
 use super::workers::Workers;
-use crate::auth::{Gate, Guess, Login, Users, Verdict};
+use crate::auth::{Gate, Guess, Login, MAX_PASSWORD, Verdict};
 use crate::base::budget::Waker;
 use crate::sys::{Instant, Mutex};
 
@@ -39,6 +39,8 @@ pub(super) struct Logins {
 
 /// A login that waits. It belongs to its connection, so the hasher skips it once the connection has ended.
 pub(super) struct Attempt {
+    gate: Arc<Gate>,
+    login: Login,
     user: Vec<u8>,
     password: Vec<u8>,
     began: Instant,
@@ -60,11 +62,11 @@ struct Queue {
 impl Logins {
     pub fn new(gate: &Arc<Gate>) -> Logins {
         let queue = Arc::new(Mutex::new(Queue::default()));
-        let (shared_gate, shared_queue) = (gate.clone(), queue.clone());
+        let shared_queue = queue.clone();
         let hasher = Workers::new(1, move |()| {
             let next = shared_queue.lock().pop();
-            if let (Some(attempt), Some(users)) = (next, shared_gate.users.get()) {
-                attempt.hash(users);
+            if let Some(attempt) = next {
+                attempt.hash();
             }
         });
         Logins {
@@ -86,28 +88,28 @@ impl Logins {
         let Some(users) = self.gate.users.get() else {
             return Poll::Ready(Ok(()));
         };
+        if guess.user.len().max(guess.password.len()) > MAX_PASSWORD {
+            return Poll::Ready(Err(Reply::failure(format!(
+                "a name or password may have at most {MAX_PASSWORD} bytes"
+            ))));
+        }
         let Some(waiting) = attempt.take() else {
             let verdict = users.judge(guess);
             if verdict == Verdict::Right {
                 return Poll::Ready(Ok(()));
             }
-            *attempt = Some(self.begin(guess, verdict, login.peer.ip(), waker));
+            *attempt = Some(self.begin(guess, verdict, login, waker));
             return Poll::Pending;
         };
-        // The flag is read first, because the hasher clears it after it has changed the verdict.
-        let (needs_hash, waited) = (waiting.needs_hash.load(SeqCst), waiting.began.elapsed());
-        let verdict = users.judge(guess);
-        let is_undecided = needs_hash && verdict == Verdict::Unknown;
-        if verdict == Verdict::Right {
-            Poll::Ready(Ok(()))
-        } else if is_undecided && waited >= HASH_TIMEOUT {
-            Poll::Ready(Err(BUSY))
-        } else if is_undecided || waited < PENALTY {
-            *attempt = Some(waiting);
-            Poll::Pending
-        } else {
-            self.gate.report_failed_login(guess.user, login);
-            Poll::Ready(Ok(()))
+        let waited = waiting.began.elapsed();
+        match waiting.verdict() {
+            Verdict::Right => Poll::Ready(Ok(())),
+            Verdict::Wrong if waited >= PENALTY => Poll::Ready(Ok(())),
+            Verdict::Unknown if waited >= HASH_TIMEOUT => Poll::Ready(Err(BUSY)),
+            Verdict::Wrong | Verdict::Unknown => {
+                *attempt = Some(waiting);
+                Poll::Pending
+            }
         }
     }
 
@@ -116,11 +118,13 @@ impl Logins {
         &self,
         guess: Guess<'_>,
         verdict: Verdict,
-        address: IpAddr,
+        login: &Login,
         waker: Waker,
     ) -> Arc<Attempt> {
         let needs_hash = verdict == Verdict::Unknown;
         let attempt = Arc::new(Attempt {
+            gate: self.gate.clone(),
+            login: login.clone(),
             user: guess.user.to_vec(),
             password: guess.password.to_vec(),
             began: Instant::now(),
@@ -129,31 +133,56 @@ impl Logins {
         });
         let mut queue = self.queue.lock();
         if needs_hash && queue.len < MAX_WAITING && self.hasher.run(()).is_ok() {
-            queue.push(address, &attempt);
+            queue.push(&attempt);
         }
         attempt
     }
 }
 
 impl Attempt {
-    fn hash(&self, users: &Users) {
-        let guess = Guess {
+    fn guess(&self) -> Guess<'_> {
+        Guess {
             user: &self.user,
             password: &self.password,
-        };
-        if users.judge(guess) == Verdict::Unknown {
-            users.learn(guess);
+        }
+    }
+
+    /// Returns the verdict, which stays unknown only until the hash has been computed.
+    fn verdict(&self) -> Verdict {
+        // The flag is read first, because the hasher clears it after it has learned the password.
+        let needs_hash = self.needs_hash.load(SeqCst);
+        match self.gate.users.get().map(|users| users.judge(self.guess())) {
+            Some(Verdict::Right) => Verdict::Right,
+            Some(Verdict::Unknown) if needs_hash => Verdict::Unknown,
+            _ => Verdict::Wrong,
+        }
+    }
+
+    fn hash(&self) {
+        if self.verdict() == Verdict::Unknown
+            && let Some(users) = self.gate.users.get()
+        {
+            users.learn(self.guess());
         }
         self.needs_hash.store(false, SeqCst);
-        if users.judge(guess) == Verdict::Right {
+        if self.verdict() == Verdict::Right {
             (self.waker)();
         }
     }
 }
 
+/// A failure is reported even if the client does not wait for the answer.
+impl Drop for Attempt {
+    fn drop(&mut self) {
+        if self.verdict() == Verdict::Wrong {
+            self.gate.report_failed_login(&self.user, &self.login);
+        }
+    }
+}
+
 impl Queue {
-    fn push(&mut self, address: IpAddr, attempt: &Arc<Attempt>) {
-        let source = (address, attempt.user.clone());
+    fn push(&mut self, attempt: &Arc<Attempt>) {
+        let source = (attempt.login.peer.ip(), attempt.user.clone());
         let attempts = self.attempts.entry(source.clone()).or_default();
         if attempts.is_empty() {
             self.turns.push_back(source);
@@ -187,13 +216,18 @@ mod tests {
         let sources = [(1, "a"), (1, "a"), (1, "a"), (1, "b"), (2, "a")];
         let attempts = sources.map(|(host, user)| {
             let attempt = Arc::new(Attempt {
+                gate: Arc::default(),
+                login: Login {
+                    tcp: Weak::new(),
+                    peer: ([127, 0, 0, host], 1).into(),
+                },
                 user: user.into(),
                 password: Vec::new(),
                 began: Instant::now(),
                 needs_hash: AtomicBool::new(true),
                 waker: Arc::new(|| ()),
             });
-            queue.push([127, 0, 0, host].into(), &attempt);
+            queue.push(&attempt);
             attempt
         });
         for index in [0, 3, 4, 1, 2] {

@@ -28,12 +28,12 @@ use thrift::{ProtocolError, ProtocolErrorKind};
 use self::arguments::Arguments;
 use crate::auth::{Gate, Right};
 use crate::base::error::message;
-use crate::base::refusal::{ACCESS_DENIED, StoreError};
+use crate::base::refusal::StoreError;
 use crate::diststore::Refused;
 use crate::rpc::call_memory::{self, Tariff};
 use crate::rpc::caller;
 use crate::rpc::message::other_protocol::{self, MAX_METHOD_NAME};
-use crate::rpc::message::{Input, Output, protocols};
+use crate::rpc::message::{Input, Output, is_denial, protocols};
 use crate::rpc::responder::{DeferredReplies, Responder};
 use crate::rpc::server_state::{Closing, Connection};
 use crate::rpc::stats::CloseReason;
@@ -163,7 +163,7 @@ impl Protocol for Thrift {
             times.stop(exception.is_some(), output.transport.is_refusal());
             // Denials have their own log lines and their own counter.
             if let Some(exception) = exception
-                && !exception.starts_with(ACCESS_DENIED)
+                && !is_denial(exception)
             {
                 state.report_exception(connection.peer, exception);
             }

@@ -10,6 +10,7 @@ use std::time::Duration;
 use thrift::TConfiguration;
 use thrift::protocol::{TBinaryInputProtocol, TBinaryOutputProtocol, TInputProtocol};
 
+use crate::base::refusal::ACCESS_DENIED;
 use crate::rpc::stream::Stream;
 use crate::sys::Instant;
 
@@ -371,6 +372,13 @@ fn parse_exception(message: &[u8]) -> Option<String> {
     let error = thrift::Error::read_application_error_from_in_protocol(&mut input).ok()?;
     let (method, text) = (method.escape_default(), error.message.escape_default());
     Some(format!("{method} failed with an exception: {text}"))
+}
+
+/// Returns true if the result of [`parse_exception`] describes a denial.
+pub(super) fn is_denial(exception: &str) -> bool {
+    exception
+        .split_once(": ")
+        .is_some_and(|(_, text)| text.starts_with(ACCESS_DENIED))
 }
 
 #[cfg(test)]

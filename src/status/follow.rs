@@ -70,7 +70,12 @@ impl Follower {
         let Some(last) = self.last else {
             return self.begin(node);
         };
-        match self.ask(&node, last) {
+        let reply = match self.ask(&node, last) {
+            // A running node closes the connections of a user who has lost any right.
+            Err(Error::ConnectionLost(..)) => self.ask(&node, last),
+            reply => reply,
+        };
+        match reply {
             Ok(reply) => {
                 let gap = (reply.is_gap == Some(true)).then(|| Seen::Gap(node.clone()));
                 let events = reply.events.unwrap_or_default();

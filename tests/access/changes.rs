@@ -30,7 +30,15 @@ fn only_the_users_who_lose_something_lose_their_connections() {
         [Some("removed"), Some("narrowed"), None, Some("removed")]
             .map(|name| site.redis(&node, name));
     assert_eq!(removed.pipeline(&["multi", "set a 1"]), ["+OK", "+QUEUED"]);
-    assert_eq!(narrowed.call("subscribe b"), "[\"subscribe, \"b, :1]");
+    assert_eq!(
+        narrowed.pipeline(&["hello 3", "subscribe b"])[1],
+        ">[\"subscribe, \"b, :1]"
+    );
+    assert!(
+        narrowed
+            .call("auth widened old")
+            .contains("cannot change its user")
+    );
     assert_eq!(rekeyed.call("auth rekeyed old"), "+OK");
     assert_eq!(widened.call("auth widened old"), "+OK");
     let mut thrift = site
@@ -149,6 +157,9 @@ fn the_status_names_the_nodes_with_another_file_or_none() {
         different.contains("different files") && different.contains(nodes[1].at()),
         "{different}"
     );
+    let metrics = site.get(&nodes[1], Some("node"), "/metrics");
+    let (_, digest) = metrics.split_once("thrifty_users_info{digest=\"").unwrap();
+    assert!(different.contains(&format!("{} at {}", &digest[..12], nodes[1].at())));
     other.change(&nodes[1], "shop read=a");
     assert_eq!(site.status(&nodes[0]).access_warnings(), [open]);
 }

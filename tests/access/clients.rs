@@ -11,10 +11,11 @@ use crate::site::Site;
 #[test]
 fn the_commands_work_within_a_prefix_and_exit_with_status_7_outside_it() {
     for on_split in ["continue", "stop"] {
-        let site = Site::new("shop write=shop:*\nblog write=blog:*");
+        let site = Site::new("shop write=shop:*\nblog write=blog:*\nowner read=*");
         let [node, _second, _third] = site.start_cluster(on_split);
         let pairs = site.certificates.path("pairs.tsv");
         fs::write(&pairs, "shop:b\t2\n").unwrap();
+        assert_eq!(site.run(&node, "owner", "storelist --count").0, Some(0));
         let assert_denied = |user: &str, line: &str| {
             let (status, errors) = site.run(&node, user, line);
             assert_eq!(status, Some(7), "{line} by {user}: {errors}");
@@ -43,6 +44,7 @@ fn the_commands_work_within_a_prefix_and_exit_with_status_7_outside_it() {
             "storelist",
             "storedump",
             "storeprimer",
+            "storebench",
             "storetest",
             "storeget --watch a",
             "storelist --watch a",

@@ -107,14 +107,26 @@ fn a_certificate_without_a_key_usage_is_a_nodes_only_while_there_are_no_users() 
     fs::write(site.certificates.path("bare.key"), key.serialize_pem()).unwrap();
     fs::write(site.certificates.path("bare.pem"), certificate.pem()).unwrap();
 
-    let probe = |node: NodeProcess| {
+    let probe = |node: &NodeProcess| {
         site.dialer("bare")
             .call(LocatorSyncClient::new, &node.location, |node| {
                 node.health_probe(vec![])
             })
     };
-    probe(site.start_with(&["--bootstrap"])).unwrap();
-    assert!(probe(site.start()).unwrap_err().is_denied());
+    probe(&site.start_with(&["--bootstrap"])).unwrap();
+    let node = site.start();
+    assert!(probe(&node).unwrap_err().is_denied());
+    let (status, log) = ended(&run(
+        "storeserver",
+        &with(
+            &["-p", "0", "-h", node.at()],
+            &site.certificates.options("bare"),
+        ),
+    ));
+    assert!(
+        status == Some(3) && log.contains("lacks a node's certificate"),
+        "{log}"
+    );
     assert_refused(
         &with(
             &["--users", &site.users],

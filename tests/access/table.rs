@@ -304,4 +304,8 @@ fn without_users_a_client_may_do_everything_but_act_as_a_node() {
     let node = site.start_with(&["--bootstrap"]);
     check_thrift(&site, &node, "client", |who| who != NODES);
     check_thrift(&site, &node, "node", |_| true);
+    assert!(
+        !node.says("exception: access denied"),
+        "a denial is logged twice"
+    );
 }

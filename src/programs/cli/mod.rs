@@ -244,9 +244,9 @@ fn run_command<O: FromArgMatches, T: Termination>(
 #[derive(Args)]
 struct ServiceOptions {
     #[command(flatten)]
-    options: NodeOptions,
-    #[command(flatten)]
     users: UserOptions,
+    #[command(flatten)]
+    options: NodeOptions,
 }
 
 /// Runs a node with a custom service, and can serve as the whole `main` function. It parses the standard node

@@ -1,10 +1,10 @@
 //! `UserOptions`: the option that gives a node its users, and the code behind `--hash-password`.
 
-use std::io::{self, IsTerminal};
+use std::io::{self, IsTerminal, Write};
 use std::path::PathBuf;
 
 use clap::Args;
-use console::Term;
+use nix::sys::termios::{LocalFlags, SetArg, tcgetattr, tcsetattr};
 
 use super::redis::read_password;
 use crate::auth::{MAX_PASSWORD, Users, hash_password};
@@ -33,11 +33,7 @@ impl UserOptions {
 /// Reads a password from stdin, and prints its hash.
 pub(crate) fn print_password_hash() -> Result<(), Error> {
     let password = if io::stdin().is_terminal() {
-        let terminal = Term::stderr();
-        let typed = terminal
-            .write_str("Password: ")
-            .and_then(|()| terminal.read_secure_line());
-        typed.map(String::into_bytes)
+        prompt_for_password()
     } else {
         read_password(io::stdin())
     };
@@ -48,4 +44,18 @@ pub(crate) fn print_password_hash() -> Result<(), Error> {
         )));
     }
     super::print(&[hash_password(&password).as_bytes(), b"\n"])
+}
+
+/// Reads a line from the terminal without showing it. Even Ctrl-C turns the echo back on.
+fn prompt_for_password() -> io::Result<Vec<u8>> {
+    let before = tcgetattr(io::stdin())?;
+    let mut silent = before.clone();
+    silent.local_flags.remove(LocalFlags::ECHO);
+    silent.local_flags.insert(LocalFlags::ECHONL);
+    let _undo = super::undo_at_end(move || _ = tcsetattr(io::stdin(), SetArg::TCSANOW, &before));
+    tcsetattr(io::stdin(), SetArg::TCSANOW, &silent)?;
+    io::stderr().write_all(b"Password: ")?;
+    let mut line = String::new();
+    io::stdin().read_line(&mut line)?;
+    read_password(line.as_bytes())
 }

@@ -53,6 +53,7 @@ impl Watcher {
             let node = self.nodes[failures % self.nodes.len()].clone();
             let failure = match self.ask(&node) {
                 Ok(members) => break (node, members),
+                Err(e) if e.is_denied() => return Err(e),
                 Err(e) => e,
             };
             failures += 1;

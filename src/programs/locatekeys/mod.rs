@@ -38,7 +38,8 @@ const LOOK_PAUSE: Duration = Duration::from_millis(500);
 const AFTER_HELP: &str = "Example: to divide files among nodes, use the file names as keys. Run this on each node's host:\n  \
     find /data -name '*.gz' | locatekeys --mine --follow | xargs -d '\\n' -n1 -P4 process\n\n\
     Exit status: 0 on success; 2 if the arguments or the input are invalid; 3 if no suitable node can be \
-    reached, or no node matches --mine, --of or --tag; 4 if the operation failed or timed out.";
+    reached, or no node matches --mine, --of or --tag; 4 if the operation failed or timed out; 7 if access was \
+    denied.";
 
 /// Print the owner of each key, or the keys that one node owns
 ///

@@ -50,6 +50,13 @@ fn bench(mut options: Options) -> Result<ExitCode, Error> {
         let forwarded = keys::forwarded(&dialer, &peer, options.workload.keys)?;
         options.workload.forwarded = Some(forwarded);
     }
+    // Otherwise a user without the right to the keys would measure nothing but denials.
+    if dialer.has_identity()
+        && let Err(e) = keys::remove(&dialer, &peer, &[options.workload.key(0)])
+        && e.is_denied()
+    {
+        return Err(e);
+    }
     let store = Store::new(&options, dialer.clone(), peer.clone())?;
     let echo = options.baseline.then(EchoServer::start).transpose();
     let echo = echo.map_err(Error::Io)?;

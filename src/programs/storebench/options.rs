@@ -19,7 +19,7 @@ with the second:
   storebench -h localhost:9900 --etcd localhost:2379 --rounds 5 --read-ratio 0
 
 Exit status: 0 on success; 2 if the arguments are invalid; 3 if no suitable node can be reached; 4 if a \
-call failed or timed out; 130 after Ctrl-C, or if a second signal forced the exit.";
+call failed or timed out; 7 if access was denied; 130 after Ctrl-C, or if a second signal forced the exit.";
 
 /// Measure the throughput and latency of a store
 ///

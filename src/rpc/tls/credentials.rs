@@ -17,7 +17,9 @@ use rustls::{
 };
 use x509_cert::certificate::{CertificateInner, Raw};
 use x509_cert::der::Decode;
+use x509_cert::der::oid::db::rfc4519::COMMON_NAME;
 use x509_cert::ext::pkix::ExtendedKeyUsage;
+use x509_cert::name::Name;
 
 use crate::auth::{Certificate, Purpose};
 use crate::base::error::Error;
@@ -213,14 +215,26 @@ fn read_as_node(chain: &[CertificateDer<'_>]) -> Certificate {
         .first()
         .and_then(|own| CertificateInner::<Raw>::from_der(own).ok());
     let fields = parsed.as_ref().map(CertificateInner::tbs_certificate);
-    let name = fields.and_then(|fields| fields.subject().common_name().ok()?);
+    let name = fields.and_then(|fields| only_common_name(fields.subject()));
     let usage = fields.and_then(|fields| fields.get_extension::<ExtendedKeyUsage>().ok()?);
     Certificate {
-        name: name
-            .map(|name| name.value().into_owned())
-            .unwrap_or_default(),
+        name: name.unwrap_or_default(),
         purpose: usage.map_or(Purpose::Unstated, |_| Purpose::Node),
     }
+}
+
+/// Returns the common name, unless there are several. Nobody can tell which of them the CA has checked.
+fn only_common_name(subject: &Name) -> Option<String> {
+    if subject
+        .iter()
+        .filter(|part| part.oid == COMMON_NAME)
+        .count()
+        > 1
+    {
+        return None;
+    }
+    let name = subject.common_name().ok().flatten()?;
+    Some(name.value().into_owned())
 }
 
 /// The verifiers for the certificates of callers, of callers that need none, and of called nodes.

@@ -83,6 +83,7 @@ tls_ca_expiry_timestamp_seconds gauge When the certificate of the CA that issued
 tls_reload_failing gauge 1 if the TLS files on disk cannot be used, so that this node keeps their previous contents
 access_denials counter Number of requests that this node has denied because the client lacked a right
 failed_logins counter Number of logins with a wrong password or an unknown user
+users_info gauge Always 1. The label identifies the file of users that is in force, and is none without users
 users_reload_failing gauge 1 if the file of users on disk cannot be used, so that this node keeps its previous contents
 store_keys gauge Number of keys stored on this node, not counting deleted keys
 store_primary_keys gauge Number of keys for which this node is the primary
@@ -255,6 +256,12 @@ impl Metrics {
 
     fn add_access(&mut self, gate: &Gate) {
         self.add("access_denials", gate.audit.denials.load(Relaxed));
+        let digest = gate.users.get().map(|users| users.digest());
+        self.add_all(
+            "users_info",
+            "digest",
+            [(digest.as_deref().unwrap_or("none"), 1)],
+        );
         if let Some(users) = gate.users.get() {
             self.add("failed_logins", gate.audit.failed_logins.load(Relaxed));
             self.add("users_reload_failing", u8::from(users.failure().is_some()));

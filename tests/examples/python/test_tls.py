@@ -20,13 +20,13 @@ EXTENSIONS = {
 
 @unittest.skipUnless(shutil.which("openssl"), "openssl is not installed")
 class TlsTest(Case):
-    def issue(self, name: str, role: str, ca: str | None) -> Tls:
+    def issue(self, name: str, role: str, ca: str | None, group: str = "") -> Tls:
         """Creates a key and a certificate, which is self-signed if there is no `ca`."""
         (self.directory / "extensions").write_text(EXTENSIONS[role])
         signer = f"-CA {ca}.pem -CAkey {ca}.key -CAcreateserial" if ca else f"-signkey {name}.key"
         for command in (
             f"genpkey -algorithm EC -pkeyopt ec_paramgen_curve:P-256 -out {name}.key",
-            f"req -new -key {name}.key -subj /CN={name} -out request",
+            f"req -new -key {name}.key -subj {group}/CN={name} -out request",
             f"x509 -req -in request {signer} -extfile extensions -out {name}.pem",
         ):
             subprocess.run(["openssl", *command.split()], cwd=self.directory, check=True, capture_output=True)
@@ -44,6 +44,8 @@ class TlsTest(Case):
         users.write_text("shop write=shop:*")
         node = self.node_of("root", "--users", str(users))
         shop = Store(node, tls=self.issue("shop", "client", "root"))
+        with self.assertRaisesRegex(Refused, "exactly one common name"):
+            Store(node, tls=self.issue("blog", "client", "root", group="/CN=shop"))
         calls: list[Callable[[str], object]] = [
             lambda key: shop.put(key, "1"),
             shop.get,
