@@ -46,7 +46,7 @@
 //! you give its store a data directory ([`store::Directory`]).
 //!
 //! Without a TLS [identity](rpc::tls::identity), anyone who can connect to a node can call almost every method.
-//! With TLS, a caller needs a certificate from the cluster's certificate authority. [`guide::security`] has the details.
+//! With TLS, a caller needs a certificate from the cluster's certificate authority. See [`guide::security`].
 //!
 //! # Layers
 //!

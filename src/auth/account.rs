@@ -1,10 +1,11 @@
 //! `Account`: a user's current entry and open connections.
 
 use std::net::{Shutdown, SocketAddr};
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, Weak};
 
 use super::entry::Entry;
+use super::right::Right;
 use crate::sys::{ArcSwap, Mutex, TcpStream};
 
 /// An account only ever gains rights. If the user loses one, the account is revoked and another takes its place.
@@ -12,6 +13,7 @@ pub(super) struct Account {
     pub entry: ArcSwap<Entry>,
     /// Set once a node's certificate with this user's name has been seen.
     pub has_node_certificate: AtomicBool,
+    is_revoked: AtomicBool,
     /// None once the account is revoked. The lock is held only to add or take logins.
     logins: Mutex<Option<Vec<Weak<Login>>>>,
 }
@@ -28,8 +30,16 @@ impl Account {
         Arc::new(Account {
             entry: ArcSwap::from_pointee(entry),
             has_node_certificate: AtomicBool::new(false),
+            is_revoked: AtomicBool::new(false),
             logins: Mutex::new(Some(Vec::new())),
         })
+    }
+
+    /// Returns true if the account has a right. It tries one of its `earlier` entries first, because loading the
+    /// current entry would take longer than the check.
+    #[inline]
+    pub fn allows(&self, earlier: &Entry, right: Right<'_>) -> bool {
+        !self.is_revoked.load(SeqCst) && (earlier.allows(right) || self.entry.load().allows(right))
     }
 
     /// Makes sure that the connection is closed when the account is revoked.
@@ -53,7 +63,7 @@ impl Account {
         for login in logins.iter().filter_map(Weak::upgrade) {
             login.close();
         }
-        self.entry.store(Arc::default());
+        self.is_revoked.store(true, SeqCst);
     }
 }
 

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use super::account::{Account, Login};
+use super::entry::Entry;
 use super::right::{Right, shown};
 use crate::base::log_limit::LogLimiter;
 use crate::base::refusal::StoreError;
@@ -18,8 +19,9 @@ pub(crate) enum Principal {
 
 pub(crate) struct Restricted {
     name: Vec<u8>,
-    /// None if the node has no users. The client may then do everything that is not reserved for nodes.
-    account: Option<Arc<Account>>,
+    /// The account, and its entry at the time of the login. None if the node has no users. The client may then do
+    /// everything that is not reserved for nodes.
+    account: Option<(Arc<Account>, Arc<Entry>)>,
     login: Arc<Login>,
     audit: Arc<Audit>,
 }
@@ -40,9 +42,11 @@ impl Principal {
         audit: &Arc<Audit>,
     ) -> Principal {
         let login = Arc::new(login.clone());
-        if let Some(account) = &account {
+        let account = account.map(|account| {
             account.add(&login);
-        }
+            let entry = account.entry.load_full();
+            (account, entry)
+        });
         Principal::Client(Arc::new(Restricted {
             name: name.to_vec(),
             account,
@@ -78,7 +82,7 @@ impl Principal {
 impl Restricted {
     pub fn has(&self, right: Right<'_>) -> bool {
         match &self.account {
-            Some(account) => right == Right::Anyone || account.entry.load().allows(right),
+            Some((account, entry)) => account.allows(entry, right) || right == Right::Anyone,
             None => right != Right::Node,
         }
     }

@@ -55,6 +55,7 @@ pub enum Names<'a> {
 
 impl Right<'_> {
     /// Returns true if a user with this right also has `other`.
+    #[inline]
     pub(super) fn includes(self, other: Right<'_>) -> bool {
         match (self, other) {
             (Right::To(action, names), Right::To(other_action, other_names)) => {
@@ -67,6 +68,7 @@ impl Right<'_> {
 }
 
 impl Action {
+    #[inline]
     fn includes(self, other: Action) -> bool {
         match (self, other) {
             // A right to write blindly would be an illusion, because increments and conditions reveal values.
@@ -80,10 +82,12 @@ impl Action {
 impl Names<'_> {
     pub(crate) const ALL: Names<'static> = Names::Prefix(b"");
 
+    #[inline]
     fn include(self, other: Names<'_>) -> bool {
         match (self, other) {
             (Names::Prefix(own), Names::Prefix(start) | Names::Exactly(start)) => {
-                start.starts_with(own)
+                // Most prefixes differ in their first byte, which is far cheaper to compare than the whole.
+                own.is_empty() || (own.first() == start.first() && start.starts_with(own))
             }
             (Names::Exactly(_), _) => self == other,
         }

@@ -64,8 +64,8 @@ const THRIFT: Table = &[
 const REDIS: Table = &[
     (ANYONE, "quit, reset, auth, hello 4"),
     (ANY_USER, "ping, echo a, select 1, client id, info, config get *, slowlog len, latency latest, readonly, time"),
-    (ANY_USER, "readwrite, wait 0 0, command count, multi, exec, discard, unwatch, script load return, script exists a"),
-    (ANY_USER, "unsubscribe, punsubscribe, sunsubscribe, eval return 0"),
+    (ANY_USER, "readwrite, wait 0 0, command count, multi, exec, discard, unwatch, script load return"),
+    (ANY_USER, "unsubscribe, punsubscribe, sunsubscribe, eval return 0, script exists a"),
     (READERS, "get a:k, strlen a:k, getrange a:k 0 1, substr a:k 0 1, getbit a:k 0, type a:k, ttl a:k, pttl a:k"),
     (READERS, "expiretime a:k, pexpiretime a:k, mget a:k a:l, exists a:k, touch a:k, watch a:k, keys a:*"),
     (READERS, "scan 0 match a:*, evalsha a 1 a:k, evalsha_ro a 1 a:k, eval_ro return␣redis.call('get','a:k') 0"),
