@@ -12,8 +12,7 @@ use crate::base::location::Location;
 use crate::base::refusal::StoreError;
 use crate::locator::{LocatorSyncClient, TBaseSyncClient, TLocatorSyncClient};
 use crate::membership::{Failure, Gossip, config};
-use crate::rpc::dialer::{Input, Output, Timeouts};
-use crate::rpc::message::client_protocols;
+use crate::rpc::dialer::{Input, Output, Timeouts, call_over};
 use crate::rpc::stream::Stream;
 use crate::rpc::{caller, tunnel};
 
@@ -65,8 +64,7 @@ impl Node {
             reply: timeout,
         };
         let stream = self.dialer().open(timeouts, peer)?;
-        let (input, output) = client_protocols(stream.clone(), timeout);
-        let reply = body(&mut Peer::new(input, output)).map_err(|e| stream.call_error(peer, e))?;
+        let reply = call_over(&stream, timeouts, Peer::new, peer, body)?;
         Ok((reply, stream))
     }
 

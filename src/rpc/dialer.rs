@@ -158,8 +158,7 @@ impl Dialer {
         body: impl FnOnce(&mut C) -> thrift::Result<T>,
     ) -> Result<T, Error> {
         let stream = self.open(timeouts, location)?;
-        let (input, output) = client_protocols(stream.clone(), timeouts.reply);
-        body(&mut client(input, output)).map_err(|e| stream.call_error(location, e))
+        call_over(&stream, timeouts, client, location, body)
     }
 
     /// Works like [`call_with_timeouts`](Dialer::call_with_timeouts), but gets around a cut link.
@@ -171,8 +170,7 @@ impl Dialer {
         body: impl FnOnce(&mut C) -> thrift::Result<T>,
     ) -> Result<T, Error> {
         let stream = self.open_by_detour(timeouts, location, |_| ())?;
-        let (input, output) = client_protocols(stream.clone(), timeouts.reply);
-        body(&mut client(input, output)).map_err(|e| stream.call_error(location, e))
+        call_over(&stream, timeouts, client, location, body)
     }
 
     /// Opens a connection and returns a client that can make several calls on it. Blocks for at most
@@ -215,9 +213,10 @@ impl Dialer {
             return self.handshake(stream, timeouts, location);
         };
         let stream = self.open(timeouts, &via)?;
-        let (input, output) = client_protocols(stream.clone(), timeouts.reply);
-        let is_open = LocatorSyncClient::new(input, output).tunnel(location.into());
-        if is_open.map_err(|e| stream.call_error(&via, e))? {
+        let is_open = call_over(&stream, timeouts, LocatorSyncClient::new, &via, |node| {
+            node.tunnel(location.into())
+        })?;
+        if is_open {
             return Ok(stream);
         }
         let failure = format!("the direct link is cut, and {via} could not open a tunnel to it");
@@ -255,6 +254,18 @@ impl Dialer {
         }
         Ok(stream)
     }
+}
+
+/// Makes the calls in `body` over an open connection to `location`.
+pub(crate) fn call_over<C, T>(
+    stream: &Stream,
+    timeouts: Timeouts,
+    client: impl FnOnce(Input, Output) -> C,
+    location: &Location,
+    body: impl FnOnce(&mut C) -> thrift::Result<T>,
+) -> Result<T, Error> {
+    let (input, output) = client_protocols(stream.clone(), timeouts.reply);
+    body(&mut client(input, output)).map_err(|e| stream.call_error(location, e))
 }
 
 /// Tries the location's addresses in turn, all within the connect timeout.

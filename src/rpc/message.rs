@@ -58,7 +58,7 @@ pub fn limits(max_list: Option<usize>) -> TConfiguration {
 }
 
 /// Creates a client's input and output for a stream. See [`protocols`].
-pub(crate) fn client_protocols(stream: Stream, message_timeout: Duration) -> (Input, Output) {
+pub(super) fn client_protocols(stream: Stream, message_timeout: Duration) -> (Input, Output) {
     protocols(stream, message_timeout, MAX_MESSAGE, Some(MAX_LIST))
 }
 
