@@ -184,7 +184,8 @@ impl Node {
             Request::Exchange(_) => self.call_and_watch(timeout, peer, request),
             _ => self.call(timeout, peer, request),
         });
-        // A helper that has not heard of the target yet has still answered.
+        // A helper denies the probe of a joiner or leaver that it does not know. If that counted as silence, this
+        // node would take itself for cut off.
         if matches!(action.request, Request::PingReq(_))
             && outcome.as_ref().is_err_and(Error::is_denied)
         {

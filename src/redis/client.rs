@@ -26,6 +26,9 @@ const MAX_NAME: usize = 1024;
 /// How long a command waits for memory. By default, a client that stalls while it holds memory is disconnected sooner.
 const MEMORY_WAIT: Duration = Duration::from_secs(30);
 
+/// The name of a client that sends only a password, or needs none.
+const DEFAULT_USER: &str = "default";
+
 /// The settings of one connection.
 pub(super) struct Client {
     pub service: Arc<Service>,
@@ -124,6 +127,7 @@ impl Client {
         self.log_out();
     }
 
+    /// Returns the holder of the client's certificate, who need not be a user.
     fn holder(&self) -> Option<Principal> {
         Some(
             self.service
@@ -160,7 +164,7 @@ impl Client {
         let principal = if self.service.has_users() {
             self.service.gate().log_in(guess, &self.login)
         } else if password.is_none_or(|password| password.matches(guess.password))
-            && guess.user == b"default"
+            && guess.user == DEFAULT_USER.as_bytes()
         {
             Some(Principal::Unrestricted)
         } else {
@@ -186,7 +190,7 @@ impl Client {
             self.login.peer,
             self.name,
             self.database.number(),
-            user.as_deref().unwrap_or("default"),
+            user.as_deref().unwrap_or(DEFAULT_USER),
             self.resp as u8,
             self.library,
             self.library_version
@@ -275,7 +279,7 @@ pub(super) fn auth(client: &mut Client, arguments: &[&[u8]]) -> Outcome {
 fn guess_of<'a>(arguments: &[&'a [u8]]) -> Result<Guess<'a>, Reply> {
     match arguments {
         [password] => Ok(Guess {
-            user: b"default",
+            user: DEFAULT_USER.as_bytes(),
             password,
         }),
         [user, password] => Ok(Guess { user, password }),

@@ -27,7 +27,7 @@ const MAX_BACKLOG: usize = 256 * 1024 * 1024;
 const SHORT_READ: usize = 8 * 1024;
 
 /// How often a connection checks whether its wait for memory or a login is over, or others wait for its memory.
-const MEMORY_CHECK: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A client gets more time for a request, or for reading its replies, whenever it has moved this many bytes.
 const PROGRESS: usize = 8 * 1024;
@@ -239,7 +239,7 @@ impl Connection {
             } else {
                 self.wait_for(Awaited::Request)?;
             }
-            Next::Event(Instant::now() + MEMORY_CHECK)
+            Next::Event(Instant::now() + CHECK_INTERVAL)
         } else if self.has_all_input || self.session.end.is_some() {
             self.session.end.replace(Ok(())).transpose()?;
             return Ok(Next::Close);
@@ -248,7 +248,7 @@ impl Connection {
         } else if self.session.has_large_transaction() {
             self.wait_for(Awaited::Request)?;
             self.evict_stalled_transaction();
-            Next::Event(Instant::now() + MEMORY_CHECK)
+            Next::Event(Instant::now() + CHECK_INTERVAL)
         } else {
             self.wait_for(Awaited::Request)?
         };

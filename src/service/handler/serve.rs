@@ -215,9 +215,8 @@ fn rules<H: BaseHandler>(
         rights.extend(names.split(' ').map(|name| (name.to_owned(), *right)));
     }
     for name in &methods.local {
-        let right = rights.entry(name.clone()).or_insert(Right::Admin);
-        if *right != Right::Node {
-            *right = Right::Admin;
+        if rights.get(name) != Some(&Right::Node) {
+            rights.insert(name.clone(), Right::Admin);
         }
     }
     let gate = handler.endpoint().gate.clone();
