@@ -92,3 +92,19 @@ fn a_client_needs_a_certificate_unless_the_option_lets_a_password_suffice() {
         );
     }
 }
+
+#[test]
+fn a_file_of_a4b07b1_keeps_its_passwords_and_rights() {
+    let site = Site::new(include_str!("../data/released/a4b07b1.users"));
+    let node = site.start();
+    let mut blog = site.redis(&node, None);
+    assert_eq!(blog.call("auth blog example-password"), "+OK");
+    assert!(blog.call("set k v").starts_with("-NOPERM"));
+    assert_eq!(blog.pipeline(&["select 1", "set k v"]), ["+OK"; 2]);
+    let mut shop = site.redis(&node, Some("shop"));
+    let allowed = ["set shop:k v", "get config:k", "publish news.a m"];
+    assert_eq!(shop.pipeline(&allowed), ["+OK", "$-1", ":0"]);
+    assert!(shop.call("set config:k v").starts_with("-NOPERM"));
+    assert!(site.get(&node, Some("board"), "/metrics").contains(" 200 "));
+    assert_eq!(site.redis(&node, Some("ops")).call("flushall"), "+OK");
+}

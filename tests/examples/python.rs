@@ -297,7 +297,7 @@ fn a_python_program_written_against_a2023ba_still_works() {
 }
 
 #[test]
-fn a_python_program_written_against_b845df0_still_works() {
+fn the_python_programs_written_against_releases_with_a_redis_port_still_work() {
     let Some((python, stubs)) = python() else {
         return;
     };
@@ -305,15 +305,15 @@ fn a_python_program_written_against_b845df0_still_works() {
     if !import.unwrap().status.success() {
         return skip("needs a Python with the package redis");
     }
-    let redis = common::network::free_high_port().to_string();
-    let options = ["--bootstrap", "--advertise=127.0.0.1", "--redis", &redis];
-    let node = NodeProcess::start("storeserver", &options);
-    let program = concat!(
-        env!("CARGO_MANIFEST_DIR"),
-        "/tests/data/released/api_b845df0.py"
-    );
-    let printed = printed(&python, &stubs, &[program, node.at(), &redis]);
-    assert_eq!(printed, "the Python program of b845df0 passes");
+    for commit in ["b845df0", "a4b07b1"] {
+        let redis = common::network::free_high_port().to_string();
+        let options = ["--bootstrap", "--advertise=127.0.0.1", "--redis", &redis];
+        let node = NodeProcess::start("storeserver", &options);
+        let root = env!("CARGO_MANIFEST_DIR");
+        let program = format!("{root}/tests/data/released/api_{commit}.py");
+        let printed = printed(&python, &stubs, &[&program, node.at(), &redis]);
+        assert_eq!(printed, format!("the Python program of {commit} passes"));
+    }
 }
 
 #[test]

@@ -14,6 +14,9 @@ pub const A2023BA: &str = "a2023ba";
 /// Version 0.1.1.
 pub const B845DF0: &str = "b845df0";
 
+/// Version 0.1.2.
+pub const A4B07B1: &str = "a4b07b1";
+
 /// Returns the directory with the commands of a release. Reports a skip if there is none.
 pub fn released(commit: &str) -> Option<PathBuf> {
     let directory = std::env::var_os("THRIFTY_RELEASED").map(|all| Path::new(&all).join(commit));

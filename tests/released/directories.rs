@@ -24,7 +24,7 @@ struct Release {
 /// The directory of a node, and its options.
 type Node = (&'static str, &'static str);
 
-const RELEASES: [Release; 3] = [
+const RELEASES: [Release; 4] = [
     Release {
         commit: "659c03a",
         stopped_at: 1_797_720_060,
@@ -38,6 +38,11 @@ const RELEASES: [Release; 3] = [
     Release {
         commit: "b845df0",
         stopped_at: 1_798_280_580,
+        clusters: &[(".", WITH_CONSENSUS)],
+    },
+    Release {
+        commit: "a4b07b1",
+        stopped_at: 1_798_513_279,
         clusters: &[(".", WITH_CONSENSUS)],
     },
 ];

@@ -1,4 +1,4 @@
-//! Tests counters, expiries, locks and the Redis port in a cluster of current nodes and nodes of b845df0.
+//! Tests counters, expiries, locks and the Redis port in a cluster of current and released nodes.
 
 use std::fs;
 use std::io::{BufRead, BufReader};
@@ -10,14 +10,49 @@ use std::thread;
 use thrifty_p2p::diststore::{StoreSyncClient, TStoreSyncClient};
 use thrifty_p2p::rpc::dialer::call;
 
-use crate::commands::{B845DF0, released, start, today};
+use crate::commands::{A4B07B1, B845DF0, released, start, today};
 use crate::common::network::free_high_port;
 use crate::common::stores::settle;
 use crate::common::{NodeProcess, SOON, eventually};
-use crate::resp::Resp;
+use crate::resp::{Resp, eval};
 
 /// Enough keys that nodes of both versions are primaries, whatever ports they have.
 const KEYS: usize = 24;
+
+/// Runs each function with every release that has these features, in both `--on-split` modes.
+macro_rules! with_each_release_and_mode {
+    ($($test:ident),*) => {$(
+        mod $test {
+            use super::*;
+
+            #[test]
+            fn beside_b845df0_where_splits_continue() {
+                $test(B845DF0, "continue");
+            }
+
+            #[test]
+            fn beside_b845df0_where_splits_stop() {
+                $test(B845DF0, "stop");
+            }
+
+            #[test]
+            fn beside_a4b07b1_where_splits_continue() {
+                $test(A4B07B1, "continue");
+            }
+
+            #[test]
+            fn beside_a4b07b1_where_splits_stop() {
+                $test(A4B07B1, "stop");
+            }
+        }
+    )*};
+}
+
+with_each_release_and_mode!(
+    no_increment_is_lost_or_repeated,
+    both_versions_agree_on_values_and_expiries,
+    lock_holders_exclude_each_other_with_growing_tokens
+);
 
 /// Four nodes with Redis ports, old and new in turn. Each key has a node that does not hold it.
 struct MixedCluster {
@@ -28,8 +63,8 @@ struct MixedCluster {
 
 impl MixedCluster {
     /// Returns `None` if the test is skipped.
-    fn start(on_split: &str) -> Option<MixedCluster> {
-        let old_commands = released(B845DF0)?;
+    fn start(commit: &str, on_split: &str) -> Option<MixedCluster> {
+        let old_commands = released(commit)?;
         let (mut nodes, mut redis_ports) = (Vec::<NodeProcess>::new(), Vec::new());
         for commands in [&old_commands, today()].repeat(2) {
             let ports = [free_high_port(), free_high_port()];
@@ -79,9 +114,9 @@ impl MixedCluster {
     }
 }
 
-fn no_increment_is_lost_or_repeated(on_split: &str) {
+fn no_increment_is_lost_or_repeated(commit: &str, on_split: &str) {
     const ROUNDS: usize = 10;
-    let Some(mut cluster) = MixedCluster::start(on_split) else {
+    let Some(mut cluster) = MixedCluster::start(commit, on_split) else {
         return;
     };
     let increments = Vec::from_iter((0..KEYS).map(|key| format!("INCR {key}")));
@@ -106,26 +141,19 @@ fn no_increment_is_lost_or_repeated(on_split: &str) {
     assert_eq!(sums, vec![format!(":{}", total + 1); KEYS]);
 }
 
-#[test]
-fn no_increment_is_lost_or_repeated_where_splits_continue() {
-    no_increment_is_lost_or_repeated("continue");
-}
-
-#[test]
-fn no_increment_is_lost_or_repeated_where_splits_stop() {
-    no_increment_is_lost_or_repeated("stop");
+/// Returns a script for each key that increments it.
+fn counting_scripts() -> Vec<String> {
+    let script = |key| eval("return redis.call('incr', KEYS[1])", &format!("1 {key}"));
+    (0..KEYS).map(script).collect()
 }
 
 #[test]
 fn scripts_and_pub_sub_work_beside_older_nodes_but_databases_wait_for_the_upgrade() {
-    let Some(cluster) = MixedCluster::start("continue") else {
+    let Some(cluster) = MixedCluster::start(B845DF0, "continue") else {
         return;
     };
     let mut clients = cluster.clients();
-    let scripts =
-        Vec::from_iter((0..KEYS).map(|key| {
-            crate::resp::eval("return redis.call('incr', KEYS[1])", &format!("1 {key}"))
-        }));
+    let scripts = counting_scripts();
     thread::scope(|scope| {
         for client in clients.iter_mut().skip(1).step_by(2) {
             scope.spawn(|| (0..10).for_each(|_| drop(client.pipeline(&scripts))));
@@ -137,6 +165,29 @@ fn scripts_and_pub_sub_work_beside_older_nodes_but_databases_wait_for_the_upgrad
     clients[3].call("SUBSCRIBE c");
     assert_eq!(clients[1].call("PUBLISH c m"), ":1");
     assert_eq!(clients[3].receive().unwrap(), "[\"message, \"c, \"m]");
+}
+
+#[test]
+fn scripts_databases_and_messages_are_shared_with_nodes_of_a4b07b1() {
+    let Some(cluster) = MixedCluster::start(A4B07B1, "stop") else {
+        return;
+    };
+    let mut subscribers = cluster.clients();
+    for subscriber in &mut subscribers {
+        subscriber.call("SUBSCRIBE c");
+    }
+    for (sum, mut client) in (1..).zip(cluster.clients()) {
+        assert_eq!(client.pipeline(&["DBSIZE", "SELECT 1"]), [":0", "+OK"]);
+        assert_eq!(
+            client.pipeline(&counting_scripts()),
+            vec![format!(":{sum}"); KEYS]
+        );
+        assert_eq!(client.call("DBSIZE"), format!(":{KEYS}"));
+        assert_eq!(client.call("PUBLISH c m"), ":4");
+        for subscriber in &mut subscribers {
+            assert_eq!(subscriber.receive().unwrap(), "[\"message, \"c, \"m]");
+        }
+    }
 }
 
 /// Commands on the key `K` with their replies. Each goes to the next node, and so to the other version.
@@ -160,8 +211,8 @@ const SESSION: &[(&str, &str)] = &[
     ("GET K", "\"-1"),
 ];
 
-fn both_versions_agree_on_values_and_expiries(on_split: &str) {
-    let Some(mut cluster) = MixedCluster::start(on_split) else {
+fn both_versions_agree_on_values_and_expiries(commit: &str, on_split: &str) {
+    let Some(mut cluster) = MixedCluster::start(commit, on_split) else {
         return;
     };
     let mut clients = cluster.clients();
@@ -201,16 +252,6 @@ fn both_versions_agree_on_values_and_expiries(on_split: &str) {
     }
 }
 
-#[test]
-fn both_versions_agree_on_values_and_expiries_where_splits_continue() {
-    both_versions_agree_on_values_and_expiries("continue");
-}
-
-#[test]
-fn both_versions_agree_on_values_and_expiries_where_splits_stop() {
-    both_versions_agree_on_values_and_expiries("stop");
-}
-
 /// A `storelock` that waits for the lock, prints its token, and holds the lock until its stdin is closed.
 struct Holder(Child);
 
@@ -236,8 +277,8 @@ impl Holder {
     }
 }
 
-fn lock_holders_exclude_each_other_with_growing_tokens(on_split: &str) {
-    let Some(cluster) = MixedCluster::start(on_split) else {
+fn lock_holders_exclude_each_other_with_growing_tokens(commit: &str, on_split: &str) {
+    let Some(cluster) = MixedCluster::start(commit, on_split) else {
         return;
     };
     let (old, new) = (cluster.old_commands.as_path(), today());
@@ -279,18 +320,8 @@ fn lock_holders_exclude_each_other_with_growing_tokens(on_split: &str) {
 }
 
 #[test]
-fn lock_holders_exclude_each_other_with_growing_tokens_where_splits_continue() {
-    lock_holders_exclude_each_other_with_growing_tokens("continue");
-}
-
-#[test]
-fn lock_holders_exclude_each_other_with_growing_tokens_where_splits_stop() {
-    lock_holders_exclude_each_other_with_growing_tokens("stop");
-}
-
-#[test]
 fn no_tombstone_is_cleared_beside_an_older_node_nor_just_after_it_has_left() {
-    let Some(mut cluster) = MixedCluster::start("continue") else {
+    let Some(mut cluster) = MixedCluster::start(B845DF0, "continue") else {
         return;
     };
     let new_node = cluster.nodes[1].location.clone();

@@ -13,13 +13,15 @@ mod common;
 #[path = "../redis/resp.rs"]
 mod resp;
 
-// These programs were written against 659c03a, a2023ba and b845df0. They are never edited, not even formatted.
+// These programs were written against the releases, `api` against 659c03a. They are never edited, not even formatted.
 #[rustfmt::skip]
 mod api;
 #[rustfmt::skip]
 mod api_a2023ba;
 #[rustfmt::skip]
 mod api_b845df0;
+#[rustfmt::skip]
+mod api_a4b07b1;
 mod access;
 mod commands;
 mod directories;

@@ -12,7 +12,7 @@ use thrifty_p2p::locator::LocatorSyncProcessor;
 use thrifty_p2p::node::Node;
 use thrifty_p2p::refusal::RefusalKind;
 
-use crate::commands::{A2023BA, B845DF0, released, start, today};
+use crate::commands::{A4B07B1, A2023BA, B845DF0, released, start, today};
 use crate::common::load::{finish, run_for_a_while, start_load};
 use crate::common::network::free_port;
 use crate::common::stores::{Stores, stats};
@@ -56,6 +56,7 @@ macro_rules! tests_with {
 
 tests_with!(a2023ba, A2023BA);
 tests_with!(b845df0, B845DF0);
+tests_with!(a4b07b1, A4B07B1);
 
 /// Commands in their order, each with its exit status and a part of what it prints.
 const SESSION: &[(&str, i32, &str)] = &[
@@ -148,8 +149,10 @@ fn nodes_of_a2023ba_are_told_apart_and_pass_on_refusals() {
 }
 
 #[test]
-fn nodes_of_b845df0_are_told_apart_and_pass_on_refusals_with_their_kind() {
-    tell_apart_and_refuse(B845DF0, &[RefusalKind::OutOfSpace]);
+fn nodes_of_later_releases_are_told_apart_and_pass_on_refusals_with_their_kind() {
+    for commit in [B845DF0, A4B07B1] {
+        tell_apart_and_refuse(commit, &[RefusalKind::OutOfSpace]);
+    }
 }
 
 /// Checks the versions in the status of an old and a new node, and that a write for which the new node has
