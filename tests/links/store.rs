@@ -106,7 +106,7 @@ fn a_link_that_loses_every_third_frame_costs_no_promise() {
 }
 
 #[test]
-fn all_links_of_a_node_that_are_slow_and_lossy_cost_no_promise() {
+fn a_node_whose_links_are_all_slow_and_lossy_goes_out_of_service_and_costs_no_promise() {
     long_test!();
     let disturb = |hosts: &Hosts| {
         for other in 1..4 {
@@ -114,6 +114,12 @@ fn all_links_of_a_node_that_are_slow_and_lossy_cost_no_promise() {
             hosts.lose(0, other, 0.05);
         }
     };
-    // The slow node may go out of service, which is why the guide tells users to give a client a second address.
-    check_fault(4, 2, disturb, |_, _| ());
+    // The slow node turns its clients away, which is why the guide tells users to give a client a second address.
+    check_fault(4, 2, disturb, |nodes, _| {
+        let is_out = |node: &NodeProcess| node.says("this node is out of service");
+        eventually("the slow node goes out of service", 6 * SOON, || {
+            is_out(&nodes[0])
+        });
+        assert!(!nodes[1..].iter().any(is_out));
+    });
 }
