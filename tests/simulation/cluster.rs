@@ -180,8 +180,10 @@ impl Cluster {
         info!("cuts the power of .{host}");
         kernel::set_online(host, false);
         self.kill(host);
-        self.rows[&host].cut_power();
-        self.disk(host).cut_power(&directory(host));
+        kernel::with_own_stream(|| {
+            self.rows[&host].cut_power();
+            self.disk(host).cut_power(&directory(host));
+        });
     }
 
     pub fn interrupt(&self, host: Host) {

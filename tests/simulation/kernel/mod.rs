@@ -19,7 +19,7 @@ use thrifty_p2p::sys::simulated::kernel::KERNEL;
 use thrifty_p2p::sys::simulated::thread::Builder;
 pub use thrifty_p2p::sys::simulated::thread::sleep;
 
-pub use chance::{any, below, ms, one_in, up_to};
+pub use chance::{any, below, ms, one_in, up_to, with_own_stream, with_stream};
 pub use disk::{Disk, Health};
 use interface::Interface;
 pub use interface::{Firewall, NetworkFault};
@@ -38,6 +38,7 @@ pub fn boot(seed: u64) {
     network.late_odds = [0, 10, 30, 100][scheduler.random.below(4)];
     let state = State {
         preempt_odds: [20, 100, 1_000][scheduler.random.below(3)],
+        faults: Rng::new(scheduler.random.bits()),
         scheduler,
         network,
         clocks: Default::default(),

@@ -17,6 +17,9 @@ use super::processor::Processor;
 pub type Host = u8;
 pub type ProcessId = usize;
 
+/// The thread that runs the scenario.
+pub const SCENARIO: ThreadId = 0;
+
 /// Nanoseconds since the simulation began. Outside the kernel's lock, because it is read so often.
 pub static NOW: AtomicU64 = AtomicU64::new(0);
 
@@ -108,7 +111,7 @@ impl Scheduler {
             timers_set: 0,
         };
         scheduler.add_thread(0);
-        scheduler.threads[0].handle = Some(std::thread::current());
+        scheduler.threads[SCENARIO].handle = Some(std::thread::current());
         scheduler.ready.clear();
         scheduler
     }

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
+use thrifty_p2p::membership::Rng;
 use thrifty_p2p::sys::simulated::kernel::ThreadId;
 
 use super::disk::Disk;
@@ -18,6 +19,8 @@ static RUNNING: AtomicUsize = AtomicUsize::new(0);
 pub struct State {
     pub scheduler: Scheduler,
     pub network: Network,
+    /// The random stream of the scenario's own thread.
+    pub faults: Rng,
     /// How far the wall clocks of hosts are ahead, in milliseconds.
     pub clocks: BTreeMap<Host, i64>,
     pub thread_limits: BTreeMap<Host, usize>,

@@ -14,10 +14,11 @@ use crate::cluster::{Cluster, DATABASE, client, stats};
 use crate::defect::Defect;
 use crate::kernel::{
     self, Health, Host, Link, any, below, ms, now, one_in, sleep, up_to, wait_for_call,
+    with_own_stream,
 };
 use crate::long::amount;
 use crate::meter::{Meter, RECOVERY_TIME};
-use crate::run::simulate_seeds;
+use crate::run::{runs, simulate_seeds};
 use crate::workload::{CLIENTS, Workload};
 use Fault::*;
 
@@ -84,7 +85,7 @@ fn run(seed: u64, options: &str, faults: &[Fault]) {
 /// overlap with it, and the remaining nodes must recover in time once those are repaired.
 fn run_with_lasting_fault(seed: u64, options: &str, faults: &[Fault]) {
     let mut scenario = run_episodes(seed, options, faults);
-    let former = Meter::start(&scenario.workload, &scenario.members).measure();
+    let former = with_own_stream(|| Meter::start(&scenario.workload, &scenario.members)).measure();
     let mut lasting = vec![
         Defective, Defective, Defective, Defective, Defective, Hang, PowerOff,
     ];
@@ -141,14 +142,14 @@ fn run_with_deletions(seed: u64, options: &str, faults: &[Fault]) {
     if one_in(2) {
         sleep(A_MINUTE);
     }
-    scenario.repair();
+    with_own_stream(|| scenario.repair());
     sleep(A_MINUTE);
     scenario.strike(if scenario.cluster.has_disks() {
         Blackout
     } else {
         Kill
     });
-    scenario.repair();
+    with_own_stream(|| scenario.repair());
     for key in &keys {
         _ = workload.judge().read(&client(any(&scenario.members)), key);
     }
@@ -187,14 +188,16 @@ fn run_episodes(seed: u64, options: &str, faults: &[Fault]) -> Scenario {
     if seed % 2 == 1 {
         scenario.workload.start_watchers();
     }
-    while now() < last_episode {
-        for _ in 0..=below(4) {
-            scenario.strike(any(faults));
-            sleep(up_to(any(&[1, 30, 300, 1_500, 6_000])));
+    with_own_stream(|| {
+        while now() < last_episode {
+            for _ in 0..=below(4) {
+                scenario.strike(any(faults));
+                sleep(up_to(any(&[1, 30, 300, 1_500, 6_000])));
+            }
+            with_own_stream(|| scenario.repair());
+            sleep(up_to(14_000));
         }
-        scenario.repair();
-        sleep(up_to(14_000));
-    }
+    });
     scenario
 }
 
@@ -274,10 +277,16 @@ impl Scenario {
     }
 
     fn strike(&mut self, fault: Fault) {
-        if !self.bears(fault) {
-            return;
-        }
-        let mut host = self.aim(fault);
+        info!("draws the fault {fault:?}");
+        with_own_stream(|| {
+            if self.bears(fault) {
+                let host = with_own_stream(|| self.aim(fault));
+                self.inflict(fault, host);
+            }
+        });
+    }
+
+    fn inflict(&mut self, fault: Fault, mut host: Host) {
         let cluster = &mut self.cluster;
         match fault {
             Kill => cluster.kill(host),
@@ -473,6 +482,26 @@ impl Scenario {
         self.cluster.start(new);
         Some(host)
     }
+}
+
+#[test]
+fn the_order_of_threads_and_packets_does_not_change_which_faults_are_drawn() {
+    long_test!();
+    let runs = runs(0..3, |_| {
+        kernel::with_stream(1, || run_with_deletions(0, "--data", &OF_DISKS));
+    });
+    let faults = Vec::from_iter(runs.iter().map(|run| {
+        let drawn = run
+            .story
+            .lines()
+            .filter_map(|line| line.split_once("draws the fault "));
+        Vec::from_iter(drawn.map(|(_, fault)| fault))
+    }));
+    assert!(
+        faults[0].len() > 4 && faults.iter().all(|it| *it == faults[0]),
+        "{faults:?}"
+    );
+    assert_ne!(runs[0].last_line(), runs[1].last_line());
 }
 
 #[test]
