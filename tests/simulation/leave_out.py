@@ -110,12 +110,8 @@ def build(changed: dict[Path, str]) -> str:
     command = ["cargo", "test", "--no-run", "--locked", "--test=simulation", "--features=leave-out"]
     # The copy shares the crate's dependencies, which are then not built again.
     command += ["--target-dir", os.path.abspath(os.environ.get("CARGO_TARGET_DIR", ROOT / "target"))]
-    # Optimizing the copy would take longer than it saves, and the compiler wrapper of CI would optimize the
-    # simulator. Several codegen units keep all processors busy.
-    for setting in ["opt-level=0", "codegen-units=16"]:
-        command += ["--config", f"profile.dev.package.thrifty-p2p.{setting}"]
     command += ["--message-format=json-render-diagnostics"]
-    built = subprocess.check_output(command, cwd=COPY, env=os.environ | {"RUSTC_WRAPPER": ""})
+    built = subprocess.check_output(command, cwd=COPY)
     executables = (json.loads(line).get("executable") for line in built.splitlines())
     return str(next(filter(None, executables)))
 
@@ -138,6 +134,7 @@ def first_failure(scenario: Scenario, seed: int | None, left_out: str) -> Failur
     """Runs a scenario without the rule `left_out`, with one seed or with all of its usual seeds."""
     environment = os.environ | {
         "SIMULATION_LEAVE_OUT": left_out,
+        "SIMULATION_TIMES": "1",
         "LONG_TESTS": "1" if scenario.is_long else "",
     }
     if seed is not None:

@@ -13,7 +13,7 @@
 //! | `lockers` | clients that contend for a lock, and their judge |
 //! | `meter` | steady clients that measure the rate at which nodes serve |
 //! | `scene`, `attempts` | single calls of one key, for a chosen order of events |
-//! | `run`, `story` | a process for each seed, and what it prints |
+//! | `seeds`, `run`, `story` | which seeds run, a process for each, and what it prints |
 //! | `scenarios` | the tests |
 //!
 //! Tests with real processes cover what is not simulated:
@@ -29,9 +29,10 @@
 
 #![cfg(target_os = "linux")]
 
-#[macro_use]
 #[path = "../common/long.rs"]
 mod long;
+#[macro_use]
+mod seeds;
 
 mod attempts;
 mod cluster;

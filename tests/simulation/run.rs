@@ -14,7 +14,8 @@ use nix::sched::{CpuSet, sched_getaffinity, sched_setaffinity};
 use nix::unistd::Pid;
 use thrifty_p2p::parallel::parallel_map;
 
-use crate::{kernel, story};
+use crate::long::amount;
+use crate::{kernel, seeds, story};
 
 /// Tells a child process its seed and its processor.
 const CHILD: &str = "SIMULATION_CHILD";
@@ -34,6 +35,8 @@ static FREE: LazyLock<Mutex<Vec<usize>>> = LazyLock::new(|| {
 });
 static FREED: Condvar = Condvar::new();
 
+type Scenario<'a> = Box<dyn FnOnce(u64) + 'a>;
+
 /// How a run has ended.
 pub struct Run {
     pub seed: u64,
@@ -47,24 +50,27 @@ impl Run {
     }
 }
 
-fn number(variable: &str) -> Option<u64> {
-    Some(env::var(variable).ok()?.parse().expect(variable))
-}
-
-/// Runs a scenario under so many seeds, unless variables choose others. Must be all that its test does.
+/// Runs a scenario that has this many seeds. Must be all that its test does.
 pub fn simulate(seeds: u64, scenario: impl FnOnce()) {
     simulate_seeds(seeds, |_| scenario());
 }
 
-/// The same for a scenario that takes its cases in turn, by the seed.
+/// The same for a scenario that takes its cases in turn, by the seed. It must be valid for every seed.
 pub fn simulate_seeds(seeds: u64, scenario: impl FnOnce(u64)) {
-    let only = number("SIMULATION_SEED");
-    let first = number("SIMULATION_FIRST").unwrap_or(0);
-    let count = seeds * number("SIMULATION_TIMES").unwrap_or(1);
-    let runs = runs(
-        only.map_or(first..first + count, |seed| seed..seed + 1),
-        scenario,
-    );
+    // Generic code is compiled again for each of hundreds of scenarios, so it must stay this small.
+    assert_all_pass(run_seeds(
+        seeds::chosen(&test_name(), seeds),
+        Box::new(scenario),
+    ));
+}
+
+/// Returns the runs of a scenario, in the order of their seeds.
+pub fn runs(seeds: Range<u64>, scenario: impl FnOnce(u64)) -> Vec<Run> {
+    run_seeds(seeds.collect(), Box::new(scenario))
+}
+
+fn assert_all_pass(runs: Vec<Run>) {
+    let only = seeds::only();
     let broken: Vec<&Run> = runs.iter().filter(|run| run.is_broken).collect();
     if let Some(told) = broken.first().copied().or(only.and(runs.first())) {
         println!("{}", told.story);
@@ -74,20 +80,21 @@ pub fn simulate_seeds(seeds: u64, scenario: impl FnOnce(u64)) {
     }
     if let Some(Run { seed, .. }) = broken.first() {
         let (count, test) = (broken.len(), test_name());
+        let long = amount("", "LONG_TESTS=1 ");
         panic!(
-            "{count} of {} runs broke a promise; repeat one by SIMULATION_SEED={seed} cargo test --test simulation {test}",
+            "{count} of {} runs broke a promise; repeat one by {long}SIMULATION_SEED={seed} cargo test --test simulation {test}",
             runs.len()
         );
     }
 }
 
-/// The runs of a scenario, in the order of their seeds. In a child process it runs the scenario and exits.
-pub fn runs(seeds: Range<u64>, scenario: impl FnOnce(u64)) -> Vec<Run> {
+/// Starts a child process for each seed. In such a process, runs the scenario and exits.
+fn run_seeds(seeds: Vec<u64>, scenario: Scenario<'_>) -> Vec<Run> {
     if let Ok(child) = env::var(CHILD) {
         let (seed, cpu) = child.split_once(' ').unwrap();
         run_here(seed.parse().unwrap(), cpu.parse().unwrap(), scenario);
     }
-    let (seeds, test) = (seeds.collect::<Vec<_>>(), test_name());
+    let test = test_name();
     let parallel = thread::available_parallelism().map_or(1, usize::from);
     let mut runs = parallel_map(&seeds, parallel, |seed| {
         let cpu = FREED
@@ -146,7 +153,7 @@ fn run_child(test: &str, seed: u64, cpu: usize) -> Run {
     }
 }
 
-fn run_here(seed: u64, cpu: usize, scenario: impl FnOnce(u64)) -> ! {
+fn run_here(seed: u64, cpu: usize, scenario: Scenario<'_>) -> ! {
     let mut cpus = CpuSet::new();
     cpus.set(cpu).unwrap();
     sched_setaffinity(Pid::from_raw(0), &cpus).unwrap();

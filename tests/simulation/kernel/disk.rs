@@ -155,8 +155,14 @@ impl Disk {
     /// Blocks for the time of a sync.
     pub fn wait_for_sync(&self) -> io::Result<()> {
         sleep(up_to(if one_in(10) { 30 } else { 3 }));
-        if let Health::Slow(time) = self.health() {
-            sleep(time);
+        // A repair also ends the syncs in progress. Otherwise the fault would outlast it by seconds.
+        let mut waited = Duration::ZERO;
+        while let Health::Slow(time) = self.health()
+            && waited < time
+        {
+            let pause = ms(100).min(time - waited);
+            sleep(pause);
+            waited += pause;
         }
         self.wait_while_stalled();
         match self.health() {
