@@ -148,18 +148,20 @@ fn forked_workers_share_no_write_id_connection_or_thread_with_their_parent() {
 fn a_sender_takes_no_lock_after_its_last_reply() {
     simulate(1, || {
         let (scene, [host]) = Scene::of("");
-        let caller = scene.begin(&[host], move |_, _, _| {
-            use_senders(&RingClient::connect(&location(host)).unwrap());
-        });
-        let mut steps = Vec::new();
-        while kernel::status(caller).is_none() {
-            let trap = kernel::Trap::set(CLIENT, "sender", "batcher::queues::Queue");
-            sleep(ms(100));
-            steps.push(trap.has_caught());
-        }
-        assert!(
-            steps.contains(&true) && steps.ends_with(&[false]),
-            "{steps:?}"
-        );
+        // No sender starts if the scheduler happens to run the writes one after another.
+        let has_used_sender = |_| {
+            let caller = scene.begin(&[host], move |_, _, _| {
+                use_senders(&RingClient::connect(&location(host)).unwrap());
+            });
+            let mut steps = Vec::new();
+            while kernel::status(caller).is_none() {
+                let trap = kernel::Trap::set(CLIENT, "sender", "batcher::queues::Queue");
+                sleep(ms(100));
+                steps.push(trap.has_caught());
+            }
+            assert!(steps.ends_with(&[false]), "{steps:?}");
+            steps.contains(&true)
+        };
+        assert!((0..5).any(has_used_sender), "no write has had to queue");
     });
 }

@@ -45,7 +45,7 @@ fn nodes_that_share_one_name_with_several_addresses_form_one_cluster() {
         hosts.iter().for_each(|host| set_name("store.test", *host));
         hosts.rotate_left(seed as usize % 3);
         for host in hosts {
-            let is_first = seed >= 3 && host == hosts[1];
+            let is_first = seed % 6 >= 3 && host == hosts[1];
             cluster.start_with(
                 host,
                 if is_first {
@@ -197,6 +197,7 @@ fn two_networks_stay_apart_when_an_address_is_taken_by_a_node_of_the_other_one()
 
 #[test]
 fn no_member_is_removed_in_a_short_split_or_when_a_long_one_ends() {
+    long_test!();
     simulate(1, || {
         let cluster = Cluster::of(6, "");
         for (length, removals) in [(2_000, 0), (30_000, 18)] {

@@ -49,7 +49,7 @@ fn a_copy_never_joins_while_its_original_runs() {
         scene.leave(3);
         scene.copy_disk(3, 9);
         // The original may have moved to an address that the copy has never heard of.
-        let original = if seed < 2 { 3 } else { 4 };
+        let original = if seed % 4 < 2 { 3 } else { 4 };
         if original != 3 {
             scene.move_disk(3, original);
         }
@@ -74,7 +74,7 @@ fn a_copy_never_joins_while_its_original_runs() {
 fn a_copy_replaces_its_stopped_original_only_if_a_member_is_named() {
     simulate_seeds(4, |seed| {
         let mut scene = scene(seed);
-        [Cluster::leave, Cluster::kill][seed as usize / 2](&scene, 3);
+        [Cluster::leave, Cluster::kill][seed as usize / 2 % 2](&scene, 3);
         scene.copy_disk(3, 9);
         // The hosts share one file system. A copy on another host would not see its original.
         let original = if seed % 3 == 0 { 3 } else { 5 };
@@ -162,11 +162,11 @@ fn a_backup_is_restored_as_a_separate_cluster() {
     simulate_seeds(4, |seed| {
         let mode = ["continue", "stop"][seed as usize % 2];
         // With one replica, the backup is complete only with the directories of all nodes.
-        let (copies, options) = match seed {
+        let (copies, options) = match seed % 4 {
             0..2 => (7..=7, String::new()),
             _ => (7..=9, format!("{},{}", peer(7), location(8))),
         };
-        let replicas = if seed < 2 { 3 } else { 1 };
+        let replicas = if seed % 4 < 2 { 3 } else { 1 };
         let mut cluster = Cluster::of(
             3,
             &format!("--data --on-split {mode} --replicas {replicas}"),
