@@ -24,6 +24,7 @@ use crate::base::location::Location;
 use crate::base::plural::counted;
 use crate::base::retry::Reminder;
 use crate::locator::{TBaseSyncClient, TLocatorSyncClient, TimeSource};
+use crate::membership::config::PING_REQ_FANOUT;
 use crate::membership::{Event, Gossip, Status};
 use crate::node::endpoint::is_own_address;
 use crate::rpc::discover::find_peer;
@@ -192,9 +193,18 @@ impl Node {
         peers: &[Location],
     ) -> Result<Option<Location>, Error> {
         if peers.is_empty() {
-            let found = find_peer(self.dialer(), service_type, Some(self.location()));
-            let Ok(peer) = found.inspect_err(|e| info!("{e}")) else {
-                return Ok(None);
+            let peer = match find_peer(self.dialer(), service_type, Some(self.location())) {
+                Ok(peer) => peer,
+                Err(Error::NoPeer(_)) => {
+                    info!(
+                        "this is the first {service_type} node on the default ports of this host"
+                    );
+                    return Ok(None);
+                }
+                Err(e) => {
+                    info!("{e}");
+                    return Ok(None);
+                }
             };
             let gossip = self.call(CHECK_TIMEOUT, &peer, |peer| peer.get_all());
             let count = counted(gossip.map_or(0, |nodes| nodes.len()), "node");
@@ -376,7 +386,32 @@ impl Node {
                  such as {address}, or make its host name resolve to a reachable address"
             )));
         }
+        if named != peer {
+            self.check_route_to_members(&gossip)?;
+        }
         Ok(Some(gossip))
+    }
+
+    /// Checks that the sender of `gossip` or another member replies at the address that it advertises. A host that has
+    /// only IPv4 may reach a peer whose cluster uses IPv6, and would stall the writes of that cluster if it joined.
+    fn check_route_to_members(&self, gossip: &Gossip) -> Result<(), Error> {
+        let ping = |member| self.call(CHECK_TIMEOUT, member, |client| client.ping());
+        let Err(failure) = ping(&gossip.sender) else {
+            return Ok(());
+        };
+        // One member is enough, because it can relay calls to the others.
+        let live = gossip
+            .members
+            .iter()
+            .filter(|member| member.status.is_live());
+        let mut others = live
+            .map(|member| &member.location)
+            .filter(|other| **other != gossip.sender && *other != self.location())
+            .take(PING_REQ_FANOUT);
+        if others.any(|other| ping(other).is_ok()) {
+            return Ok(());
+        }
+        Err(failure)
     }
 
     /// Adds seeds, which the node keeps calling until they are members. Call this before the node

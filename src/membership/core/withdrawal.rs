@@ -22,8 +22,8 @@ impl Membership {
     }
 
     /// Ends a withdrawal. The node returns with a new generation, because it has missed what the other
-    /// members did in the meantime.
-    pub(crate) fn reinstate(&mut self, now: Now) {
+    /// members did in the meantime. Returns false if the node has left instead.
+    pub(crate) fn reinstate(&mut self, now: Now) -> bool {
         self.advance_to(now);
         if self.has_withdrawn() {
             let own = self.own_record();
@@ -35,6 +35,7 @@ impl Membership {
                 ..own
             });
         }
+        self.leaving_since.is_none()
     }
 
     /// Records that the process of this `generation` has withdrawn because of `fault`. Its DOWN record must

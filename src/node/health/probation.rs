@@ -168,7 +168,9 @@ impl Node {
             return;
         };
         // The new generation comes first. What the node holds under the old one is stale.
-        self.decide(|membership, now| membership.reinstate(now));
+        if !self.decide(|membership, now| membership.reinstate(now)) {
+            return;
+        }
         self.enter_service();
         *health.own.lock() = OwnHealth {
             state: State::Healthy,

@@ -8,8 +8,8 @@ use log::debug;
 use super::diagnosis::{Diagnosis, Sample, Summary, diagnose};
 use super::panel::Tally;
 use super::timing::{
-    EXAMINATIONS, MAX_REVIEW_PAUSE, PROBE_TIMEOUT, REVIEW_PAUSE_PER_MEMBER, SCREENING_PAUSE,
-    VOTE_TIME,
+    EXAMINATIONS, MAX_REVIEW_PAUSE, PERSISTENCE, PROBE_TIMEOUT, REVIEW_PAUSE_PER_MEMBER,
+    SCREENING_PAUSE, VOTE_TIME,
 };
 use crate::base::location::Location;
 use crate::locator::TLocatorSyncClient;
@@ -112,14 +112,15 @@ impl Node {
 
     /// Runs one review from start to finish.
     fn review(&self, member: &Location) {
-        let is_own = member == self.location();
+        let (is_own, began) = (member == self.location(), Instant::now());
         if !is_own && !self.find_fault_alone(member) {
             return;
         }
-        let (mut tally, mut polled_at) = (Tally::default(), Instant::now());
+        let (mut tally, mut polled_at) = (Tally::default(), began);
         // The accuser of another member has already made one examination by itself.
         for examination in usize::from(!is_own)..2 * EXAMINATIONS {
-            if examination >= EXAMINATIONS && !tally.lacks_votes() {
+            let has_persisted = examination >= EXAMINATIONS || polled_at - began >= PERSISTENCE;
+            if has_persisted && !tally.lacks_votes() {
                 break;
             }
             if !self.may_go_on(member) {

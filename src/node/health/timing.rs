@@ -1,7 +1,7 @@
 //! The timings of the health checks, which depend on each other.
 //!
-//! A verdict takes a screening, [`EXAMINATIONS`] examinations and another screening, which is about ten seconds. That
-//! leaves a margin to the 15 seconds within which the guide promises that the other nodes recover.
+//! A verdict takes a screening, up to [`EXAMINATIONS`] examinations and another screening, which is under ten seconds.
+//! The guide promises that the other nodes recover within 15 seconds, and a slow member needs the rest to act on it.
 
 use std::time::Duration;
 
@@ -25,6 +25,11 @@ const _: () = assert!(
 
 /// A fault must persist through this many examinations in a row, so that a brief stall removes nobody.
 pub(super) const EXAMINATIONS: usize = 3;
+
+/// The time from the first of these examinations to the last, if all probes end at once. Probes that time out make a
+/// review longer, so fewer examinations then show that the fault persists.
+pub(super) const PERSISTENCE: Duration =
+    PROBE_SPACING.saturating_mul((PROBES - 1) * (EXAMINATIONS as u32 - 1));
 
 /// The pause between the two probes of a screening. The first probe makes the member sync its disk, and the second
 /// probe shows how that is going.

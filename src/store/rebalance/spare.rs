@@ -15,12 +15,12 @@ impl Routing {
         is_running: impl Fn(&Location) -> bool,
     ) -> bool {
         // With a single replica, a member that has just returned may hold keys that no placement shows.
-        let Some(replicas @ 2..) = self.replicas() else {
+        if self.replicas() == Some(1) {
             return false;
-        };
+        }
         // Only the placement that routes reads is sure to have the keys. New replicas may still be copying. A node
-        // without such a placement knows only that nobody reads from it.
-        let Some(read) = self.read_placement() else {
+        // that is still joining has no such placement, and knows only that nobody reads from it.
+        let (Some(read), Some(replicas)) = (self.read_placement(), self.replicas()) else {
             return *member == self.me().location;
         };
         let remains = |node: &ProcessId| {

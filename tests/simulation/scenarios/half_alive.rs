@@ -113,6 +113,7 @@ fn the_others_go_on_when_a_node_loses_its_address() {
 
 #[test]
 fn the_others_go_on_when_a_node_has_a_slow_disk() {
+    long_test!();
     assert_survives(SLOW_DISK, "--data", &["its disk syncs take"]);
 }
 
@@ -131,6 +132,7 @@ fn a_faulty_node_that_no_verdict_reaches_learns_it_by_its_own_gossip() {
 
 #[test]
 fn the_others_go_on_when_a_node_is_starved() {
+    long_test!();
     assert_survives(STARVED, "", &["its replies take", "it does not reply"]);
 }
 
@@ -232,6 +234,7 @@ fn assert_joiner_is_refused(joiner: Host, advertised: Host, block: impl FnOnce()
 
 #[test]
 fn a_joiner_behind_a_firewall_exits_and_names_the_port_to_open() {
+    long_test!();
     assert_joiner_is_refused(9, 9, || {
         kernel::set_interface(9, Some(ClosedPort(Firewall::Drops)))
     });
@@ -241,6 +244,46 @@ fn a_joiner_behind_a_firewall_exits_and_names_the_port_to_open() {
 fn a_joiner_that_advertises_a_wrong_address_exits_and_names_it() {
     long_test!();
     assert_joiner_is_refused(9, 10, || kernel::set_online(10, any(&[true, false])));
+}
+
+#[test]
+fn a_joiner_that_reaches_no_advertised_address_exits_and_names_one() {
+    in_both_modes(|mode, _| {
+        let mut cluster = Cluster::new(mode);
+        cluster.start_with(1, &format!("--bootstrap --advertise {}", address_of(10)));
+        cluster.settle();
+        cluster.spoil(&[2], &[10], Link::Prohibits);
+        cluster.start(2);
+        assert_eq!(cluster.wait_for_end(2), 3);
+        assert!(has_logged(
+            2,
+            &format!("cannot connect to {}", location(10))
+        ));
+        assert!(!has_logged(1, "added"));
+    });
+}
+
+#[test]
+fn the_others_go_on_when_a_joiner_can_call_nobody_after_its_first_gossip() {
+    long_test!();
+    in_both_modes(|mode, nodes| {
+        let mut trial = Trial::start(nodes, mode);
+        (trial.bad, trial.healthy) = (9, trial.cluster.running());
+        trial.assert_recovery_from(|cluster, joiner| {
+            let members = cluster.running();
+            // The joiner must not learn the settings of the store.
+            let no_status = Link::DelaysCalls("rebalance_status", ms(1_000_000));
+            cluster.spoil(&[joiner], &members, no_status);
+            cluster.start(joiner);
+            assert!(eventually(ms(5_000), || has_logged(
+                joiner,
+                "Starting the server"
+            )));
+            Defect::Network(NoOutgoing(Firewall::Drops)).inflict(cluster, joiner);
+        });
+        assert_eq!(hosts_that_logged(WITHDRAWAL), [trial.bad]);
+        trial.finish();
+    });
 }
 
 #[test]
@@ -426,7 +469,7 @@ fn a_node_that_has_hung_once_returns_without_a_probation() {
     simulate_seeds(8, |seed| {
         let cluster = Cluster::of(5, "");
         cluster.stop(5);
-        sleep(ms(4_500 + 500 * seed));
+        sleep(ms(4_500 + 500 * (seed % 8)));
         cluster.resume(5);
         sleep(RECOVERY_TIME);
         assert_nobody_was_removed();
@@ -486,6 +529,7 @@ fn assert_all_keys_are_readable(trial: &Trial) {
 
 #[test]
 fn the_only_replica_of_a_key_stays_in_service() {
+    long_test!();
     in_both_modes(|mode, nodes| {
         assert_slow_node_stays(Trial::start(nodes, &format!("{mode} --data --replicas 1")));
     });

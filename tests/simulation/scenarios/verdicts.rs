@@ -5,10 +5,10 @@ use thrifty_p2p::locator::TLocatorSyncClient;
 use crate::cluster::{Cluster, call, client, location};
 use crate::defect::Defect;
 use crate::judge::Judge;
-use crate::kernel::NetworkFault::{ClosedPort, NoOutgoing};
-use crate::kernel::{self, Firewall, Host, Link, eventually, ms, now, sleep, up_to};
+use crate::kernel::NetworkFault::{ClosedPort, NoOutgoing, PacketSize};
+use crate::kernel::{self, Firewall, Host, Link, any, eventually, ms, now, sleep, up_to};
 use crate::run::{simulate, simulate_seeds};
-use crate::scene::Scene;
+use crate::scene::{Scene, next_call};
 use crate::story::{has_logged, hosts_that_logged};
 use crate::trial::{MODES, RETURN, WITHDRAWAL, assert_nobody_was_removed, ring_at};
 
@@ -58,6 +58,7 @@ fn a_node_that_started_before_its_peers_does_not_flap_after_one_partition() {
 
 #[test]
 fn the_ends_of_a_cut_link_stay_in_contact_with_their_helpers() {
+    long_test!();
     simulate_seeds(4, |seed| {
         let cluster = Cluster::of(5, MODES[seed as usize % 2]);
         // At this distance, an indirect probe is often under way when a helper's own probe is due.
@@ -71,6 +72,7 @@ fn the_ends_of_a_cut_link_stay_in_contact_with_their_helpers() {
 
 #[test]
 fn a_node_behind_a_rejecting_firewall_serves_no_stale_read() {
+    long_test!();
     simulate_seeds(6, |seed| {
         let (scene, [bad, writer, _]) = Scene::of::<3>(MODES[seed as usize % 2]);
         sleep(ms(3_000) + up_to(500));
@@ -107,6 +109,19 @@ fn a_node_that_its_cluster_needs_ignores_a_verdict_that_says_otherwise() {
 }
 
 #[test]
+fn a_verdict_is_not_late_because_the_probes_time_out() {
+    simulate_seeds(2, |seed| {
+        let (scene, [primary, bad, _]) = Scene::of(MODES[seed as usize % 2]);
+        sleep(ms(3_000));
+        Defect::Network(PacketSize(1_400)).inflict(&scene, bad);
+        scene.begin(&[primary], |_, client, key| {
+            client.put(key.as_bytes(), &[0; 5_000])
+        });
+        assert!(eventually(ms(9_000), || has_logged(bad, WITHDRAWAL)));
+    });
+}
+
+#[test]
 fn a_probation_ends_if_nobody_examines_the_node() {
     simulate(2, || {
         let (scene, [accused, ..]) = Scene::of::<3>("");
@@ -117,6 +132,29 @@ fn a_probation_ends_if_nobody_examines_the_node() {
         send_verdict(accused);
         assert!(eventually(ms(1_000), || has_logged(accused, WITHDRAWAL)));
         assert!(eventually(ms(45_000), || has_logged(accused, RETURN)));
+        scene.finish();
+    });
+}
+
+#[test]
+fn a_node_that_is_stopped_as_its_probation_ends_exits_with_success() {
+    simulate_seeds(12, |seed| {
+        let (scene, [accused, ..]) = Scene::of::<3>(MODES[seed as usize % 2]);
+        send_verdict(accused);
+        if seed / 2 % 2 == 0 {
+            // The second examination ends the probation, and takes 1.6 seconds.
+            sleep(ms(3_000));
+            next_call("health_examine");
+            sleep(ms(1_500));
+        } else {
+            let deadline = now() + ms(20_000);
+            while !has_logged(accused, RETURN) {
+                assert!(now() < deadline, "the node does not return");
+                sleep(ms(2));
+            }
+            sleep(up_to(any(&[1, 30, 500])));
+        }
+        scene.leave(accused);
         scene.finish();
     });
 }
@@ -142,7 +180,7 @@ fn nobody_goes_out_of_service_when_a_partition_heals() {
         let (scene, [one, two, three, _, _]) = Scene::of(MODES[seed as usize % 2]);
         scene.split(&[one, two], Link::Drops);
         scene.begin(&[three], Judge::put);
-        sleep(ms(8_000 + 250 * seed));
+        sleep(ms(8_000 + 250 * (seed % 24)));
         scene.heal();
         sleep(ms(5_000));
         assert_nobody_was_removed();
