@@ -45,6 +45,8 @@ struct Handoff<'a> {
     storage: &'a Storage,
     legacy: &'a LegacyNodes,
     source: &'a PageSource,
+    /// The number of keys that `source` had sent in earlier rebalances.
+    sent_before: u64,
     /// The number of keys that this node held when it left.
     keys: usize,
     /// The placement that held the keys when this node left.
@@ -71,13 +73,14 @@ pub(crate) fn leave_and_hand_off(
 ) {
     // Leaving waits for silent members, and the placement list may have dropped them by the time it returns.
     let placed = view.routing().placements().to_vec();
+    // The members start to copy while this node is still announcing its leave.
+    let sent_before = source.sent.load(Relaxed);
     view.node.leave();
     if view.node.is_out_of_service() {
         return info!(
             "skipping the handoff, because the cluster has already continued without this node"
         );
     }
-    source.sent.store(0, Relaxed);
     let routing = view.routing().clone();
     members.update_rebalance();
     let handoff = Handoff {
@@ -85,6 +88,7 @@ pub(crate) fn leave_and_hand_off(
         storage,
         legacy,
         source,
+        sent_before,
         keys: storage.table.keys(),
         successors: view.rebalance().current().clone(),
         holders: routing.placements()[0].clone(),
@@ -119,7 +123,7 @@ impl Handoff<'_> {
             if self.is_last_node() {
                 return self.finish_as_last_node();
             }
-            let now_sent = self.source.sent.load(Relaxed);
+            let now_sent = self.source.sent.load(Relaxed) - self.sent_before;
             if now_sent > sent {
                 (sent, sent_at) = (now_sent, Instant::now());
             }
@@ -150,10 +154,9 @@ impl Handoff<'_> {
         if self.keys > 0 && self.view.rebalance().was_left_out() {
             return self.give_up("the other members have continued without this node");
         }
-        match self.source.sent.load(Relaxed) {
-            0 => info!("handoff complete: the other members already have all keys"),
-            sent => info!("handoff complete: {}", counted(sent, "key")),
-        }
+        // The number of keys sent would say little, because the members also copy from the other replicas.
+        let keys = counted(self.keys, "key");
+        info!("handoff complete: the other members now hold this node's {keys}");
     }
 
     /// Abandons an incomplete handoff. The store fails with an error if this node may have the only copy of a

@@ -17,6 +17,7 @@ use crate::base::parallel::parallel_map;
 use crate::base::plural::counted;
 use crate::base::retry::jittered;
 use crate::diststore::{self as wire, TStoreSyncClient};
+use crate::membership::Member;
 use crate::protocol::features::Feature;
 use crate::protocol::placement::ProcessId;
 use crate::protocol::wire::{invalid, refused};
@@ -42,6 +43,9 @@ const PARALLEL: usize = 8;
 /// How long an incoming call waits for the rebalance to learn the latest members, which may include the
 /// caller.
 pub(crate) const MEMBERS_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Ends the advice to a node whose settings differ from its cluster's. Leaving the option out may not help.
+const OVERRIDES: &str = "which also overrides the setting that a data directory remembers";
 
 /// The current placement id, the phase, and whether the node is serving. The node sends its status to all
 /// peers whenever one of these changes.
@@ -129,6 +133,12 @@ impl StatusExchange {
                 "this node is still applying a membership change; try again shortly",
             ));
         }
+        if self.is_only_sign_of_settings(&status)
+            && let Err(e) =
+                self.check_network(&sender.location, status.replicas, status.stops_on_split)
+        {
+            self.view.fail(e);
+        }
         let is_down = self.view.node.is_down(&sender.location);
         let mut rebalance = self.view.rebalance();
         rebalance.on_status(None, status, None);
@@ -146,6 +156,16 @@ impl StatusExchange {
             self.encode(&reply),
             history.as_ref().map(Into::into),
         ))
+    }
+
+    /// Returns true if this node must check its settings against an unsolicited `status`. A node that waits to be voted
+    /// in asks nobody for a status, and would wait forever in a cluster that has changed to `--on-split continue`.
+    fn is_only_sign_of_settings(&self, status: &RebalanceStatus) -> bool {
+        let is_sender = |member: &Member| ProcessId::from(member) == status.sender;
+        status.admitted
+            && self.view.routing().is_agreed()
+            && self.view.rebalance().wants_history()
+            && self.view.node.snapshot().live.iter().any(is_sender)
     }
 
     /// Sends this node's status to `peer` and processes the status in its reply.
@@ -225,7 +245,7 @@ impl StatusExchange {
             );
             self.members.update_rebalance();
         }
-        // A joining node checks its settings against replies only, because an unsolicited status may come
+        // A joining node checks its settings against replies, because an unsolicited status may come
         // from a different cluster. It also learns `--on-split stop` from peers that are not admitted yet.
         let shows_cluster_settings = status.admitted
             || (routing.required_stop_on_split().is_none() && status.stops_on_split == Some(true));
@@ -260,7 +280,7 @@ impl StatusExchange {
         {
             return Err(Error::Usage(format!(
                 "cannot join {peer}: its cluster keeps {} of each key, but this node requires {ours}. \
-                 Start this node with --replicas {theirs}, or without that option",
+                 Start this node with --replicas {theirs}, {OVERRIDES}",
                 counted(theirs, "replica")
             )));
         }
@@ -269,8 +289,8 @@ impl StatusExchange {
         {
             let mode = if theirs { "stop" } else { "continue" };
             return Err(Error::Usage(format!(
-                "cannot join {peer}: its cluster uses --on-split {mode}. Start this node with the same \
-                 setting, or without that option"
+                "cannot join {peer}: its cluster uses --on-split {mode}. Start this node with \
+                 --on-split {mode}, {OVERRIDES}"
             )));
         }
         if required_stop.is_none() && stops_on_split == Some(true) {

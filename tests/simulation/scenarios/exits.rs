@@ -1,10 +1,11 @@
 //! Tests how a node exits and what it reports: after one or two signals, as the last member, and when it cannot join.
 
-use crate::cluster::{Cluster, location};
+use crate::cluster::{Cluster, client, location, stats};
 use crate::kernel::{Health, Host, Link, any, ms, sleep, up_to};
 use crate::run::{simulate, simulate_seeds};
 use crate::scene::{NO_PULLS, Scene};
 use crate::story::has_logged;
+use crate::trial::MODES;
 
 fn assert_ends(cluster: &Cluster, host: Host, status: i32, words: &str) {
     assert_eq!(cluster.wait_for_end(host), status);
@@ -181,6 +182,7 @@ fn waiting_nodes_start_no_cluster_next_to_a_peer_that_they_cannot_use() {
 
 #[test]
 fn all_owners_of_a_key_leave_at_once_and_wait_for_a_slow_handoff() {
+    long_test!();
     simulate_seeds(2, |seed| {
         let choice = ["continue", "stop"][seed as usize % 2];
         let (scene, hosts) = Scene::of::<4>(&format!("--replicas 2 --on-split {choice}"));
@@ -218,6 +220,57 @@ fn a_node_that_requires_other_settings_than_its_network_does_not_join() {
         }
         assert!(!has_logged(1, "added") && !has_logged(2, "Joining the network"));
         cluster.settle();
+    });
+}
+
+#[test]
+fn a_node_whose_directory_remembers_other_settings_is_told_the_option_with_which_it_joins() {
+    simulate_seeds(4, |seed| {
+        let (old, new) = [
+            ("--replicas 3", "--replicas 2"),
+            ("--on-split continue", "--on-split stop"),
+            ("--replicas 2", "--replicas 3"),
+            ("--on-split stop", "--on-split continue"),
+        ][seed as usize % 4];
+        let (mut scene, _) = Scene::of::<3>(&format!("--data {old}"));
+        scene.leave(3);
+        scene.settle();
+        (1..=2).for_each(|host| scene.kill(host));
+        scene.set_options(&format!("--data {new}"));
+        (1..=2).for_each(|host| scene.start(host));
+        scene.settle();
+
+        scene.set_options("--data");
+        scene.start(3);
+        assert_ends(
+            &scene,
+            3,
+            2,
+            &format!("Start this node with {new}, which also overrides"),
+        );
+        scene.start_with(3, new);
+        scene.settle_among(&[1, 2, 3]);
+        scene.finish();
+    });
+}
+
+#[test]
+fn a_leaving_node_reports_as_many_keys_as_the_others_have_gained() {
+    simulate_seeds(2, |seed| {
+        let cluster = Cluster::of(4, MODES[seed as usize % 2]);
+        (0..26).for_each(|key| client(1).put(&[key], b"").unwrap());
+        let held_by_others = || {
+            (1..=3)
+                .map(|host| stats(host).unwrap().keys.unwrap())
+                .sum::<i64>()
+        };
+        let before = held_by_others();
+        cluster.leave(4);
+        let gained = held_by_others() - before;
+        assert!(has_logged(
+            4,
+            &format!("the other members now hold this node's {gained} keys")
+        ));
     });
 }
 
