@@ -31,8 +31,8 @@ use crate::sys::Instant;
 /// How long an operation of the store keeps trying.
 pub(crate) const OPERATION_TIMEOUT: Duration = crate::protocol::types::CALL_TIMEOUT;
 
-/// The most writes that are started together.
-const MAX_WRITES: usize = 4096;
+/// The most writes that are started together. They share a deadline, so even a busy cluster must finish them in time.
+const MAX_WRITES: usize = 1024;
 
 /// One write, deletion or update.
 pub(crate) struct ClientWrite {
@@ -278,12 +278,15 @@ impl Store {
                 .check_sizes(write.key.len(), write.value_len())
                 .is_ok()
         };
-        writes.iter().all(fits) && self.guard.admits_call_at_once()
+        writes.len() <= MAX_WRITES && writes.iter().all(fits) && self.guard.admits_call_at_once()
     }
 
     /// Makes writes of distinct keys, and returns their results in order. Each write succeeds or fails alone.
+    ///
+    /// Many writes may take longer than [`OPERATION_TIMEOUT`] in total. Once one has timed out, no more are started.
     pub(crate) fn write_all(&self, writes: Vec<ClientWrite>) -> Vec<Written> {
-        let mut results = Vec::with_capacity(writes.len());
+        let total = writes.len();
+        let mut results = Vec::with_capacity(total);
         let mut rest = writes.into_iter();
         while !rest.as_slice().is_empty() {
             let lengths = rest
@@ -305,12 +308,22 @@ impl Store {
             let accepted = requests.len();
             let written = self.writer.write_requests(requests);
             let written = written.unwrap_or_else(|refusal| vec![Err(refusal); accepted]);
+            let has_timed_out = written.iter().any(|result| {
+                result
+                    .as_ref()
+                    .is_err_and(StoreError::may_have_taken_effect)
+            });
             let mut written = written.into_iter();
             for check in checks {
                 match check {
                     Ok(()) => results.extend(written.next()),
                     Err(refusal) => results.push(Err(refusal)),
                 }
+            }
+            if has_timed_out {
+                let reason = "the write was not started, because an earlier write has timed out";
+                results.resize(total, Err(RefusalKind::Unavailable.because(reason)));
+                break;
             }
         }
         results

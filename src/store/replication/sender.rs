@@ -67,9 +67,12 @@ pub(super) fn send_writes(
     let items = outgoing
         .iter()
         .enumerate()
-        .map(|(index, (replica, writes, write))| {
-            let overhead = OVERHEAD + write.sums.len() * SUM_SIZE;
-            let size = writes.key().bytes.len() + write.entry.value_len() + overhead;
+        .map(|(index, item @ (replica, writes, _))| {
+            let mut size = size_in_message(item);
+            // Only these rounds call stragglers.
+            if audience == Audience::Nobody {
+                size <<= stragglers.halvings(replica);
+            }
             // A message names a single coordinator. After this node has rejoined as a new process, writes
             // of the old process must not be sent under the new process id, so they get separate messages.
             let coordinator = Arc::as_ptr(writes.ticket().sequence());
@@ -133,10 +136,18 @@ pub(super) fn send_writes(
             if results[message.indexes[0]] == ReplicaResult::Unknown {
                 let (replica, _) = message.target;
                 stragglers.on_silence(replica, routing);
+                // The replica's other messages would time out too, unless this one was a single, huge value.
+                if size_in_message(&outgoing[message.indexes[0]]) <= MAX_BATCH {
+                    waiting.retain(|later| later.target.0 != replica);
+                }
             }
         }
     }
     results
+}
+
+fn size_in_message((_, writes, write): &Outgoing<'_>) -> usize {
+    writes.key().bytes.len() + write.entry.value_len() + OVERHEAD + write.sums.len() * SUM_SIZE
 }
 
 /// Sends one `replicate` message with the elements of `outgoing` at `indexes`, without waiting for the reply.

@@ -4,8 +4,11 @@
 //! requests that do not even need the replica. A batch with such *bystanders* therefore gives up on a call that takes
 //! much longer than usual, and later batches do not call that replica at all. To the protocol, both look like lost
 //! messages: the writes stall, and the background thread sends them until the replica answers or is gone.
+//!
+//! A busy replica, or one behind a slow link, may need longer for a full message than a call may take. Resending the
+//! same message would never succeed, so each unanswered call halves the messages for that replica.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
@@ -23,6 +26,9 @@ const GRACE_FACTOR: u32 = 4;
 /// With each answer, the usual time falls by at most one part in this many.
 const DECAY: u64 = 8;
 
+/// How often the messages for a straggler are halved at most.
+const MAX_HALVINGS: u32 = 4;
+
 /// Says who is waiting for a round of replication.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Audience {
@@ -37,14 +43,20 @@ pub(super) enum Audience {
 /// Rounds read this without taking a lock.
 #[derive(Default)]
 pub(super) struct Stragglers {
-    listed: ArcSwap<BTreeSet<ProcessId>>,
+    /// The stragglers, each with its [halvings](Stragglers::halvings).
+    listed: ArcSwap<BTreeMap<ProcessId, u32>>,
     /// How long the slowest of the recent answers took.
     usual_micros: AtomicU64,
 }
 
 impl Stragglers {
     pub fn contains(&self, replica: &ProcessId) -> bool {
-        self.listed.load().contains(replica)
+        self.listed.load().contains_key(replica)
+    }
+
+    /// Returns how often the size of the messages for `replica` must be halved.
+    pub fn halvings(&self, replica: &ProcessId) -> u32 {
+        self.listed.load().get(replica).copied().unwrap_or(0)
     }
 
     /// Returns how long bystanders wait for a call. There is no such limit while the background thread is waiting for
@@ -53,7 +65,7 @@ impl Stragglers {
         let is_background_free = self
             .listed
             .load()
-            .iter()
+            .keys()
             .all(|replica| routing.is_gone(replica));
         let usual = Duration::from_micros(self.usual_micros.load(Relaxed));
         is_background_free.then(|| MIN_GRACE.max(usual * GRACE_FACTOR))
@@ -66,8 +78,9 @@ impl Stragglers {
         self.usual_micros.store(usual, Relaxed);
         if self.contains(replica) {
             self.listed.rcu(|listed| {
-                let others = listed.iter().filter(|other| *other != replica);
-                BTreeSet::from_iter(others.cloned())
+                let mut listed = BTreeMap::clone(listed);
+                listed.remove(replica);
+                listed
             });
         }
     }
@@ -75,8 +88,11 @@ impl Stragglers {
     /// Records that a call to `replica` has ended without an answer, and forgets the stragglers that are gone.
     pub fn on_silence(&self, replica: &ProcessId, routing: &Routing) {
         self.listed.rcu(|listed| {
-            let present = listed.iter().filter(|other| !routing.is_gone(other));
-            BTreeSet::from_iter(present.chain([replica]).cloned())
+            let mut listed = BTreeMap::clone(listed);
+            listed.retain(|other, _| !routing.is_gone(other));
+            let halvings = listed.entry(replica.clone()).or_default();
+            *halvings = MAX_HALVINGS.min(*halvings + 1);
+            listed
         });
     }
 }

@@ -8,10 +8,14 @@ use thrifty_p2p::client::RingClient;
 use thrifty_p2p::protocol::placement::Key;
 use thrifty_p2p::sys::simulated::net::TcpStream;
 
+use super::redis::connect;
+use super::redis::resp::Resp;
+use super::redis_crowds::cluster_of;
 use crate::cluster::{Cluster, client, location};
 use crate::kernel::NetworkFault::Bandwidth;
 use crate::kernel::{self, address_of, ms, now, sleep};
-use crate::run::simulate;
+use crate::run::{simulate, simulate_seeds};
+use crate::scene::{NO_REPLICATION, owners};
 
 const MEGABYTE: usize = 1_000_000;
 
@@ -66,6 +70,50 @@ fn a_large_write_is_not_cut_off_while_it_makes_progress() {
         let start = now();
         ring.put(b"large", &vec![0; MEGABYTE]).unwrap();
         assert!(now() - start < ms(11_000), "the value was sent twice");
+    });
+}
+
+/// Returns the reply to an `MSET` of keys that have the same replicas, which is sent to their primary of two nodes.
+fn set_many(keys: usize, value: &str) -> String {
+    let key = |number: usize| format!("{number:032x}");
+    let pairs = String::from_iter((0..keys).map(|number| format!(" {} {value}", key(number))));
+    let [primary, _] = owners(&key(0));
+    let stream = connect(primary);
+    stream.set_read_timeout(Some(ms(60_000))).unwrap();
+    Resp::new(&stream).call(&format!("MSET{pairs}"))
+}
+
+#[test]
+fn writes_reach_a_replica_that_needs_longer_for_a_full_message_than_a_call_may_take() {
+    simulate_seeds(2, |seed| {
+        cluster_of(2, seed, "");
+        kernel::set_interface(2, Some(Bandwidth(200_000)));
+        assert_eq!(set_many(50, &"v".repeat(5_000)), "+OK");
+    });
+}
+
+#[test]
+fn a_command_with_many_keys_may_take_longer_than_a_write_lives() {
+    long_test!();
+    simulate_seeds(2, |seed| {
+        cluster_of(2, seed, "");
+        kernel::set_interface(2, Some(Bandwidth(250_000)));
+        let start = now();
+        assert_eq!(set_many(4_000, &"v".repeat(500)), "+OK");
+        assert!(now() - start > ms(10_000));
+    });
+}
+
+#[test]
+fn a_command_with_many_keys_ends_at_its_first_timeout() {
+    long_test!();
+    simulate_seeds(2, |seed| {
+        cluster_of(2, seed, "").split(&[1], NO_REPLICATION);
+        let (start, reply) = (now(), set_many(3_000, "v"));
+        assert!(
+            reply.starts_with('-') && now() - start < ms(15_000),
+            "{reply}"
+        );
     });
 }
 
