@@ -74,7 +74,7 @@ impl RowWrite {
             row.extend(id.number.to_be_bytes());
         }
         row.extend(expires_at.map(i64::to_be_bytes).into_iter().flatten());
-        row.extend(entry.value.iter().flat_map(|value| value.iter()));
+        row.extend_from_slice(entry.value.as_deref().unwrap_or_default());
         RowWrite {
             row: Some(row),
             version: entry.version,
