@@ -83,13 +83,18 @@ fn run_page(file: &str, least: usize, typed: impl Fn(&str) -> Option<String>) {
 
 #[test]
 fn the_quick_start_prints_what_the_readme_shows_also_when_it_is_pasted() {
-    let client = Command::new("redis-cli").arg("--version").output();
-    if client.is_err() || !(6380..6383).all(is_free) {
-        skip("redis-cli is not installed, or ports 6380 to 6382 are not all free");
-        return;
+    if !(6380..6384).all(is_free) {
+        return skip("ports 6380 to 6383 are not all free");
     }
+    let has_redis_cli = Command::new("redis-cli").arg("--version").output().is_ok();
     assert!(read("README.md").contains(&format!("\n$ {STOP} ")));
-    run_page("README.md", 8, typed_with_checked_stop);
+    run_page("README.md", 14, |command| {
+        if command.starts_with("redis-cli") && !has_redis_cli {
+            skip("redis-cli is not installed");
+            return None;
+        }
+        typed_with_checked_stop(command)
+    });
 }
 
 #[test]
