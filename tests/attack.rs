@@ -125,6 +125,7 @@ fn sum(stores: &Stores, counter: impl Fn(&ServerStats) -> Option<i64>) -> i64 {
 
 #[test]
 fn an_attack_of_every_kind_shuts_no_client_out() {
+    long_test!();
     isolated_test!();
     let plan = Plan::chosen();
     let options: Vec<&str> = plan.options.iter().map(String::as_str).collect();

@@ -1,5 +1,9 @@
 //! Tests that each client gets only the access that its certificate and the file of users give it.
 
+#[macro_use]
+#[path = "../common/long.rs"]
+mod long;
+
 #[path = "../common/mod.rs"]
 mod common;
 

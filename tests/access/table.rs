@@ -224,6 +224,7 @@ fn check_thrift(site: &Site, node: &NodeProcess, caller: &str, may: impl Fn(&str
 
 #[test]
 fn every_request_is_allowed_for_exactly_the_callers_in_its_row() {
+    long_test!();
     let secret = password("secret");
     let site = Site::new(&USERS.map(|line| format!("{line} {secret}\n")).concat());
     let mut node = site.start();

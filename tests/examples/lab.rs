@@ -99,6 +99,7 @@ fn lab() -> Lab {
 
 #[test]
 fn a_crash_of_a_node_breaks_a_store_with_one_replica_and_not_one_with_two() {
+    long_test!();
     run_page(&lab(), include_str!("../../examples/lab/1-replicas.md"));
 }
 

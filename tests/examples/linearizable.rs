@@ -127,6 +127,7 @@ fn parts(history: &[Operation]) -> Vec<Vec<Operation>> {
 
 #[test]
 fn a_history_checked_in_parts_is_accepted_exactly_if_the_whole_one_is() {
+    long_test!();
     let mut random = Rng::new(2);
     let mut cut = 0;
     for _ in 0..30_000 {
@@ -144,6 +145,7 @@ fn a_history_checked_in_parts_is_accepted_exactly_if_the_whole_one_is() {
 
 #[test]
 fn a_counterexample_has_no_order_and_none_of_its_reads_is_superfluous() {
+    long_test!();
     let mut random = Rng::new(3);
     let mut found = 0;
     for _ in 0..20_000 {
@@ -298,6 +300,7 @@ fn assert_rejected(history: &[Operation], what: &str) {
 
 #[test]
 fn a_stale_read_is_rejected_in_any_history() {
+    long_test!();
     for seed in 0..500 {
         let mut register = Register::run(seed, 1 + seed as usize % 8, 200, 20);
         let read = register.choose(|operation| {

@@ -324,6 +324,7 @@ impl Drop for SilentNameServer {
 
 #[test]
 fn a_slow_name_lookup_delays_the_node_that_joins_and_no_gossip() {
+    long_test!();
     let host = match SilentNameServer::new() {
         Ok(host) => host,
         Err(why) => return skip(format!("no network namespace: {why}")),

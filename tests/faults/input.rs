@@ -421,6 +421,7 @@ fn a_node_at_a_used_port_reports_that_it_is_in_use_and_exits_with_2() {
 
 #[test]
 fn a_node_whose_peer_cannot_be_called_exits_with_3() {
+    long_test!();
     let unused = format!("127.0.0.1:{}", free_port());
     for (peer, expected) in [
         (unused, "nothing listens at"),

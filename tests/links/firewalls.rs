@@ -107,6 +107,7 @@ fn no_key_behind_a_firewall_that_rejects_is_called_missing() {
 #[test]
 fn with_stop_a_process_that_was_killed_on_another_host_counts_until_it_returns_or_is_declared_gone()
 {
+    long_test!();
     let Some(hosts) = Hosts::create_or_skip(4) else {
         return;
     };

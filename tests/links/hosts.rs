@@ -197,6 +197,7 @@ fn a_lossy_link_drops_its_share_and_a_connection_survives_it() {
 
 #[test]
 fn a_large_transfer_arrives_whole() {
+    long_test!();
     let Some(hosts) = Hosts::create_or_skip(2) else {
         return;
     };

@@ -219,6 +219,7 @@ fn a_cold_node_sends_at_most_500_bytes_a_second() {
 
 #[test]
 fn members_that_pause_for_three_seconds_are_suspected_and_not_removed() {
+    long_test!();
     let mut simulator = network(100, 1);
     simulator.forbid_removals();
     for id in 0..10 {

@@ -82,6 +82,7 @@ fn a_node_joins_only_the_network_whose_name_it_is_given() {
 
 #[test]
 fn a_node_that_has_not_joined_says_so_and_is_not_joined() {
+    long_test!();
     // A peer that accepts connections and never replies.
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let peer = silent.local_addr().unwrap().to_string();

@@ -148,6 +148,7 @@ fn the_peer_is_taken_from_the_environment_and_a_port_may_be_left_out() {
 
 #[test]
 fn a_command_goes_on_with_another_node_when_its_own_dies() {
+    long_test!();
     let mut first = NodeProcess::start_bootstrap("storeserver");
     let others = [(); 2].map(|()| NodeProcess::start("storeserver", &["-h", first.at()]));
     let wait = ["--wait", "--timeout", "20"];

@@ -15,7 +15,7 @@ fn a_cache_takes_ten_times_its_limit(mode: &str) {
     let first = ["SET session v", "SELECT 1", "SET lock:job v NX EX 3600"];
     assert_eq!(client.pipeline(&first), ["+OK"; 3]);
     let mut written = 0;
-    for size in [300, 100_000] {
+    for size in [crate::long::amount(3_000, 300), 100_000] {
         let (count, value) = (10 * LIMIT / size, "v".repeat(size));
         let writes =
             Vec::from_iter((0..count).map(|number| format!("SET {size}:{number} {value}")));
@@ -62,6 +62,7 @@ fn a_cache_takes_ten_times_its_limit_at_full_speed() {
 
 #[test]
 fn a_cache_takes_ten_times_its_limit_at_full_speed_under_consensus() {
+    long_test!();
     a_cache_takes_ten_times_its_limit("stop");
 }
 

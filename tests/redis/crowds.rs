@@ -36,6 +36,7 @@ fn workers(node: &NodeProcess) -> usize {
 
 #[test]
 fn idle_connections_take_no_threads_and_little_memory() {
+    long_test!();
     let (_, descriptors) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();
     setrlimit(Resource::RLIMIT_NOFILE, descriptors, descriptors).unwrap();
     // The node divides its descriptors between two ports and a reserve.

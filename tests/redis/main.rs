@@ -1,6 +1,5 @@
 //! Tests that the Redis port behaves like Redis and keeps the store's guarantees.
 
-mod cache;
 #[macro_use]
 #[path = "../common/long.rs"]
 mod long;
@@ -8,6 +7,7 @@ mod long;
 #[path = "../common/mod.rs"]
 mod common;
 
+mod cache;
 mod clients;
 mod commands;
 mod crowds;

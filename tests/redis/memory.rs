@@ -146,6 +146,7 @@ fn a_budget_without_room_for_the_longest_value_is_refused() {
 
 #[test]
 fn many_clients_of_both_ports_take_turns_with_large_values_in_a_cluster() {
+    long_test!();
     for mode in ["--on-split=continue", "--on-split=stop"] {
         let first = start(&[&TIGHT[..], &[mode, "--replicas=2"]].concat());
         let [second, third] =
@@ -355,6 +356,7 @@ fn subscribers_that_do_not_read_share_one_budget() {
 
 #[test]
 fn a_call_that_names_many_keys_does_not_copy_all_their_values() {
+    long_test!();
     let node = start(&TIGHT);
     let mut client = patient(&node);
     let keys = Vec::from_iter((0..600).map(|number| format!("k{number}")));

@@ -175,6 +175,7 @@ fn the_last_line_of_a_key_wins() {
 
 #[test]
 fn a_malformed_line_of_a_pipe_is_reported_by_its_number_and_the_lines_before_are_stored() {
+    long_test!();
     let node = NodeProcess::start_bootstrap("storeserver");
     let before: Pairs = numbered(5000);
     let long = [&b"\t"[..], &vec![b'v'; (16 << 20) + 1]].concat();
@@ -282,6 +283,7 @@ fn a_line_that_the_store_refuses_is_reported_by_its_number() {
 
 #[test]
 fn a_dump_into_a_pipe_that_is_closed_early_succeeds() {
+    long_test!();
     let node = NodeProcess::start_bootstrap("storeserver");
     done(run_with_input(
         "storeload",

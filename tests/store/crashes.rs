@@ -18,6 +18,7 @@ use thrifty_p2p::client::StoreClient;
 
 #[test]
 fn nodes_killed_one_by_one_lose_no_acknowledged_write() {
+    long_test!();
     let _machine = machine();
     let mut stores = Stores::start(5, &["--replicas", "3"]);
     let load = start_load(&stores, 4);

@@ -298,6 +298,7 @@ fn a_rolling_restart_fails_no_call_and_copies_nothing_twice() {
 
 #[test]
 fn no_key_counts_as_missing_while_all_its_replicas_on_this_host_have_crashed() {
+    long_test!();
     let mut stores = Durable::start(5);
     let keys: Vec<String> = (0..100).map(|nth| format!("count{nth}")).collect();
     let client = stores.client(0);

@@ -129,6 +129,7 @@ fn wait_for_room(node: &NodeProcess, client: &StoreClient) {
 
 #[test]
 fn deletions_make_room_on_a_disk_that_the_store_has_filled() {
+    long_test!();
     let Some(disk) = SmallDisk::new(140) else {
         return;
     };

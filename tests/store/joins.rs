@@ -10,6 +10,7 @@ use crate::common::stores::Stores;
 
 #[test]
 fn no_call_fails_while_nodes_join_and_leave() {
+    long_test!();
     let _machine = machine();
     let mut stores = Stores::start(5, &["--replicas", "3"]);
     put_large_values(&stores);

@@ -96,7 +96,7 @@ fn a_listing_has_the_keys_with_a_prefix_in_order_and_no_deleted_ones() {
     write(&ring, &mut model, deleted);
     assert!(model.len() > 500);
 
-    for round in 0..40 {
+    for round in 0..crate::long::amount(8, 40) {
         let prefix = random.bytes(round % 4);
         let has_prefix = |(key, _): &(&Vec<u8>, &i64)| key.starts_with(&prefix);
         let expected: Vec<(&Vec<u8>, &i64)> = model.iter().filter(has_prefix).collect();
@@ -239,6 +239,7 @@ fn keys_are_escaped_and_printed_with_sizes_and_versions_or_as_json() {
 
 #[test]
 fn a_listing_into_a_pipe_that_is_closed_early_succeeds() {
+    long_test!();
     let node = NodeProcess::start_bootstrap("storeserver");
     let pairs: String = (0..20_000)
         .map(|number| format!("key{number:05}\tv\n"))

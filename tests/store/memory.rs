@@ -49,6 +49,7 @@ fn assert_peak_is_below(node: &NodeProcess, bound: usize) {
 
 #[test]
 fn a_node_does_not_grow_while_every_other_value_gives_way_to_larger_ones() {
+    long_test!();
     const LIMIT: usize = 64 * MIB;
     let _machine = machine();
     let node = NodeProcess::start_bootstrap("storeserver");
@@ -84,6 +85,7 @@ fn the_buffers_for_the_largest_values_go_back_to_the_system() {
 
 #[test]
 fn a_restart_takes_the_memory_of_one_table_even_if_all_keys_have_been_replaced() {
+    long_test!();
     const LEN: usize = 64 << 10;
     const OLD: Range<usize> = 0..2_000;
     const NEW: Range<usize> = 2_000..4_000;

@@ -83,6 +83,7 @@ fn keys_and_values_beyond_the_maximum_are_rejected_without_a_call() {
 
 #[test]
 fn many_keys_and_large_values_are_divided_into_several_messages() {
+    long_test!();
     let stores = Stores::start(3, &["--replicas", "1"]);
     let client = client_of(&stores, 1);
     let name = |number: usize| format!("key {number}");

@@ -45,6 +45,7 @@ fn a_distant_node_with_few_keys_returns_in_a_few_round_trips() {
 
 #[test]
 fn a_comparison_that_takes_several_pages_misses_no_key() {
+    long_test!();
     simulate(1, || {
         let (mut cluster, keys) = (Cluster::of(2, "--data"), keys(12_000));
         write(&keys[..9_000], Some(b"old"));

@@ -41,6 +41,7 @@ fn has_value(host: Host, key: &[u8]) -> bool {
 
 #[test]
 fn a_cache_takes_ten_times_its_limit_and_keeps_what_is_in_use() {
+    long_test!();
     simulate_seeds(2, |seed| {
         let mut cluster = Cluster::of(4, &format!("--data {CACHE} {}", mode(seed)));
         let store = RingClient::connect(&location(1)).unwrap();
@@ -71,6 +72,7 @@ fn a_cache_takes_ten_times_its_limit_and_keeps_what_is_in_use() {
 
 #[test]
 fn the_hit_rate_is_close_to_exact_lru_with_as_many_keys() {
+    long_test!();
     simulate(1, || {
         Cluster::of(3, CACHE);
         let (client, mut exact) = (client(1), VecDeque::new());

@@ -80,6 +80,7 @@ fn a_dump_and_a_listing_have_each_key_once_while_keys_move() {
 
 #[test]
 fn a_load_goes_on_when_the_store_is_slower_than_a_call_may_be_and_the_last_line_wins() {
+    long_test!();
     simulate(2, || {
         let cluster = Cluster::of(2, "");
         let ring = RingClient::connect(&location(1)).unwrap();

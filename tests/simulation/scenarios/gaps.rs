@@ -241,6 +241,7 @@ fn an_awaited_directory_brings_its_keys_back_after_hours_but_no_deleted_key() {
 
 #[test]
 fn a_key_is_not_missing_while_a_returning_replica_restores_it() {
+    long_test!();
     simulate_seeds(4, |seed| {
         let options = format!("--data {}", MODES[seed as usize % 2]);
         let (mut scene, [one, two, stays, other, last]) =

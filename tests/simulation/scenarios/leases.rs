@@ -75,6 +75,7 @@ fn a_removed_primary_that_returns_rolls_back_no_write_that_the_others_have_commi
 
 #[test]
 fn an_owner_without_a_lease_answers_no_member_that_still_has_one() {
+    long_test!();
     simulate(1, || {
         let (scene, [owner, second, third, fourth, asks]) = Scene::of(STOP);
         for (host, after) in [(owner, 3_000), (asks, 2_100)] {
@@ -129,6 +130,7 @@ fn storm(cluster: &mut Cluster, hosts: &[Host]) {
 
 #[test]
 fn promises_hold_while_decisions_are_interrupted() {
+    long_test!();
     simulate(crate::long::amount(2, 12), || {
         let mut cluster = Cluster::of(any(&[3, 3, 4, 5]), &format!("{STOP} --data"));
         let hosts = cluster.running();

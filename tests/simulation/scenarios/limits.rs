@@ -92,6 +92,7 @@ fn a_value_without_room_at_one_owner_is_refused_and_the_old_value_stays() {
 
 #[test]
 fn a_node_that_forgets_ids_early_takes_new_writes_and_repeats_no_old_one() {
+    long_test!();
     simulate(2, || {
         let mut cluster = Cluster::of(1, "");
         // These ids all belong to one shard, and fill it.

@@ -195,6 +195,7 @@ fn waiters_beyond_the_limit_on_watchers_keep_trying() {
 
 #[test]
 fn more_waiters_than_their_host_may_have_connections_wait_calmly() {
+    long_test!();
     simulate(2, || {
         let mut queue = Queue::new("--max-connections-per-ip 20");
         queue.add(0..70, 1);

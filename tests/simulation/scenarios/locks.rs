@@ -249,6 +249,7 @@ fn a_holder_whose_machine_has_slept_knows_at_once_that_its_lock_is_lost() {
 
 #[test]
 fn a_lock_is_renewed_and_released_although_its_connections_fail_unnoticed() {
+    long_test!();
     simulate(3, || {
         let contest = Contest::new();
         let lockers = contest.lockers.clone();
@@ -280,6 +281,7 @@ fn a_lock_is_renewed_and_released_although_its_connections_fail_unnoticed() {
 
 #[test]
 fn a_lock_that_is_released_during_an_outage_becomes_free_after_the_outage() {
+    long_test!();
     simulate(2, || {
         let contest = Contest::new();
         contest.contend(HOLDER, FOREVER, |_, lock| {
@@ -295,6 +297,7 @@ fn a_lock_that_is_released_during_an_outage_becomes_free_after_the_outage() {
 
 #[test]
 fn a_contender_that_has_given_up_deletes_what_it_may_have_written() {
+    long_test!();
     simulate(2, || {
         let contest = Contest::new();
         kernel::start(HOLDER, || {

@@ -68,6 +68,7 @@ fn forget_votes(scene: &Scene, hosts: &[Host]) {
 
 #[test]
 fn a_node_that_was_off_while_the_others_restarted_consensus_joins_them() {
+    long_test!();
     simulate_seeds(4, |seed| {
         let mut scene = without_fourth_node(seed % 2 == 0);
         forget_votes(&scene, &[1, 2, 3]);
@@ -85,6 +86,7 @@ fn a_node_that_was_off_while_the_others_restarted_consensus_joins_them() {
 
 #[test]
 fn a_forgotten_node_that_starts_together_with_the_others_does_not_overrule_them() {
+    long_test!();
     simulate_seeds(6, |seed| {
         let mut scene = without_fourth_node(seed % 2 == 0);
         forget_votes(&scene, &[1, 2, 3]);

@@ -506,6 +506,7 @@ fn the_order_of_threads_and_packets_does_not_change_which_faults_are_drawn() {
 
 #[test]
 fn promises_hold_while_nodes_crash() {
+    long_test!();
     simulate_seeds(amount(10, 24), |seed| {
         run(
             seed,
@@ -517,6 +518,7 @@ fn promises_hold_while_nodes_crash() {
 
 #[test]
 fn promises_hold_while_nodes_hang() {
+    long_test!();
     simulate_seeds(amount(10, 24), |seed| {
         run(seed, "", &[Hang, Hang, Sleep, Swap, Kill, Slow, LateClient])
     });
@@ -524,6 +526,7 @@ fn promises_hold_while_nodes_hang() {
 
 #[test]
 fn promises_hold_while_nodes_join_and_leave() {
+    long_test!();
     simulate_seeds(amount(10, 24), |seed| {
         run(
             seed,
@@ -535,6 +538,7 @@ fn promises_hold_while_nodes_join_and_leave() {
 
 #[test]
 fn promises_hold_while_links_fail() {
+    long_test!();
     simulate_seeds(amount(10, 24), |seed| {
         run(
             seed,
@@ -550,11 +554,13 @@ const OF_DISKS: [Fault; 10] = [
 
 #[test]
 fn promises_hold_while_disks_and_power_fail() {
+    long_test!();
     simulate_seeds(amount(6, 24), |seed| run(seed, "--data", &OF_DISKS));
 }
 
 #[test]
 fn promises_hold_while_the_database_loses_power() {
+    long_test!();
     simulate_seeds(amount(2, 6), |seed| {
         run(
             seed,
@@ -610,6 +616,7 @@ fn promises_hold_while_nodes_are_half_alive() {
 
 #[test]
 fn the_others_recover_although_one_node_is_never_repaired() {
+    long_test!();
     simulate_seeds(amount(2, 24), |seed| {
         run_with_lasting_fault(seed, MODES[seed as usize % 4], &ANYTHING)
     });
@@ -617,6 +624,7 @@ fn the_others_recover_although_one_node_is_never_repaired() {
 
 #[test]
 fn no_deleted_key_comes_back_whatever_happens_around_its_deletion() {
+    long_test!();
     simulate_seeds(amount(1, 8), |seed| {
         let options = MODES[seed as usize % 4];
         let mut faults = vec![

@@ -107,6 +107,7 @@ fn the_last_member_fails_in_time_if_the_recalled_node_cannot_take_its_keys() {
 
 #[test]
 fn a_node_that_has_missed_writes_serves_them_to_nobody_until_an_operator_decides() {
+    long_test!();
     simulate_seeds(8, |seed| {
         // Otherwise the empty nodes meet each other while the node is still faulty.
         let is_repaired_first = seed / 2 % 2 == 0;
@@ -161,6 +162,7 @@ fn no_node_asks_for_requests_while_the_only_keys_are_outdated() {
 
 #[test]
 fn a_node_that_has_missed_writes_gets_them_from_members_that_restart_from_disk() {
+    long_test!();
     simulate_seeds(4, |seed| {
         let mut cluster = with_outdated_node(&format!("--data {}", MODES[seed as usize % 2]), 3);
         cluster.kill(1);

@@ -179,6 +179,7 @@ fn exec_notices_that_a_watched_missing_key_was_created_and_deleted_while_it_ran(
 
 #[test]
 fn a_redis_client_may_be_idle_for_long_and_then_send_over_a_slow_link() {
+    long_test!();
     simulate(1, || {
         let _cluster = Cluster::of(1, OPTIONS);
         let mut stream = &connect(1);

@@ -102,6 +102,7 @@ fn the_commands_of_a_crowd_take_effect_once_and_in_order_although_a_node_is_kill
 
 #[test]
 fn commands_that_wait_for_a_failover_delay_no_other_connection() {
+    long_test!();
     simulate_seeds(4, |seed| {
         let cluster = cluster_of(3, seed, "--replicas 2");
         let (local, remote, stuck) = (key_at([1, 2]), key_at([2, 1]), key_at([3, 1]));

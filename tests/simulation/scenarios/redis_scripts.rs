@@ -149,6 +149,7 @@ fn a_script_that_joins_a_round_late_sees_no_stale_value() {
 
 #[test]
 fn scripts_and_databases_survive_a_rolling_restart() {
+    long_test!();
     simulate_seeds(2, |seed| {
         let mut cluster = cluster_of(4, seed, "");
         let sha = call(1, "SCRIPT LOAD return(redis.call('incr',KEYS[1]))");

@@ -23,6 +23,7 @@ fn has_state(host: Host) -> bool {
 
 #[test]
 fn most_members_do_not_serve_while_the_others_are_all_replicas_of_a_key() {
+    long_test!();
     simulate(1, || {
         let (mut scene, hosts) = Scene::of::<5>("--data --replicas 2");
         hosts.iter().for_each(|host| scene.cut_power(*host));
@@ -151,6 +152,7 @@ fn nodes_that_ended_in_their_first_join_serve_only_by_force_and_then_what_they_h
 
 #[test]
 fn a_write_that_one_disk_has_and_the_others_have_replaced_is_not_acknowledged() {
+    long_test!();
     simulate(2, || {
         let (mut scene, [primary, next, last]) = Scene::of("--data");
         let before = scene.judge.read(&client(primary), &scene.key).unwrap();

@@ -45,6 +45,7 @@ fn a_node_that_is_out_of_service_bridges_a_cut_link() {
 
 #[test]
 fn the_ends_of_a_cut_link_keep_their_votes_for_a_node_that_is_faulty() {
+    long_test!();
     simulate_seeds(amount(2, 8), |seed| {
         let mut trial = Trial::start(4, MODES[seed as usize % 2]);
         cut_link(&trial.cluster, trial.healthy[0], trial.healthy[1]);
@@ -58,6 +59,7 @@ fn the_ends_of_a_cut_link_keep_their_votes_for_a_node_that_is_faulty() {
 
 #[test]
 fn the_only_accuser_collects_a_vote_from_across_a_cut_link() {
+    long_test!();
     simulate_seeds(2, |seed| {
         let cluster = Cluster::of(4, &format!("{} --replicas 2", MODES[seed as usize % 2]));
         let [primary, bad, _, far] = owners("large");
@@ -71,6 +73,7 @@ fn the_only_accuser_collects_a_vote_from_across_a_cut_link() {
 
 #[test]
 fn a_slow_node_does_not_pass_its_probation_because_a_peer_hangs() {
+    long_test!();
     simulate_seeds(4, |seed| {
         let slow = Defect::Processor(ProcessorFault::Slow(ms(20)));
         let trial = with_node_out_of_service(5, MODES[seed as usize % 2], slow);
@@ -87,6 +90,7 @@ fn a_slow_node_does_not_pass_its_probation_because_a_peer_hangs() {
 
 #[test]
 fn a_node_that_is_out_of_service_breaks_the_tie_when_one_of_the_others_crashes() {
+    long_test!();
     simulate_seeds(amount(4, 12), |seed| {
         let defect = [CLOSED_PORT, SLOW_DISK][seed as usize % 2];
         let mut trial = with_node_out_of_service(3, "--on-split stop --data", defect);
@@ -104,6 +108,7 @@ fn a_node_that_is_out_of_service_breaks_the_tie_when_one_of_the_others_crashes()
 
 #[test]
 fn the_last_member_waits_for_the_keys_of_a_leaving_member_that_is_cut_off() {
+    long_test!();
     simulate_seeds(amount(2, 4), |_| {
         let mut trial = Trial::start(3, "--on-split stop --replicas 2 --data");
         let [leaves, stays] = trial.healthy[..].try_into().unwrap();
@@ -126,6 +131,7 @@ fn the_last_member_waits_for_the_keys_of_a_leaving_member_that_is_cut_off() {
 
 #[test]
 fn one_side_serves_if_the_tie_breaker_cannot_bridge_the_cut_link() {
+    long_test!();
     simulate_seeds(amount(2, 8), |_| {
         let trial = with_node_out_of_service(3, "--on-split stop", CLOSED_PORT);
         cut_link(&trial.cluster, trial.healthy[0], trial.healthy[1]);
@@ -138,6 +144,7 @@ fn one_side_serves_if_the_tie_breaker_cannot_bridge_the_cut_link() {
 
 #[test]
 fn nodes_that_are_out_of_service_are_no_side_of_a_partition() {
+    long_test!();
     simulate_seeds(2, |_| {
         let mut trial = with_node_out_of_service(5, "", CLOSED_PORT);
         trial.bad = trial.healthy.pop().unwrap();
@@ -265,6 +272,7 @@ fn strike(trial: &mut Trial, fault: SecondFault, other: Host) {
 /// Neither is the defect, unless the remaining nodes are too few to do without both nodes.
 #[test]
 fn the_others_recover_from_a_second_fault_at_every_stage_of_a_verdict() {
+    long_test!();
     simulate_seeds(amount(4, 96), |seed| {
         let stage = STAGES[seed as usize % 6];
         let fault = SECOND_FAULTS[seed as usize / 6 % 8];
@@ -307,6 +315,7 @@ fn the_others_recover_from_a_second_fault_at_every_stage_of_a_verdict() {
 
 #[test]
 fn a_faulty_node_that_is_told_to_leave_before_its_verdict_stalls_nobody() {
+    long_test!();
     simulate_seeds(amount(4, 16), |seed| {
         let mut trial = Trial::start(3, MODES[seed as usize % 2]);
         let defects = [NoOutgoing(Firewall::Drops), PacketSize(1_400)];
@@ -342,6 +351,7 @@ fn a_leaving_node_that_cannot_call_out_declares_no_member_down() {
 
 #[test]
 fn a_leaving_node_that_cannot_call_out_exits_although_no_verdict_is_possible() {
+    long_test!();
     simulate_seeds(amount(2, 12), |_| {
         let mut trial = Trial::start(2, "");
         trial.assert_recovery_from(|cluster, bad| {

@@ -291,6 +291,7 @@ fn a_touch_that_is_retried_across_a_partition_does_not_delete_a_value_of_the_oth
 
 #[test]
 fn with_a_quorum_an_expiry_cancels_a_renewal_that_only_a_hanging_replica_holds() {
+    long_test!();
     simulate(1, || {
         let (scene, [dies, next, hangs, ..]) = Scene::of::<5>("--on-split stop");
         let key = scene.key.as_bytes();
@@ -461,6 +462,7 @@ impl Sides {
 
 #[test]
 fn promises_hold_while_the_clients_are_on_one_side_of_a_partition() {
+    long_test!();
     const OPTIONS: [&str; 4] = ["", "--data", "", "--data --on-split stop"];
     simulate_seeds(amount(4, 24), |seed| {
         let (nodes, replicas) = (any(&[3, 4, 5]), any(&[2, 3]));

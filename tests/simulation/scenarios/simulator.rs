@@ -18,6 +18,7 @@ const NODE: Host = 1;
 
 #[test]
 fn a_seed_gives_the_same_run_every_time_and_another_seed_another() {
+    long_test!();
     let scenario = |seed: u64| {
         let mut cluster = Cluster::of(3, ["--data", DATABASE][seed as usize % 2]);
         let workload = Workload::start(&cluster, Duration::ZERO);
@@ -57,6 +58,7 @@ fn the_judge_finds_the_writes_that_lying_disks_lose() {
 
 #[test]
 fn the_judge_finds_the_old_values_of_a_split_in_which_both_sides_go_on() {
+    long_test!();
     let runs = runs(0..1, |_| {
         let cluster = Cluster::of(4, "");
         let workload = Workload::start(&cluster, Duration::ZERO);

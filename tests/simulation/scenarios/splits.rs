@@ -109,6 +109,7 @@ fn strike(cluster: &mut Cluster, meanwhile: impl FnOnce(&mut Cluster)) {
 
 #[test]
 fn a_node_that_is_cut_off_again_while_it_returns_does_not_serve_alone() {
+    long_test!();
     simulate(1, || {
         let (cluster, workload) = loaded(3, any(&["", "--data"]));
         cluster.split(&[1], Link::Drops);
@@ -125,6 +126,7 @@ fn a_node_that_is_cut_off_again_while_it_returns_does_not_serve_alone() {
 
 #[test]
 fn a_network_serves_after_each_node_was_cut_off_or_stopped_in_turn() {
+    long_test!();
     simulate_seeds(2, |seed| {
         let (cluster, workload) = loaded(3, any(&["", "--data"]));
         for host in 1..=3 {
@@ -164,6 +166,7 @@ fn the_larger_side_serves_within_five_seconds() {
 
 #[test]
 fn neither_of_two_halves_serves_even_after_a_restart() {
+    long_test!();
     simulate_seeds(2, |seed| {
         let (mut scene, hosts) = Scene::of::<4>("--on-split stop --data");
         scene.split(&[1, 2], [Link::Drops, Link::Rejects][seed as usize % 2]);
@@ -179,6 +182,7 @@ fn neither_of_two_halves_serves_even_after_a_restart() {
 
 #[test]
 fn promises_hold_in_any_row_of_splits_and_restarts() {
+    long_test!();
     simulate_seeds(crate::long::amount(1, 8), |seed| {
         let (nodes, replicas) = (any(&[2, 3, 3, 3, 4, 4, 5, 5, 6, 7]), any(&[2, 3, 3]));
         let (mut cluster, workload) =
@@ -210,6 +214,7 @@ fn promises_hold_in_any_row_of_splits_and_restarts() {
 
 #[test]
 fn keys_whose_replicas_are_all_on_the_smaller_side_are_refused_and_return() {
+    long_test!();
     simulate_seeds(2, |seed| {
         let (mut cluster, workload) = loaded(3, &format!("--replicas 1 {}", disks(seed)));
         cluster.split(&[3], any_cut());
@@ -253,6 +258,7 @@ fn the_survivor_of_two_waits_until_the_other_is_restarted_or_declared_gone() {
 
 #[test]
 fn after_most_members_have_lost_their_memory_only_an_operator_goes_on() {
+    long_test!();
     simulate(1, || {
         let (mut cluster, workload) = loaded(3, "");
         (2..=3).for_each(|host| cluster.kill(host));
@@ -268,6 +274,7 @@ fn after_most_members_have_lost_their_memory_only_an_operator_goes_on() {
 
 #[test]
 fn a_network_starts_again_from_most_of_its_disks_or_by_force_from_one() {
+    long_test!();
     simulate_seeds(9, |seed| {
         let (mut cluster, workload) = loaded(3, "--data");
         let end = [Cluster::cut_power, Cluster::interrupt, Cluster::cut_power][seed as usize % 3];
@@ -325,6 +332,7 @@ fn nodes_that_leave_as_soon_as_another_has_started_hand_the_network_over() {
 
 #[test]
 fn a_node_that_is_told_to_leave_in_a_split_ends() {
+    long_test!();
     simulate_seeds(2, |seed| {
         let (cluster, workload) = loaded(5, any(&["", "--data"]));
         let leaver = [1, 2][seed as usize % 2];
@@ -374,6 +382,7 @@ impl Tally {
 
 #[test]
 fn a_counter_and_a_lock_stay_right_across_splits() {
+    long_test!();
     simulate_seeds(2, |seed| {
         let mut cluster = network(any(&[3, 4, 5]), disks(seed));
         let tally = Arc::new(Tally::default());

@@ -32,6 +32,7 @@ fn a_node_leaves_although_its_link_to_one_member_is_cut() {
 
 #[test]
 fn a_node_that_stalls_briefly_is_not_mistaken_for_a_cut_link() {
+    long_test!();
     simulate(2, || {
         let (scene, hosts) = Scene::of::<5>(STOP);
         for _ in 0..8 {

@@ -106,6 +106,7 @@ fn a_write_that_arrives_minutes_late_does_not_bring_a_deleted_key_back() {
 
 #[test]
 fn a_row_that_reaches_a_disk_minutes_late_does_not_bring_a_deleted_key_back() {
+    long_test!();
     simulate_seeds(2, |seed| {
         let (mut scene, [primary, next, _]) = Scene::of(&format!("--data {}", mode(seed)));
         let receiver = Trap::set(next, "connection", "committer::Queue");
@@ -123,6 +124,7 @@ fn a_row_that_reaches_a_disk_minutes_late_does_not_bring_a_deleted_key_back() {
 
 #[test]
 fn a_member_that_is_away_for_minutes_does_not_bring_a_deleted_key_back() {
+    long_test!();
     simulate_seeds(6, |seed| {
         let (scene, [away, stays, _]) = Scene::of(mode(seed));
         match seed % 3 {
@@ -146,6 +148,7 @@ fn a_member_that_is_away_for_minutes_does_not_bring_a_deleted_key_back() {
 
 #[test]
 fn a_missing_directory_is_remembered_through_a_restart_of_everything() {
+    long_test!();
     simulate_seeds(2, |seed| {
         let (mut scene, [away, stays, _]) = Scene::of(&format!("--data {}", mode(seed)));
         scene.leave(away);
@@ -184,6 +187,7 @@ fn members_that_have_never_seen_a_missing_directory_keep_tombstones_for_it() {
 
 #[test]
 fn an_operator_is_told_of_tombstones_that_pile_up_and_can_let_them_go() {
+    long_test!();
     simulate_seeds(2, |seed| {
         let cluster = Cluster::of(2, &format!("--data --max-memory 1000000 {}", mode(seed)));
         cluster.leave(2);
@@ -202,6 +206,7 @@ fn an_operator_is_told_of_tombstones_that_pile_up_and_can_let_them_go() {
 
 #[test]
 fn a_former_replica_that_is_slow_to_sweep_does_not_bring_a_deleted_key_back() {
+    long_test!();
     simulate_seeds(2, |seed| {
         let (mut scene, [joins, stays, former, _]) =
             Scene::before_join(&format!("--replicas 2 {}", mode(seed)));
@@ -226,6 +231,7 @@ fn a_former_replica_that_is_slow_to_sweep_does_not_bring_a_deleted_key_back() {
 
 #[test]
 fn a_deletion_that_one_disk_has_not_synced_keeps_its_tombstone() {
+    long_test!();
     simulate(1, || {
         let mut cluster = Cluster::of(1, "--data --sync interval --max-memory 1000000");
         cluster.start(2);
@@ -277,6 +283,7 @@ fn a_key_does_not_fall_behind_a_version_that_is_ahead_of_the_clocks() {
 
 #[test]
 fn a_client_that_outruns_the_sweeps_is_slowed_down_and_not_refused() {
+    long_test!();
     simulate(1, || {
         Cluster::of(1, "--max-memory 1000000");
         delete_long_keys(1, 1_500);

@@ -9,6 +9,7 @@ use crate::run::simulate;
 
 #[test]
 fn no_write_waits_five_seconds_for_a_node_that_hangs() {
+    long_test!();
     simulate(2, || {
         let cluster = Cluster::of(4, "");
         let ring = RingClient::connect(&location(2)).unwrap();
