@@ -119,7 +119,9 @@ impl Node {
         let (mut tally, mut polled_at) = (Tally::default(), began);
         // The accuser of another member has already made one examination by itself.
         for examination in usize::from(!is_own)..2 * EXAMINATIONS {
-            let has_persisted = examination >= EXAMINATIONS || polled_at - began >= PERSISTENCE;
+            // A node cannot screen itself once more before the verdict, so its own review is never cut short.
+            let has_persisted =
+                examination >= EXAMINATIONS || (!is_own && polled_at - began >= PERSISTENCE);
             if has_persisted && !tally.lacks_votes() {
                 break;
             }
