@@ -197,7 +197,7 @@ impl Node {
                 Ok(peer) => peer,
                 Err(Error::NoPeer(_)) => {
                     info!(
-                        "this is the first {service_type} node on the default ports of this host"
+                        "starting without a peer: this host's default ports have no other {service_type} node"
                     );
                     return Ok(None);
                 }
@@ -387,14 +387,14 @@ impl Node {
             )));
         }
         if named != peer {
-            self.check_route_to_members(&gossip)?;
+            self.check_route_to_members(peer, &gossip)?;
         }
         Ok(Some(gossip))
     }
 
-    /// Checks that the sender of `gossip` or another member replies at the address that it advertises. A host that has
+    /// Checks that `peer` or another member in its `gossip` replies at the address that it advertises. A host that has
     /// only IPv4 may reach a peer whose cluster uses IPv6, and would stall the writes of that cluster if it joined.
-    fn check_route_to_members(&self, gossip: &Gossip) -> Result<(), Error> {
+    fn check_route_to_members(&self, peer: &Location, gossip: &Gossip) -> Result<(), Error> {
         let ping = |member| self.call(CHECK_TIMEOUT, member, |client| client.ping());
         let Err(failure) = ping(&gossip.sender) else {
             return Ok(());
@@ -411,7 +411,15 @@ impl Node {
         if others.any(|other| ping(other).is_ok()) {
             return Ok(());
         }
-        Err(failure)
+        // A host on which IPv6 is disabled reports a local error.
+        let (Error::Unreachable(_, cause) | Error::Io(cause)) = failure else {
+            return Err(failure);
+        };
+        let cause = format!("{cause}; the node at {peer} advertises that address");
+        Err(Error::Unreachable(
+            gossip.sender.clone(),
+            io::Error::other(cause),
+        ))
     }
 
     /// Adds seeds, which the node keeps calling until they are members. Call this before the node

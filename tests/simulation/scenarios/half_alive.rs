@@ -259,6 +259,7 @@ fn a_joiner_that_reaches_no_advertised_address_exits_and_names_one() {
             2,
             &format!("cannot connect to {}", location(10))
         ));
+        assert!(has_logged(2, "advertises that address"));
         assert!(!has_logged(1, "added"));
     });
 }
