@@ -55,7 +55,7 @@ pub(super) enum ReplicaResult {
 /// Sends writes to their replicas, and returns one result for each element of `outgoing`.
 ///
 /// Different replicas are called in parallel, and the messages for one replica are sent one after another.
-/// In the worst case, the timeouts of the messages for one replica therefore add up.
+/// A replica that leaves an ordinary message unanswered gets no further messages in this round.
 pub(super) fn send_writes(
     peers: &Peers,
     stragglers: &Stragglers,
