@@ -283,12 +283,11 @@ fn a_line_that_the_store_refuses_is_reported_by_its_number() {
 
 #[test]
 fn a_dump_into_a_pipe_that_is_closed_early_succeeds() {
-    long_test!();
     let node = NodeProcess::start_bootstrap("storeserver");
     done(run_with_input(
         "storeload",
         &["-h", node.at(), "--format", "tsv"],
-        &lines_of(&numbered(20_000)),
+        format!("key\t{}\n", "more than a pipe holds".repeat(20_000)).as_bytes(),
     ));
     let mut dump = spawn("storedump", &["-h", node.at()]);
     let mut first = [0; 10];

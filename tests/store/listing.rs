@@ -239,10 +239,10 @@ fn keys_are_escaped_and_printed_with_sizes_and_versions_or_as_json() {
 
 #[test]
 fn a_listing_into_a_pipe_that_is_closed_early_succeeds() {
-    long_test!();
     let node = NodeProcess::start_bootstrap("storeserver");
-    let pairs: String = (0..20_000)
-        .map(|number| format!("key{number:05}\tv\n"))
+    // The keys are more than a pipe holds.
+    let pairs: String = (0..1_000)
+        .map(|number| format!("key{number:0200}\tv\n"))
         .collect();
     let loaded = run_with_input("storeload", &["-h", node.at()], pairs.as_bytes());
     assert!(loaded.status.success());
@@ -252,7 +252,7 @@ fn a_listing_into_a_pipe_that_is_closed_early_succeeds() {
     let mut list = list.spawn().unwrap();
     let mut first = [0; 9];
     list.stdout.take().unwrap().read_exact(&mut first).unwrap();
-    assert_eq!(&first, b"key00000\n");
+    assert_eq!(&first, b"key000000");
     assert_eq!(
         ended(&list.wait_with_output().unwrap()),
         (Some(0), String::new())

@@ -234,7 +234,6 @@ fn assert_joiner_is_refused(joiner: Host, advertised: Host, block: impl FnOnce()
 
 #[test]
 fn a_joiner_behind_a_firewall_exits_and_names_the_port_to_open() {
-    long_test!();
     assert_joiner_is_refused(9, 9, || {
         kernel::set_interface(9, Some(ClosedPort(Firewall::Drops)))
     });

@@ -94,7 +94,6 @@ fn writes_reach_a_replica_that_needs_longer_for_a_full_message_than_a_call_may_t
 
 #[test]
 fn a_command_with_many_keys_may_take_longer_than_a_write_lives() {
-    long_test!();
     simulate_seeds(2, |seed| {
         cluster_of(2, seed, "");
         kernel::set_interface(2, Some(Bandwidth(250_000)));

@@ -187,7 +187,6 @@ fn members_that_have_never_seen_a_missing_directory_keep_tombstones_for_it() {
 
 #[test]
 fn an_operator_is_told_of_tombstones_that_pile_up_and_can_let_them_go() {
-    long_test!();
     simulate_seeds(2, |seed| {
         let cluster = Cluster::of(2, &format!("--data --max-memory 1000000 {}", mode(seed)));
         cluster.leave(2);
