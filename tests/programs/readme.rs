@@ -1,6 +1,6 @@
 //! Tests that the commands in the README and the guide print the output shown there, and that all links resolve.
 //!
-//! The pages use the default ports from 9900 upward, one page at a time. A page is skipped, with a
+//! The pages use the default ports from 9900 upward and four Redis ports, one page at a time. A page is skipped, with a
 //! message, if another process uses one of the ports.
 
 use std::collections::BTreeSet;
@@ -66,8 +66,8 @@ fn typed_with_checked_stop(command: &str) -> Option<String> {
 /// Runs every command of a page, of which there are at least `least`, in a directory like a clone.
 fn run_page(file: &str, least: usize, typed: impl Fn(&str) -> Option<String>) {
     let _ports = default_ports();
-    if !(9900..9910).all(is_free) {
-        skip("ports 9900 to 9909 are not all free");
+    if !(9900..9910).chain(6380..6384).all(is_free) {
+        skip("ports 9900 to 9909 and 6380 to 6383 are not all free");
         return;
     }
     let clone = tempfile::tempdir().unwrap();
@@ -83,9 +83,6 @@ fn run_page(file: &str, least: usize, typed: impl Fn(&str) -> Option<String>) {
 
 #[test]
 fn the_quick_start_prints_what_the_readme_shows_also_when_it_is_pasted() {
-    if !(6380..6384).all(is_free) {
-        return skip("ports 6380 to 6383 are not all free");
-    }
     let has_redis_cli = Command::new("redis-cli").arg("--version").output().is_ok();
     assert!(read("README.md").contains(&format!("\n$ {STOP} ")));
     run_page("README.md", 14, |command| {
@@ -136,8 +133,8 @@ fn the_commands_of_the_tls_page_print_what_it_shows() {
 
 #[test]
 fn the_commands_of_the_security_page_print_what_it_shows() {
-    if Command::new("redis-cli").arg("--version").output().is_err() || !is_free(6383) {
-        skip("redis-cli is not installed, or port 6383 is not free");
+    if Command::new("redis-cli").arg("--version").output().is_err() {
+        skip("redis-cli is not installed");
         return;
     }
     example("certificates");
