@@ -26,8 +26,9 @@ fn storebench(node: &NodeProcess, arguments: &[&str]) -> Output {
 /// What a run prints that must succeed.
 fn printed(node: &NodeProcess, arguments: &[&str]) -> String {
     let output = storebench(node, arguments);
-    assert_eq!(ended(&output), (Some(0), String::new()));
-    String::from_utf8(output.stdout).unwrap()
+    let printed = String::from_utf8(output.stdout.clone()).unwrap();
+    assert_eq!(ended(&output), (Some(0), String::new()), "{printed}");
+    printed
 }
 
 /// The JSON of a run that must succeed.

@@ -185,7 +185,9 @@ impl GrpcConnection {
             PING if flags & ACKNOWLEDGED == 0 => self.add_frame(PING, ACKNOWLEDGED, 0, &payload),
             WINDOW_UPDATE if id == 0 => self.window += number(&payload),
             WINDOW_UPDATE if id == self.id => self.stream_window += number(&payload),
-            RESET | GO_AWAY => return Err(io::Error::other("the server closed the connection")),
+            // A server may also reset a stream after its complete reply. That must not fail the next call.
+            RESET if id == self.id => return Err(io::Error::other("the server aborted the call")),
+            GO_AWAY => return Err(io::Error::other("the server closed the connection")),
             _ => {}
         }
         Ok(id == self.id && flags & END_STREAM != 0)
@@ -227,4 +229,29 @@ fn headers(path: &str) -> Vec<u8> {
 fn number(bytes: &[u8]) -> i64 {
     let bytes = bytes.first_chunk().copied().unwrap_or_default();
     u32::from_be_bytes(bytes).into()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpListener;
+
+    use super::*;
+
+    #[test]
+    fn a_reset_fails_only_the_call_of_its_own_stream() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let stream = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        let mut client = GrpcConnection::new(stream);
+        let mut server = GrpcConnection::new(listener.accept().unwrap().0);
+        server.frames.clear();
+        server.add_frame(DATA, END_STREAM, 3, b"\0\0\0\0\x01a");
+        server.add_frame(RESET, 0, 3, &[0; 4]);
+        server.add_frame(DATA, END_STREAM, 5, b"\0\0\0\0\x01b");
+        server.add_frame(RESET, 0, 7, &[0; 4]);
+        server.send(&[]).unwrap();
+
+        assert_eq!(client.call("/", b"").unwrap(), b"a");
+        assert_eq!(client.call("/", b"").unwrap(), b"b");
+        assert!(client.call("/", b"").is_err());
+    }
 }
