@@ -163,7 +163,7 @@ impl StatusExchange {
     fn is_only_sign_of_settings(&self, status: &RebalanceStatus) -> bool {
         let is_sender = |member: &Member| ProcessId::from(member) == status.sender;
         status.admitted
-            && self.view.routing().is_agreed()
+            && self.view.routing().required_stop_on_split() == Some(true)
             && self.view.rebalance().wants_history()
             && self.view.node.snapshot().live.iter().any(is_sender)
     }
