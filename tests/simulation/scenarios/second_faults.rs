@@ -48,6 +48,10 @@ fn the_ends_of_a_cut_link_keep_their_votes_for_a_node_that_is_faulty() {
     long_test!();
     simulate_seeds(amount(2, 8), |seed| {
         let mut trial = Trial::start(4, MODES[seed as usize % 2]);
+        if seed % 4 < 2 {
+            // The member that sorts last is the last to get a contested vote.
+            (trial.healthy, trial.bad) = (vec![1, 2, 3], 4);
+        }
         cut_link(&trial.cluster, trial.healthy[0], trial.healthy[1]);
         sleep(up_to(8_000));
         trial.assert_recovery_from(|cluster, bad| {

@@ -87,7 +87,7 @@ fn set_many(keys: usize, value: &str) -> String {
 fn writes_reach_a_replica_that_needs_longer_for_a_full_message_than_a_call_may_take() {
     simulate_seeds(2, |seed| {
         cluster_of(2, seed, "");
-        kernel::set_interface(2, Some(Bandwidth(200_000)));
+        kernel::set_interface(2, Some(Bandwidth(120_000)));
         assert_eq!(set_many(50, &"v".repeat(5_000)), "+OK");
     });
 }

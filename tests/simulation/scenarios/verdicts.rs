@@ -154,7 +154,9 @@ fn a_node_that_is_stopped_as_its_probation_ends_exits_with_success() {
             }
             sleep(up_to(any(&[1, 30, 500])));
         }
+        let had_returned = has_logged(accused, RETURN);
         scene.leave(accused);
+        assert_eq!(has_logged(accused, RETURN), had_returned);
         scene.finish();
     });
 }
