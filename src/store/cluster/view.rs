@@ -309,9 +309,12 @@ impl View {
     }
 
     /// Pauses like [`pause`](View::pause), counts a retry, and returns true. Returns false without pausing if
-    /// `deadline` has passed, the store has stopped or this node is out of service.
+    /// `deadline` has passed, the store or the whole cluster has stopped, or this node is out of service.
     pub fn pause_until(&self, deadline: Instant) -> bool {
-        if Instant::now() >= deadline || self.is_stopped() || self.node.is_out_of_service() {
+        // The store stops only after its last call, so a retry without any members would just delay the exit.
+        let has_stopped =
+            self.is_stopped() || (self.routing().current().is_empty() && self.node.is_stopped());
+        if Instant::now() >= deadline || has_stopped || self.node.is_out_of_service() {
             return false;
         }
         self.pause();

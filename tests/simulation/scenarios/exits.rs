@@ -1,7 +1,7 @@
 //! Tests how a node exits and what it reports: after one or two signals, as the last member, and when it cannot join.
 
 use crate::cluster::{Cluster, client, location, stats};
-use crate::kernel::{Health, Host, Link, any, ms, sleep, up_to};
+use crate::kernel::{Health, Host, Link, any, ms, now, sleep, up_to};
 use crate::run::{simulate, simulate_seeds};
 use crate::scene::{NO_PULLS, Scene};
 use crate::story::has_logged;
@@ -271,6 +271,22 @@ fn a_leaving_node_reports_as_many_keys_as_the_others_have_gained() {
             4,
             &format!("the other members now hold this node's {gained} keys")
         ));
+    });
+}
+
+#[test]
+fn the_last_nodes_do_not_wait_for_a_read_that_nobody_can_answer() {
+    simulate_seeds(4, |seed| {
+        let (scene, hosts) = Scene::of::<3>(MODES[seed as usize % 2]);
+        let start = now();
+        hosts.iter().for_each(|host| scene.interrupt(*host));
+        sleep(ms(300));
+        for host in hosts {
+            scene.begin(&[host], |_, client, key| client.get(key.as_bytes()));
+        }
+        hosts.iter().for_each(|host| _ = scene.wait_for_end(*host));
+        let time = now() - start;
+        assert!(time < ms(2_500), "the exit took {time:?}");
     });
 }
 
