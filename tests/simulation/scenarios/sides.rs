@@ -52,6 +52,8 @@ fn heal_so_that_one_side_settles_first(scene: &Scene, first: &[Host], second: &[
     let has_refuted = || first.iter().all(|host| has_logged(*host, "refuted"));
     set_port(Some(NetworkFault::ClosedPort(Firewall::Drops)));
     assert!(eventually(ms(30_000), has_refuted));
+    scene.spoil(first, second, Link::Drops);
+    scene.settle_among(first);
     set_port(None);
     scene.spoil(first, second, slow_pulls);
     sleep(ms(1_500));
