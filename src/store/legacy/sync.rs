@@ -249,10 +249,12 @@ impl LegacyNodes {
         key: Key<'_>,
         synced: &mut Synced,
     ) -> thrift::Result<()> {
-        let Some(_locked) = self.storage.locks.lock(key, Instant::now() + LOCK_TIMEOUT) else {
+        let locked = self.storage.locks.lock(key, Instant::now() + LOCK_TIMEOUT);
+        // The writes of a stranded node never end, so it hands over the values that they would have replaced.
+        if locked.is_none() && !self.view.routing().is_stranded() {
             synced.open += 1;
             return Ok(());
-        };
+        }
         let Some(entry) = self.storage.table.read(key) else {
             return Ok(());
         };

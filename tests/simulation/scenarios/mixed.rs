@@ -12,9 +12,9 @@ use thrifty_p2p::locator::TLocatorSyncClient;
 
 use super::original::Original;
 use crate::cluster::{Cluster, call, client, location};
-use crate::kernel::{self, Host, any, below, eventually, ms, now, one_in, sleep, up_to};
+use crate::kernel::{self, Host, Link, any, below, eventually, ms, now, one_in, sleep, up_to};
 use crate::run::simulate_seeds;
-use crate::scene::CLIENT;
+use crate::scene::{CLIENT, owners};
 use crate::story::has_logged;
 
 /// How long it may take until all is right again.
@@ -242,5 +242,29 @@ fn every_key_is_read_through_every_node_whatever_happens() {
                 Event::OursJoin(1)
             });
         }
+    });
+}
+
+#[test]
+fn the_last_node_hands_over_a_key_whose_write_cannot_end() {
+    simulate_seeds(4, |seed| {
+        let (cluster, key) = (Cluster::of(2, ""), format!("key{seed}"));
+        let [primary, other] = owners(&key);
+        let original = Original::start(50, Some(primary));
+        sleep(BOUND);
+        client(primary).put(key.as_bytes(), b"old").unwrap();
+
+        // Only the original sees the exit. It has one thread, which would wait forever on a dead connection.
+        cluster.spoil(&[other], &[primary], Link::Drops);
+        cluster.kill(other);
+        let written = key.clone();
+        kernel::start(CLIENT, move || {
+            _ = client(primary).put(written.as_bytes(), b"new")
+        });
+        sleep(ms(500));
+        cluster.leave(primary);
+
+        let found = call(original.host, |node| node.get(key.clone().into())).unwrap();
+        assert!(found == b"old" || found == b"new", "{found:?}");
     });
 }
