@@ -203,6 +203,7 @@ impl LocatorHandler for StoreHandler {
             &self.legacy,
             &self.members,
             &self.source,
+            &self.confirmations,
         );
     }
 

@@ -274,6 +274,42 @@ fn a_leaving_node_reports_as_many_keys_as_the_others_have_gained() {
     });
 }
 
+/// Returns a cluster with `--on-split stop` whose consensus cannot start, and its hosts from the key's primary on.
+fn without_consensus() -> (Scene, [Host; 4]) {
+    let (mut scene, hosts) = Scene::of("--data");
+    hosts.iter().for_each(|host| scene.kill(*host));
+    scene.spoil(&hosts, &hosts, Link::DelaysCalls("report", ms(60_000)));
+    scene.set_options("--data --on-split stop");
+    (1..=4).for_each(|host| scene.start(host));
+    scene.settle();
+    assert!(scene.put(hosts[0]));
+    (scene, hosts)
+}
+
+#[test]
+fn a_slow_handoff_completes_without_consensus() {
+    simulate(2, || {
+        let (scene, hosts @ [primary, .., successor]) = without_consensus();
+        scene.spoil(&[successor], &hosts, Link::DelaysCalls("pull", ms(9_000)));
+        scene.leave(primary);
+        assert!(has_logged(primary, "handoff complete"));
+        assert!(!has_logged(primary, "cannot reach a majority"));
+    });
+}
+
+#[test]
+fn a_node_that_is_cut_off_before_the_consensus_has_started_can_be_stopped() {
+    simulate(4, || {
+        let (scene, [primary, ..]) = without_consensus();
+        scene.split(&[primary], Link::Drops);
+        assert!(!scene.put(primary));
+        assert!(!has_logged(primary, "agreed on a configuration"));
+
+        scene.interrupt(primary);
+        assert_ends(&scene, primary, 4, "the handoff of 2 keys is not complete");
+    });
+}
+
 #[test]
 fn the_last_nodes_do_not_wait_for_a_read_that_nobody_can_answer() {
     simulate_seeds(4, |seed| {
