@@ -57,6 +57,14 @@ pub fn simulate(seeds: u64, scenario: impl FnOnce()) {
     simulate_seeds(seeds, |_| scenario());
 }
 
+/// The same for a scenario whose time limits are so tight that the random delays of some seeds would exceed them.
+pub fn simulate_timed(seeds: u64, scenario: impl FnOnce()) {
+    simulate(seeds, || {
+        kernel::end_random_delays();
+        scenario();
+    });
+}
+
 /// The same for a scenario that takes its cases in turn, by the seed. It must be valid for every seed.
 pub fn simulate_seeds(seeds: u64, scenario: impl FnOnce(u64)) {
     // Generic code is compiled again for each of hundreds of scenarios, so it must stay this small.

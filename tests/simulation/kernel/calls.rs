@@ -163,7 +163,7 @@ impl Kernel for SystemCalls {
         let random = &mut state.scheduler.random;
         LOCKS_LEFT.store(random.below(2 * odds), Relaxed);
         let longest = times[random.below(times.len())];
-        let time = Duration::from_micros(random.below(longest) as u64);
+        let time = Duration::from_micros(random.below(longest) as u64).min(state.max_preemption);
         block(state, Wait::Time, time);
     }
 

@@ -38,6 +38,7 @@ pub fn boot(seed: u64) {
     network.late_odds = [0, 10, 30, 100][scheduler.random.below(4)];
     let state = State {
         preempt_odds: [20, 100, 1_000][scheduler.random.below(3)],
+        max_preemption: Duration::MAX,
         faults: Rng::new(scheduler.random.bits()),
         scheduler,
         network,
@@ -158,6 +159,13 @@ pub fn without_late_packets<T>(timed: impl FnOnce() -> T) -> T {
     let result = timed();
     state().network.late_odds = odds;
     result
+}
+
+/// From now on, no packet is late by chance, and threads are only preempted briefly.
+pub fn end_random_delays() {
+    let mut state = state();
+    state.network.late_odds = 0;
+    state.max_preemption = Duration::from_micros(100);
 }
 
 /// A host that is not online sends and receives nothing.

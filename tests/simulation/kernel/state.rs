@@ -32,6 +32,8 @@ pub struct State {
     pub new_process: Option<ProcessId>,
     /// A thread is preempted at one lock in so many.
     pub preempt_odds: usize,
+    /// No such preemption lasts longer than this.
+    pub max_preemption: Duration,
     /// The host whose threads are preempted often and for long.
     pub swapping: Option<Host>,
 }

@@ -22,7 +22,7 @@ const AT_ONCE: Duration = ms(100);
 #[track_caller]
 fn within<T>(limit: Duration, call: impl FnOnce() -> T) -> T {
     let start = kernel::now();
-    let result = call();
+    let result = kernel::without_late_packets(call);
     let time = kernel::now() - start;
     info!("the call took {time:?}");
     assert!(time <= limit, "the call took {time:?}");

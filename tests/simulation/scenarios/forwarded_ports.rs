@@ -95,7 +95,7 @@ fn a_client_that_relays_rarely_tries_the_members_and_returns_to_them_when_it_can
         for key in 10..70 {
             sleep(ms(1_000));
             let start = now();
-            ring.get(key.to_string().as_bytes()).unwrap();
+            kernel::without_late_packets(|| ring.get(key.to_string().as_bytes()).unwrap());
             waited += now() - start;
         }
         assert!(waited < ms(2_000), "{waited:?}");

@@ -205,7 +205,11 @@ fn a_copy_that_starts_behind_a_partition_leaves_and_does_not_displace_its_origin
         scene.spoil(&[9], &[1, 2, 3], Drops);
         scene.start_with(9, &peer(1));
         sleep(ms(3_000));
-        let decisions = || hosts_that_logged("agreed on a configuration").len();
+        // The copy logs the members' configuration too, if its directory is older than that.
+        let decisions = || {
+            let hosts = hosts_that_logged("agreed on a configuration");
+            hosts.into_iter().filter(|host| *host != 9).count()
+        };
         let before = decisions();
         scene.heal();
         assert_eq!(scene.wait_for_end(9), 2);

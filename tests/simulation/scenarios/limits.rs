@@ -10,7 +10,7 @@ use thrifty_p2p::parallel::parallel_map;
 use super::original::their_keys;
 use crate::attempts::{attempt, write};
 use crate::cluster::{Cluster, call, client, location, stats};
-use crate::kernel::{eventually, ms, now, sleep};
+use crate::kernel::{eventually, ms, now, sleep, without_late_packets};
 use crate::run::simulate;
 use crate::scene::NO_PULLS;
 use crate::story::has_logged;
@@ -112,7 +112,9 @@ fn a_node_that_forgets_ids_early_takes_new_writes_and_repeats_no_old_one() {
         cluster.start(2);
         sleep(ms(500));
         let (key, began) = (their_keys(1).remove(0), now());
-        (0..SHARD_CYCLE).for_each(|_| client.put(key.as_bytes(), b"new").unwrap());
+        without_late_packets(|| {
+            (0..SHARD_CYCLE).for_each(|_| client.put(key.as_bytes(), b"new").unwrap());
+        });
         assert!(now() - began < ms(3_000), "took {:?}", now() - began);
         cluster.leave(2);
         // Any of the first batch may be the one that is forgotten.

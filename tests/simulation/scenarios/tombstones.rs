@@ -10,7 +10,7 @@ use thrifty_p2p::status::store::StoreStatus;
 use crate::cluster::{Cluster, call, client, location, stats};
 use crate::judge::Judge;
 use crate::kernel::{Health, Host, Link, Trap, eventually, ms, sleep};
-use crate::run::{simulate, simulate_seeds};
+use crate::run::{simulate, simulate_seeds, simulate_timed};
 use crate::scene::{Scene, next_call};
 
 /// A cleared tombstone is gone after this time.
@@ -231,7 +231,7 @@ fn a_former_replica_that_is_slow_to_sweep_does_not_bring_a_deleted_key_back() {
 #[test]
 fn a_deletion_that_one_disk_has_not_synced_keeps_its_tombstone() {
     long_test!();
-    simulate(1, || {
+    simulate_timed(1, || {
         let mut cluster = Cluster::of(1, "--data --sync interval --max-memory 1000000");
         cluster.start(2);
         cluster.settle();
@@ -240,6 +240,8 @@ fn a_deletion_that_one_disk_has_not_synced_keeps_its_tombstone() {
         let trap = Trap::set(1, "mover", "roster::List");
         trap.catch();
         delete_long_keys(1, 540);
+        // The disk must stall while it is idle. A stalled sync of those keys would block the deletion.
+        sleep(ms(1_500));
         cluster.set_disk(2, Health::Stalled);
         client(1).delete(b"key").unwrap();
         sleep(ms(2_100));

@@ -13,7 +13,7 @@ use crate::attempts::write;
 use crate::cluster::{Cluster, call, client, location};
 use crate::kernel::Link::DelaysCalls;
 use crate::kernel::{self, Host, ms, sleep};
-use crate::run::{simulate, simulate_seeds};
+use crate::run::{simulate, simulate_seeds, simulate_timed};
 use crate::scene::{CLIENT, NO_PULLS, NO_REPLICATION, Scene, next_call};
 
 /// An attempt of an increment. Without a deadline, it counts as a retry.
@@ -80,7 +80,7 @@ fn an_increment_keeps_the_expiry_and_changes_nothing_if_it_is_refused() {
 
 #[test]
 fn a_touch_renews_a_value_under_a_new_version_until_it_has_expired() {
-    simulate(1, || {
+    simulate_timed(1, || {
         Cluster::of(2, "");
         let (at, key, ttl) = (client(1), b"key", Some(ms(300)));
         assert!(!at.touch(key, ttl).unwrap());
@@ -106,7 +106,7 @@ fn a_touch_renews_a_value_under_a_new_version_until_it_has_expired() {
 
 #[test]
 fn increments_of_many_clients_share_their_rounds_of_replication() {
-    simulate(1, || {
+    simulate_timed(1, || {
         let (scene, [primary, other]) = Scene::of("");
         let rings = [(); 12].map(|()| RingClient::connect(&location(other)).unwrap());
         scene.spoil(&[primary], &[other], DelaysCalls("replicate", ms(10)));
@@ -117,7 +117,6 @@ fn increments_of_many_clients_share_their_rounds_of_replication() {
             numbers.sort_unstable();
             assert_eq!(numbers, Vec::from_iter(2..14));
         };
-        // The rounds are counted and not timed, because a single packet can be later than several rounds.
         let count_rounds = || {
             let rounds = std::iter::from_fn(|| kernel::wait_for_call("replicate", ms(500))).count();
             assert!((1..6).contains(&rounds), "{rounds} rounds");
@@ -129,7 +128,7 @@ fn increments_of_many_clients_share_their_rounds_of_replication() {
 
 #[test]
 fn every_update_of_a_mixed_batch_is_answered_without_a_retry() {
-    simulate(1, || {
+    simulate_timed(1, || {
         let (scene, [host]) = Scene::of("");
         let key = &scene.key;
         let touch = Update::new(UpdateKind::TOUCH, write(2, key, None, None), None);

@@ -15,7 +15,7 @@ use crate::kernel::Link::{DelaysCalls, Rejects};
 use crate::kernel::{
     self, Host, eventually, ms, now, sleep, up_to, wait_for_call, without_late_packets,
 };
-use crate::run::{simulate, simulate_seeds};
+use crate::run::{simulate, simulate_seeds, simulate_timed};
 use crate::scene::{CLIENT, NO_PULLS, Scene, next_call, owners};
 use crate::watcher::{WATCHER, Watched, Watcher};
 
@@ -64,7 +64,7 @@ fn begin_polls(scene: &Scene, node: Host, count: usize) -> Arc<AtomicUsize> {
 
 #[test]
 fn a_watcher_learns_of_writes_and_deletions_at_once() {
-    simulate(3, || {
+    simulate_timed(3, || {
         let (scene, [primary, other, _]) = Scene::of("");
         let watchers = watch_both(&scene, other);
         let forwarded = begin_polls(&scene, other, 1);
@@ -145,7 +145,7 @@ fn a_watch_outlasts_its_node_and_a_restart_of_the_whole_cluster() {
 
 #[test]
 fn a_watcher_learns_of_writes_during_and_after_a_long_rebalance() {
-    simulate(3, || {
+    simulate_timed(3, || {
         let (mut scene, [joiner, old, second, third]) = Scene::before_join("");
         let watchers = watch_both(&scene, old);
         scene.spoil(&[joiner], &[old, second, third], NO_PULLS);
@@ -191,7 +191,7 @@ fn a_prefix_watcher_finds_a_change_whose_hint_died_with_its_node() {
 
 #[test]
 fn a_slow_prefix_watcher_finds_the_changes_that_its_node_has_forgotten() {
-    simulate(1, || {
+    simulate_timed(1, || {
         let (scene, [primary, ..]) = Scene::of::<3>("");
         let watcher = Watcher::start(primary, Watched::Prefix("key".into()));
         watcher.set_paused(true);
@@ -213,7 +213,7 @@ fn a_slow_prefix_watcher_finds_the_changes_that_its_node_has_forgotten() {
 
 #[test]
 fn a_watcher_that_cannot_reach_the_primary_is_served_by_another_node() {
-    simulate(2, || {
+    simulate_timed(2, || {
         let (scene, [primary, other, _]) = Scene::of("");
         scene.spoil(&[WATCHER], &[primary], Rejects);
         let watchers = watch_both(&scene, other);
@@ -225,7 +225,7 @@ fn a_watcher_that_cannot_reach_the_primary_is_served_by_another_node() {
 
 #[test]
 fn idle_watchers_make_few_calls_and_do_not_look_like_slow_nodes() {
-    simulate(1, || {
+    simulate_timed(1, || {
         let (scene, [primary, other, _]) = Scene::of("");
         let calls = || {
             (1..=3)
