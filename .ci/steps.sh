@@ -1,4 +1,4 @@
-# What the scripts in this directory share: headings with the time since the first script began, and a scratch directory.
+# Shared by the scripts in this directory: headings that show the elapsed time, and a scratch directory.
 export CI_BEGAN=${CI_BEGAN:-$EPOCHSECONDS}
 
 step() { printf '\n== %s (at %d s)\n' "$*" $((EPOCHSECONDS - CI_BEGAN)); }
