@@ -118,7 +118,8 @@ fn an_interrupted_dump_leaves_no_file_and_stops_its_script() {
 #[test]
 fn a_load_stops_its_script_even_if_ctrl_c_also_ends_its_input() {
     let node = NodeProcess::start_bootstrap("storeserver");
-    let line = r"(seq -f $'%g\tv' 200; exec cat) | storeload -v";
+    // The writer is a single command. A subshell would survive a Ctrl-C that arrives as one of its commands exits.
+    let line = r"seq -f $'%g\tv' 200 >pairs; cat pairs - | storeload -v";
     let mut load = Script::start(&node, line);
     load.wait_for("reading TSV");
     load.stops_at_ctrl_c();
