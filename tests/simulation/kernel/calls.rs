@@ -153,18 +153,18 @@ impl Kernel for SystemCalls {
             return;
         }
         let mut state = state();
-        let (odds, times) = match state.swapping {
-            Some(host) if host == state.host() => (SWAP_ODDS, SWAP_TIMES),
+        let (odds, times, wait) = match state.swapping {
+            Some(host) if host == state.host() => (SWAP_ODDS, SWAP_TIMES, Wait::Swap),
             Some(_) => {
                 return LOCKS_LEFT.store(state.scheduler.random.below(2 * SWAP_ODDS), Relaxed);
             }
-            None => (state.preempt_odds, PREEMPT_TIMES),
+            None => (state.preempt_odds, PREEMPT_TIMES, Wait::Time),
         };
         let random = &mut state.scheduler.random;
         LOCKS_LEFT.store(random.below(2 * odds), Relaxed);
         let longest = times[random.below(times.len())];
         let time = Duration::from_micros(random.below(longest) as u64).min(state.max_preemption);
-        block(state, Wait::Time, time);
+        block(state, wait, time);
     }
 
     fn wait_for_lock(&self, is_locked: &dyn Fn() -> bool, timeout: Duration) {

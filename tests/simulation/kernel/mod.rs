@@ -145,7 +145,12 @@ pub fn suspend(process: ProcessId, time: Duration) {
 
 /// The threads of that host stand still at any lock, each by itself, for up to seconds.
 pub fn set_swapping(host: Option<Host>) {
-    state().swapping = host;
+    let mut state = state();
+    state.swapping = host;
+    let scheduler = &mut state.scheduler;
+    for process in 0..scheduler.processes.len() {
+        scheduler.wake_where(process, usize::MAX, |wait| matches!(wait, Wait::Swap));
+    }
 }
 
 /// Tells the nodes that start on that host how many threads they may have. One thread more fails the scenario.

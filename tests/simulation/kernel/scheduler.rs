@@ -32,6 +32,8 @@ pub fn now() -> Duration {
 #[derive(Debug, PartialEq)]
 pub enum Wait {
     Time,
+    /// A preemption on a host that swaps. It also ends when the host stops swapping.
+    Swap,
     Address(usize),
     /// Any other thread of its process has run: that may have released a lock.
     Lock,
