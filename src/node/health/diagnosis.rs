@@ -97,6 +97,11 @@ impl Sample {
         self != Sample::NoConnection && self.measured().delay > Tolerance::NOISE.delay
     }
 
+    /// Returns true if the member accepted the connection, but took longer than a probation tolerates.
+    pub fn is_too_slow_to_return(self) -> bool {
+        self != Sample::NoConnection && self.measured().delay > Tolerance::PROBATION.delay
+    }
+
     /// Returns the measurements. A failed probe has only a delay, which is the longest possible.
     fn measured(self) -> Answer {
         match self {

@@ -1,6 +1,6 @@
 //! The examiner's side of a health check: it probes a member beside its peers, and casts a vote.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -61,6 +61,20 @@ impl Vote {
         }
         self.cast = Some((member.clone(), Instant::now()));
         true
+    }
+
+    /// Returns the members that hold the vote or wait for it.
+    fn claimants(&self) -> Vec<Location> {
+        let claims = self.cast.iter().chain(&self.waiting);
+        let current = claims.filter(|(_, at)| at.elapsed() < VOTE_TIME);
+        current.map(|(member, _)| member.clone()).collect()
+    }
+
+    /// Drops the claims that `member` had before it recovered, so that they do not keep a faulty member in service.
+    fn release(&mut self, member: &Location, recovered_at: Instant) {
+        for claim in [&mut self.cast, &mut self.waiting] {
+            claim.take_if(|(claimant, at)| claimant == member && *at <= recovered_at);
+        }
     }
 }
 
@@ -130,7 +144,8 @@ impl Node {
         diagnosis
     }
 
-    /// Probes `member`, this node and a few peers at the same moments, and compares the results.
+    /// Probes `member`, this node and a few peers, and compares the results. Also frees this node's vote if the
+    /// member that claims it has recovered.
     fn compare_with_peers(&self, member: &Location) -> Diagnosis {
         let me = self.location();
         let is_absent = !self.ring().contains(member) && !self.is_on_probation(member);
@@ -141,22 +156,18 @@ impl Node {
         peers.retain(|peer| peer != member && peer != me && !cut_links.contains(peer));
         peers.truncate(BASELINE_SIZE);
 
-        let targets: Vec<&Location> = [member, me].into_iter().chain(&peers).collect();
-        let delays: Vec<Duration> = (0..PROBES).map(|nth| PROBE_SPACING * nth).collect();
-        // A round starts its threads only when it is due, because the allocator keeps a stack and a heap for each
-        // thread that has run at the same time as the others.
-        let rounds = parallel_map(&delays, delays.len(), |delay| {
-            thread::sleep(*delay);
-            parallel_map(&targets, targets.len(), |target| {
-                (*target, self.probe_health(target))
-            })
-        });
-        let samples: Vec<(&Location, Sample)> = rounds.concat();
-        let summary_of = |wanted: &Location| {
-            let own = samples.iter().filter(|(target, _)| *target == wanted);
-            Summary::of(own.map(|(_, sample)| *sample).collect())
-        };
+        let vote = &self.shared.health.examiner.vote;
+        let (claimants, began) = (vote.lock().claimants(), Instant::now());
+        let targets = [member, me].into_iter().chain(&peers).chain(&claimants);
+        let samples = self.probe_together(targets.collect());
+        for (target, samples) in &samples {
+            let is_good = |sample: &Sample| *sample != Sample::Unknown && sample.is_flawless();
+            if samples.iter().all(is_good) {
+                vote.lock().release(target, began);
+            }
+        }
 
+        let summary_of = |target: &Location| Summary::of(samples.get(target)?.clone());
         let Some(mut summary) = summary_of(member) else {
             return Diagnosis::Inconclusive;
         };
@@ -172,6 +183,25 @@ impl Node {
             }
             diagnosis => diagnosis,
         }
+    }
+
+    /// Probes all `targets` at the same moments, and returns the samples of each.
+    fn probe_together(&self, targets: BTreeSet<&Location>) -> BTreeMap<Location, Vec<Sample>> {
+        let targets = Vec::from_iter(targets);
+        let delays: Vec<Duration> = (0..PROBES).map(|nth| PROBE_SPACING * nth).collect();
+        // A round starts its threads only when it is due, because the allocator keeps a stack and a heap for each
+        // thread that has run at the same time as the others.
+        let rounds = parallel_map(&delays, delays.len(), |delay| {
+            thread::sleep(*delay);
+            parallel_map(&targets, targets.len(), |target| {
+                (*target, self.probe_health(target))
+            })
+        });
+        let mut samples: BTreeMap<Location, Vec<Sample>> = BTreeMap::new();
+        for (target, sample) in rounds.concat() {
+            samples.entry(target.clone()).or_default().push(sample);
+        }
+        samples
     }
 
     fn is_on_probation(&self, member: &Location) -> bool {
@@ -212,5 +242,7 @@ mod tests {
         let mut vote = Vote::default();
         assert!(vote.cast_for(&second) && !vote.cast_for(&first));
         assert!(!vote.cast_for(&second));
+        vote.release(&first, Instant::now());
+        assert!(vote.cast_for(&second));
     }
 }

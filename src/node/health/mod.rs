@@ -44,7 +44,9 @@
 //! member that returns has a new generation, just like a node that was declared down while it hung.
 //!
 //! An examiner votes to remove only one member of the ring at a time. Two majorities have an examiner in common, so
-//! the second of two members is only spared by examiners that count the first one as absent.
+//! the second of two members is only spared by examiners that count the first one as absent, or that have since
+//! seen it pass every probe of an examination. An accuser probes once more before it sends a verdict, so it drops the
+//! verdict on a member that has recovered. If that member relapses just then, its own check in step 5 remains.
 //!
 //! # Older nodes
 //!

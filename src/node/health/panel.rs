@@ -53,9 +53,10 @@ impl Tally {
         2 * self.can_spare > self.panel
     }
 
-    /// Returns true if no examiner objects to a removal, but too many have abstained. Another round may decide.
+    /// Returns true if nobody finds the member healthy, and some examiners vote for its removal, but too few. Another
+    /// round may decide, because the others may have abstained or given their votes to another member.
     pub fn lacks_votes(&self) -> bool {
-        !self.allows_removal() && self.healthy == 0 && self.can_spare == self.faults.len()
+        !self.allows_removal() && self.healthy == 0 && self.can_spare > 0
     }
 }
 
@@ -142,5 +143,14 @@ mod tests {
         }
         assert!(tally(3, 2).allows_removal());
         assert!(!tally(4, 2).allows_removal());
+    }
+
+    #[test]
+    fn a_split_vote_is_repeated_but_a_unanimous_refusal_is_not() {
+        for (votes, is_repeated) in [(0, false), (1, true), (2, true), (3, false)] {
+            let mut tally = tally(5, 4);
+            tally.can_spare = votes;
+            assert_eq!(tally.lacks_votes(), is_repeated, "{votes} votes");
+        }
     }
 }

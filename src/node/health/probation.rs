@@ -9,7 +9,6 @@ use std::time::Duration;
 use log::{Level, warn};
 
 use super::news::printable_fault;
-use super::panel::Tally;
 use super::timing::{
     EXAMINATION_PAUSE, FIRST_PROBATION, HANG_TIME, MAX_PROBATION, PROBATION_GROWTH, RELAPSE_TIME,
     UNJUDGED_TIME, WARNING_TIME,
@@ -68,20 +67,6 @@ enum Condition {
     Faulty,
     /// No examiner has answered, or none could tell.
     Unknown,
-}
-
-impl Condition {
-    fn of(tally: &Tally) -> Condition {
-        if tally.healthy == 0 && tally.faults.is_empty() {
-            Condition::Unknown
-        } else if tally.can_spare == 0 {
-            Condition::Needed
-        } else if tally.healthy > tally.faults.len() {
-            Condition::Healthy
-        } else {
-            Condition::Faulty
-        }
-    }
 }
 
 impl Node {
@@ -190,7 +175,7 @@ impl Node {
                 return Some("no other member is in service");
             }
             let polled_at = Instant::now();
-            let condition = Condition::of(&self.poll_examiners(self.location(), None));
+            let condition = self.own_condition();
             if condition == Condition::Needed {
                 return Some("the cluster needs it");
             }
@@ -213,5 +198,24 @@ impl Node {
             was_unfit = is_unfit;
         }
         None
+    }
+
+    /// Has this node examined once. Blocks for some seconds.
+    fn own_condition(&self) -> Condition {
+        let tally = self.poll_examiners(self.location(), None);
+        if tally.healthy == 0 && tally.faults.is_empty() {
+            return Condition::Unknown;
+        }
+        if tally.can_spare == 0 {
+            return Condition::Needed;
+        }
+        // A minority that finds a fault may have bad links. But the majority may have restarted, and take this node's
+        // slowness for distance. A probe of this node by itself crosses no link, so it shows who is right.
+        let is_confirmed = || self.probe_health(self.location()).is_too_slow_to_return();
+        if tally.faults.len() >= tally.healthy || (!tally.faults.is_empty() && is_confirmed()) {
+            Condition::Faulty
+        } else {
+            Condition::Healthy
+        }
     }
 }

@@ -35,8 +35,9 @@ pub(super) const PERSISTENCE: Duration =
 /// probe shows how that is going.
 pub(super) const SCREENING_PAUSE: Duration = Duration::from_millis(200);
 
-/// After voting to remove one member, an examiner votes to remove no other member for this long. An accuser starts
-/// no attempt to deliver its verdict after this time, which includes the last examination.
+/// After voting to remove one member, an examiner votes to remove no other member for this long, unless the first
+/// one recovers. An accuser starts no attempt to deliver its verdict after this time, which includes the last
+/// examination.
 pub(super) const VOTE_TIME: Duration = Duration::from_secs(10);
 const _: () = assert!(VOTE_TIME.as_millis() > EXAMINATION_TIMEOUT.as_millis());
 

@@ -158,6 +158,51 @@ fn a_node_that_is_only_just_too_slow_does_not_return_because_it_is_idle() {
 }
 
 #[test]
+fn a_slow_node_does_not_return_because_restarted_examiners_take_it_for_distant() {
+    long_test!();
+    in_both_modes(|mode, _| {
+        kernel::end_random_delays();
+        let mut trial = Trial::start(4, mode);
+        // This examiner keeps running, and remembers how fast the node was.
+        while next_call("exchange") != (trial.healthy[0], trial.bad) {}
+        sleep(ms(100));
+        trial.take_out(Defect::Processor(ProcessorFault::Slow(ms(30))));
+        for host in &trial.healthy[1..] {
+            trial.cluster.settle_among(&trial.healthy);
+            trial.cluster.kill(*host);
+            trial.cluster.start(*host);
+        }
+        Defect::Processor(ProcessorFault::Slow(ms(10))).inflict(&trial.cluster, trial.bad);
+        trial.keep_busy();
+        assert!(!has_logged(trial.bad, RETURN));
+        trial.finish();
+    });
+}
+
+#[test]
+fn a_peer_whose_disk_has_recovered_does_not_delay_the_removal_of_a_faulty_node() {
+    long_test!();
+    in_both_modes(|mode, _| {
+        kernel::end_random_delays();
+        let trial = Trial::start(5, &format!("{mode} --data"));
+        let (cluster, peer) = (&trial.cluster, any(&trial.healthy));
+        let load = Meter::start(&trial.workload, &trial.healthy);
+        sleep(ms(5_000));
+        // The stall is long enough for the peer to get the examiners' votes, but mostly too short for a verdict.
+        cluster.set_disk(peer, kernel::Health::Stalled);
+        sleep(ms(1_000));
+        Defect::Network(PacketSize(1_400)).inflict(cluster, trial.bad);
+        sleep(ms(2_000) + up_to(2_000));
+        cluster.set_disk(peer, kernel::Health::Good);
+        // Waiting for these votes to expire would take longer than this.
+        let is_out = eventually(ms(12_000), || has_logged(trial.bad, WITHDRAWAL));
+        assert!(is_out, "the bad node stays in service");
+        drop(load);
+        trial.finish();
+    });
+}
+
+#[test]
 fn the_others_go_on_when_a_node_has_a_slow_processor() {
     long_test!();
     let reasons = [

@@ -79,8 +79,11 @@ fn the_only_accuser_collects_a_vote_from_across_a_cut_link() {
 fn a_slow_node_does_not_pass_its_probation_because_a_peer_hangs() {
     long_test!();
     simulate_seeds(4, |seed| {
-        let slow = Defect::Processor(ProcessorFault::Slow(ms(20)));
-        let trial = with_node_out_of_service(5, MODES[seed as usize % 2], slow);
+        let trial = with_node_out_of_service(5, MODES[seed as usize % 2], CLOSED_PORT);
+        Defect::repair(&trial.cluster, trial.bad);
+        // Only the links are slow, so the node cannot find the fault by probing itself.
+        let slow = Link::DelaysCalls("health_probe", ms(500));
+        trial.cluster.spoil(&trial.healthy, &[trial.bad], slow);
         // The peer keeps gossiping, so it stays a member for longer than a probation lasts.
         let no_replies = Link::DelaysCalls("health_probe", ms(2_000));
         trial
