@@ -44,9 +44,12 @@ impl Rebalance {
     /// Records which members the read placement has lost. This must happen before the switch to a placement
     /// without them.
     pub(super) fn record_losses(&mut self) {
-        // Under consensus, the rebalance waits for the lost members and leaves no gap.
+        // Under consensus, the rebalance waits for the lost members and leaves no gap. But the consensus does not
+        // know the members that were lost before it began, so the gaps of earlier placements remain.
         if self.is_agreed {
-            return self.routing.gaps.clear();
+            let read = self.read_placement.as_ref().map(|read| read.id());
+            let is_earlier = |gap: &Gap| Some(gap.placement.id()) != read;
+            return self.routing.gaps.retain(is_earlier);
         }
         let (Some(read), Some(replicas)) = (self.read_placement.clone(), self.replicas) else {
             return;

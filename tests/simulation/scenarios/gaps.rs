@@ -263,6 +263,36 @@ fn a_key_is_not_missing_while_a_returning_replica_restores_it() {
 }
 
 #[test]
+fn a_gap_outlasts_the_start_of_the_consensus() {
+    long_test!();
+    simulate_seeds(2, |seed| {
+        let (mut scene, all @ [one, two, stays, _, _]) = Scene::of("--replicas 2 --data");
+        // The store serves in its new mode, but the members cannot agree on a first configuration yet.
+        scene.spoil(&all, &all, Link::DelaysCalls("report", HOUR));
+        scene.set_options("--replicas 2 --data --on-split stop");
+        scene.black_out();
+        scene.settle();
+        scene.kill(one);
+        scene.kill(two);
+        sleep(DETECTION);
+        scene.heal();
+        let has_agreed = || has_logged(stays, "agreed on a configuration with 3 members");
+        assert!(eventually(ms(10_000), has_agreed));
+        sleep(ms(1_000));
+        assert_hidden(&scene, stays);
+        if seed % 2 == 0 {
+            scene.start(two);
+            scene.finish();
+        } else {
+            scene.declare_gone(one);
+            scene.declare_gone(two);
+            scene.settle();
+            assert_eq!(client(stays).get(scene.key.as_bytes()).unwrap(), None);
+        }
+    });
+}
+
+#[test]
 fn a_slow_read_of_several_keys_does_not_miss_a_key_that_has_returned_meanwhile() {
     simulate(2, || {
         let (mut scene, [owner, asked, slow]) = Scene::of("--data --replicas 1");
