@@ -17,7 +17,9 @@ use self::relay::Rest;
 use super::configuration::{Configuration, ExitStatus, ExitStatuses, Voter, VotingMember};
 use super::leases::Leases;
 use super::paxos::{Ballot, PaxosState};
-use super::peer_reports::{CONTACT_MS, PeerReports, SILENCE_MS, TIE_BREAKER_SILENCE_MS};
+use super::peer_reports::{
+    CONTACT_MS, PeerReports, SILENCE_MS, SILENCE_SPREAD_MS, TIE_BREAKER_SILENCE_MS,
+};
 use super::report::Report;
 use super::state::{LeaseStatus, LocalView, Promises};
 use crate::base::location::Location;
@@ -234,8 +236,17 @@ impl Core {
         if !can_judge {
             return Vec::new();
         }
-        let members = self.configuration.members.iter();
-        let silent = members.filter(|member| !self.reaches(now, member, self.tolerated_silence));
+        let silent_for = |time: u64| {
+            let members = self.configuration.members.iter();
+            members.filter(move |member| !self.reaches(now, member, time))
+        };
+        // Members that fell silent together are removed together. A second decision would have to wait for the
+        // grants that every new epoch assumes, which nearly doubles the outage.
+        let mut tolerated = self.tolerated_silence;
+        if silent_for(tolerated).next().is_some() {
+            tolerated -= SILENCE_SPREAD_MS;
+        }
+        let silent = silent_for(tolerated);
         let tie_breaker = self.configuration.tie_breaker.as_ref();
         let lost = tie_breaker.filter(|it| !self.reaches(now, it, TIE_BREAKER_SILENCE_MS));
         silent.chain(lost).map(|member| member.voter).collect()

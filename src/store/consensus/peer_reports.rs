@@ -12,6 +12,9 @@ pub(super) const CONTACT_MS: u64 = 1_500;
 /// it) have normally expired by then, so the votes to remove it count immediately.
 pub(super) const SILENCE_MS: u64 = 2_500;
 
+/// The last contacts with members that are cut off at the same moment can be this far apart.
+pub(super) const SILENCE_SPREAD_MS: u64 = 750;
+
 /// A tie-breaker is replaced after this long without contact.
 ///
 /// The time is long because a tie-breaker is faulty and often silent, and its vote is needed only if half of the

@@ -12,7 +12,7 @@ use thrifty_p2p::parallel::parallel_map;
 use crate::cluster::{Cluster, client, location, stats};
 use crate::judge::{Judge, bytes_of, value_of};
 use crate::kernel::{self, Host, Link, any, below, eventually, ms, now, one_in, sleep, up_to};
-use crate::run::{simulate, simulate_seeds};
+use crate::run::{simulate, simulate_seeds, simulate_timed};
 use crate::scene::Scene;
 use crate::story::has_logged;
 use crate::workload::{CLIENTS, Workload};
@@ -161,6 +161,19 @@ fn the_larger_side_serves_within_five_seconds() {
         assert_waits(1, nodes);
         assert!(now() - began < ms(2_000), "a refusal needs no wait");
         heal_and_finish(&cluster, workload);
+    });
+}
+
+#[test]
+fn members_that_fall_silent_together_are_removed_in_one_decision() {
+    simulate_timed(4, || {
+        let cluster = network(5, "");
+        sleep(ms(3_000) + up_to(1_000));
+        cluster.split(&[4], Link::Drops);
+        sleep(ms(250));
+        cluster.split(&[5], Link::Drops);
+        // A second decision would wait for another lease to expire.
+        assert_serve(&[1, 2, 3], ms(4_000));
     });
 }
 
