@@ -154,7 +154,10 @@ fn a_key_that_is_written_after_it_was_chosen_is_not_evicted() {
     simulate_seeds(2, |seed| {
         Cluster::of(1, &format!("{CACHE} {}", mode(seed)));
         let trap = Trap::set(1, "eviction", "result_cache::Shard");
-        fill(1, 0..95);
+        // Idle times are approximate, so the keys that are to be chosen must be clearly the oldest.
+        fill(1, 0..2);
+        sleep(ms(1_000));
+        fill(1, 2..95);
         trap.catch();
         fill(1, 0..1);
         drop(trap);
