@@ -103,6 +103,7 @@ fn a_majority_of_joiners_waits_for_the_member_that_has_the_keys() {
         scene.split(&[first], Drops);
         sleep(ms(4_000));
         assert_eq!(scene.read(2), None);
+        assert!(!scene.put(2));
         scene.finish();
     });
 }
