@@ -11,6 +11,9 @@ use super::timing::PROBE_TIMEOUT;
 /// with it. When all disks are slow, or the whole host is overloaded, nobody stands out.
 const SLOWDOWN: u32 = 4;
 
+/// How every version begins to describe a slow disk. Examiners report their findings only as text.
+pub(super) const SLOW_DISK: &str = "its disk syncs take";
+
 /// The slowness that never counts against a member, however fast its peers are.
 #[derive(Debug, Clone, Copy)]
 struct Tolerance {
@@ -230,7 +233,7 @@ impl fmt::Display for Fault {
             }
             Fault::SlowDisk { own, others } => {
                 let (own, others) = (rounded(own), rounded(others));
-                write!(f, "its disk syncs take {own}, the others' {others}")
+                write!(f, "{SLOW_DISK} {own}, the others' {others}")
             }
         }
     }

@@ -1,6 +1,7 @@
 //! The accuser's side of a health check: it collects the findings of the examiners, and delivers the verdict.
 
 use std::collections::BTreeMap;
+use std::mem;
 use std::time::Duration;
 
 use log::debug;
@@ -119,19 +120,21 @@ impl Node {
         let (mut tally, mut polled_at) = (Tally::default(), began);
         // The accuser of another member has already made one examination by itself.
         for examination in usize::from(!is_own)..2 * EXAMINATIONS {
-            // A node cannot screen itself once more before the verdict, so its own review is never cut short.
-            let has_persisted =
-                examination >= EXAMINATIONS || (!is_own && polled_at - began >= PERSISTENCE);
-            if has_persisted && !tally.lacks_votes() {
-                break;
-            }
             if !self.may_go_on(member) {
                 return;
             }
             polled_at = Instant::now();
-            tally = self.poll_examiners(member, None);
+            let previous = mem::replace(&mut tally, self.poll_examiners(member, None));
             if tally.agreed_fault().is_none() {
                 return;
+            }
+            // A node cannot screen itself once more before the verdict, so its own review is never cut short.
+            let has_persisted =
+                examination + 1 >= EXAMINATIONS || (!is_own && polled_at - began >= PERSISTENCE);
+            // Brief faults of the network and of the disk do not add up to a lasting one.
+            let is_same_fault = tally.blames_disk() == previous.blames_disk();
+            if has_persisted && is_same_fault && !tally.lacks_votes() {
+                break;
             }
         }
         let Some(fault) = tally.agreed_fault() else {

@@ -57,6 +57,26 @@ fn a_node_that_started_before_its_peers_does_not_flap_after_one_partition() {
 }
 
 #[test]
+fn a_brief_network_fault_and_a_hiccup_of_the_disk_do_not_add_up_to_a_verdict() {
+    simulate_seeds(4, |seed| {
+        kernel::end_random_delays();
+        let cluster = Cluster::of(3, &format!("{} --data", MODES[seed as usize % 2]));
+        sleep(ms(1_000));
+        REJECTED_PORT.inflict(&cluster, 3);
+        // The first two examinations find the closed port, and the third one finds the disk.
+        let is_noticed = || !hosts_that_logged("suspecting").is_empty();
+        assert!(eventually(ms(5_000), is_noticed));
+        sleep(ms(2_800));
+        Defect::repair(&cluster, 3);
+        cluster.set_disk(3, kernel::Health::Slow(ms(60)));
+        sleep(ms(1_500));
+        cluster.set_disk(3, kernel::Health::Good);
+        sleep(ms(5_000));
+        assert_nobody_was_removed();
+    });
+}
+
+#[test]
 fn the_ends_of_a_cut_link_stay_in_contact_with_their_helpers() {
     long_test!();
     simulate_seeds(4, |seed| {
