@@ -234,15 +234,11 @@ fn check_memory(nodes: &[NodeProcess]) {
     let (median, largest) = (resident[nodes.len() / 2], resident[nodes.len() - 1]);
     let own = nodes.iter().map(anonymous_kilobytes).max().unwrap();
     eprintln!("a node has {median} kB resident, up to {largest} kB, and up to {own} kB of its own");
-    // The bound is for two cores. The allocator keeps up to eight heaps for each core, of
-    // about 100 kB each, after as many threads have run at the same time.
-    let cores = thread::available_parallelism().map_or(2, usize::from) as u64;
-    let heaps = cores.saturating_sub(2) * 8 * 100;
-    // It is for a release build. Of a debug build, half a megabyte more is resident.
+    // The bound is for a release build. Of a debug build, half a megabyte more is resident.
     let unoptimized = if cfg!(debug_assertions) { 512 } else { 0 };
-    let bound = 6 * 1024 + heaps + unoptimized;
+    let bound = 6 * 1024 + unoptimized;
     assert!(median < bound, "{median} kB resident of {bound}");
-    assert!(own < 3 * 1024 + heaps, "a node has {own} kB of its own");
+    assert!(own < 3 * 1024, "a node has {own} kB of its own");
 }
 
 /// The processor time of all threads that the node has had.

@@ -16,6 +16,7 @@ use crate::store::durable::directory::Directory;
 use crate::store::durable::engine::SyncMode;
 use crate::store::store::Store;
 use crate::store::thrift_port::StoreHandler;
+use crate::sys::processors;
 use clap::{ArgGroup, Parser};
 use log::{info, warn};
 
@@ -187,7 +188,7 @@ fn cache_prefix(text: &str) -> Result<String, &'static str> {
 
 /// Runs the command and returns its exit status.
 pub fn main() -> ExitCode {
-    cli::allocator::tune("storeserver");
+    cli::allocator::tune("storeserver", 2 * processors());
     cli::run(false, |options: Options| {
         if options.hash_password {
             return cli::print_password_hash();

@@ -11,7 +11,6 @@ use std::process::Command;
 use std::sync::Arc;
 
 use super::streams;
-use crate::sys::processors;
 
 /// If this variable is set, the allocator is left as it is. The settings themselves cannot mark the second
 /// execution, because glibc removes them from the environment of a privileged program.
@@ -19,7 +18,9 @@ const IS_TUNED: &str = "THRIFTY_MALLOC_TUNED";
 
 /// Executes the program `name` again with limits for the allocator, except for those that the operator has set.
 /// Returns if that has been done already or is not possible. This must be the first thing that `main` does.
-pub(crate) fn tune(name: &str) {
+///
+/// With more `arenas`, threads wait less for each other, but a burst of threads leaves more memory behind.
+pub(crate) fn tune(name: &str, arenas: usize) {
     if !cfg!(all(target_os = "linux", target_env = "gnu")) || env::var_os(IS_TUNED).is_some() {
         return;
     }
@@ -37,7 +38,7 @@ pub(crate) fn tune(name: &str) {
         ("MALLOC_MMAP_MAX_", 1_000),
         // An arena gives back the free memory at its end when there is this much.
         ("MALLOC_TRIM_THRESHOLD_", 4 << 20),
-        ("MALLOC_ARENA_MAX", 2 * processors()),
+        ("MALLOC_ARENA_MAX", arenas),
     ] {
         if env::var_os(variable).is_none() {
             command.env(variable, value.to_string());
