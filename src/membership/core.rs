@@ -131,8 +131,8 @@ pub struct Membership {
     keeps_out_of_reach: bool,
     /// The members that the service has reported as unreachable. They get shorter suspect timeouts.
     urgent: BTreeSet<Location>,
-    /// The members that have left, that refused the last probe, and that the helpers could not reach either.
-    unreachable_leavers: BTreeSet<Location>,
+    /// The members that have left, and that the helpers could not reach, each with the failure of its last probe.
+    unreachable_leavers: BTreeMap<Location, Failure>,
     /// The probes that are queued outside the regular schedule, with their due times.
     probe_queue: Timers,
     /// Locations known from `join`, `add` or `get_all` only, with the number of failed calls.
@@ -214,7 +214,7 @@ impl Membership {
             declared_gone: BTreeMap::new(),
             keeps_out_of_reach: false,
             urgent: BTreeSet::new(),
-            unreachable_leavers: BTreeSet::new(),
+            unreachable_leavers: BTreeMap::new(),
             probe_queue: Timers::default(),
             candidates: BTreeMap::new(),
             listed_by: BTreeSet::new(),

@@ -48,6 +48,7 @@ use self::shared::{Shared, State};
 use crate::base::error::Error;
 use crate::base::location::Location;
 use crate::hashing::rendezvous::Rendezvous;
+use crate::membership::Failure;
 use crate::membership::config::MAX_PATIENCE;
 use crate::membership::{Member, Membership, Now, Status};
 use crate::node::endpoint::{BindOptions, Endpoint};
@@ -278,9 +279,9 @@ impl Node {
         self.read(Membership::is_overloaded)
     }
 
-    /// Returns true if the member has left, has refused a probe, and could not be reached by the helpers either.
-    pub(crate) fn is_unreachable_leaver(&self, location: &Location) -> bool {
-        self.read(|membership| membership.is_unreachable_leaver(location))
+    /// Returns how the last probe of a member that has left has failed, if the helpers could not reach it either.
+    pub(crate) fn failure_of_leaver(&self, location: &Location) -> Option<Failure> {
+        self.read(|membership| membership.failure_of_leaver(location))
     }
 
     /// Returns the cluster time at which this node last learned that the others had declared it down

@@ -230,10 +230,10 @@ impl Membership {
         if member.status == Status::Left {
             // The leaving process has probably exited, so stop probing it.
             self.end_cut_link(target);
-            // A timeout, of the probe or of all helpers, may only mean that a node was slow.
-            let was_refused = matches!(probe.failure, Failure::Refused | Failure::Rejected);
-            if was_refused && !probe.is_cut_off {
-                self.unreachable_leavers.insert(target.clone());
+            // If no helper has replied, the fault may be this node's.
+            if !probe.is_cut_off {
+                self.unreachable_leavers
+                    .insert(target.clone(), probe.failure);
             }
             return;
         }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::{Contact, Membership};
 use crate::base::location::Location;
+use crate::membership::Failure;
 use crate::membership::config;
 use crate::membership::member::{Member, Status};
 
@@ -55,9 +56,9 @@ impl Membership {
         self.ring.contains(location) || self.status_of(location) == Some(Status::Left)
     }
 
-    /// Returns true if the member has left, has refused a probe, and could not be reached by the helpers either.
-    pub(crate) fn is_unreachable_leaver(&self, location: &Location) -> bool {
-        self.unreachable_leavers.contains(location)
+    /// Returns how the last probe of a member that has left has failed, if the helpers could not reach it either.
+    pub(crate) fn failure_of_leaver(&self, location: &Location) -> Option<Failure> {
+        self.unreachable_leavers.get(location).copied()
     }
 
     /// Returns the sum of the digests of all live records. Nodes with equal digests know the same live

@@ -8,6 +8,7 @@ use super::view::View;
 use crate::base::error::Error;
 use crate::base::location::Location;
 use crate::diststore::StoreSyncClient;
+use crate::membership::Failure;
 use crate::protocol::placement::ProcessId;
 use crate::protocol::types::{
     Client, PAGE_TIMEOUTS, PEER_TIMEOUTS, PRIMARY_TIMEOUTS, SplitStoreClient, WAIT_TIMEOUTS,
@@ -17,8 +18,8 @@ use crate::protocol::wire::refused;
 use crate::rpc::pool::Pool;
 use crate::sys::{Instant, Mutex};
 
-/// A leaving node that has not replied for this long is assumed to have exited or to hang. If only this node's
-/// calls fail, the assumption is wrong and has the effects of a partition (see `guide::consistency`).
+/// A leaving node that has not replied for this long is assumed to have exited or to hang, unless another member
+/// reaches it.
 const LEAVER_SILENCE: Duration = Duration::from_secs(3);
 
 /// The connection pools, one for each kind of call. Shared between threads.
@@ -128,9 +129,12 @@ impl Peers {
             now - *first >= LEAVER_SILENCE
         };
         // The failure detector never declares a leaving node down, so without this check a rebalance could wait
-        // for it forever. A refusal alone may come from a firewall. This node would then write without the leaving
+        // for it forever. The fault may be in the link alone. This node would then write without the leaving
         // node while other members still read from it, so the helpers must have failed to reach it too.
-        let has_exited = is_refused && self.view.node.is_unreachable_leaver(&peer.location);
+        let Some(failure) = self.view.node.failure_of_leaver(&peer.location) else {
+            return;
+        };
+        let has_exited = is_refused && matches!(failure, Failure::Refused | Failure::Rejected);
         if (has_exited || is_silent_too_long) && self.view.rebalance().mark_gone(peer) {
             self.close_connections(&peer.location);
         }

@@ -77,3 +77,18 @@ fn a_leaving_node_is_not_given_up_because_the_helpers_are_slow_to_reply() {
         scene.finish();
     });
 }
+
+#[test]
+fn a_leaving_node_that_a_third_node_reaches_is_not_given_up_however_long_the_calls_fail() {
+    simulate_seeds(4, |seed| {
+        let mode = MODES[seed as usize / 3 % 2];
+        let (scene, [leaver, next, helper]) = Scene::of(&format!("--replicas 1 --on-split {mode}"));
+        scene.spoil(&[next], &[helper], DelaysCalls("tunnel", ms(60_000)));
+        scene.spoil(&[next], &[leaver], [Rejects, Drops][seed as usize % 2]);
+        scene.interrupt(leaver);
+        sleep(ms(8_000));
+        scene.heal();
+        assert_eq!(scene.wait_for_end(leaver), 0);
+        scene.finish();
+    });
+}
