@@ -87,6 +87,7 @@ pub mod replicated_write;
 #[doc(hidden)]
 pub mod replication;
 mod restart;
+mod state_file;
 mod storage;
 #[allow(clippy::module_inception)]
 pub mod store;
