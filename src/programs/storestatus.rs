@@ -80,9 +80,9 @@ struct Options {
     /// Use this option only if the member will never return with its data, for example because its host
     /// was removed. Until you declare the member gone, the cluster assumes that the member may still be
     /// running on the other side of a network partition. A member that is `down` needs this only while the
-    /// last line starts with `split` or `outdated`.
-    #[arg(long, value_name = "HOST:PORT")]
-    declare_gone: Option<Location>,
+    /// last line starts with `split` or `outdated`. Separate several members with commas.
+    #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
+    declare_gone: Vec<Location>,
 
     /// Tell all nodes that the data directories of the former members will never be used again
     ///
@@ -105,7 +105,7 @@ const LACKS_AFTER: Duration = Duration::from_secs(2);
 /// Runs the command and returns its exit status.
 pub fn main() -> ExitCode {
     super::run(|options: Options| {
-        if let Some(gone) = &options.declare_gone {
+        for gone in &options.declare_gone {
             let (dialer, peer) = options.client.store_peer()?;
             if StoreStatus::declare_gone(&dialer, &peer, gone)? == 0 {
                 let status = StoreStatus::ask_once(&dialer, &peer, None)?;
