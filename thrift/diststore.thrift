@@ -551,6 +551,80 @@ struct MissingDirectory {
     2: optional i64 time_left,
 }
 
+/** The members that a placement has lost before their keys were copied. */
+struct Gap {
+    1: list<NodeId> placement,
+    2: list<NodeId> lost,
+    /** The lost members that may still return. */
+    3: list<NodeId> awaited,
+    /** The cluster time at which the first loss was noticed. */
+    4: i64 noticed_at,
+    /** The number of the placement's term, if it is known to have been a base. */
+    5: optional i64 term,
+}
+
+/** One period of one placement. `src/store/lineage` explains this and the following types. */
+struct TermId {
+    1: i64 number,
+    2: i64 placement_id,
+}
+
+/** How much of a term a node's keys reflect. */
+enum Knowledge {
+    HEARD = 0,
+    PASSED = 1,
+    MERGED = 2,
+}
+
+/** What a node knows about a term. All times are cluster times. */
+struct Term {
+    1: TermId id,
+    2: Knowledge knowledge,
+    /** The earliest time in the versions of its writes. It is absent if there are none. */
+    3: optional i64 written_since,
+    /** The writer ids in those versions, in two big-endian bytes each. It is absent for any writer. */
+    4: optional binary writers,
+    5: optional TermId successor,
+    6: i64 cleared_at,
+    7: i64 forgotten_before,
+}
+
+/** The last term in which all members were synced. */
+struct BaseTerm {
+    1: TermId id,
+    2: list<NodeId> members,
+    3: NodeId holder,
+    4: i32 replicas,
+}
+
+/** A member that is out of reach, with the number of the base in which it was lost. */
+struct AbsentMember {
+    1: NodeId node,
+    2: i64 term,
+}
+
+/** Which writes a node's keys reflect. It is also the content of the file `lineage` in a data directory. */
+struct Lineage {
+    1: optional BaseTerm base,
+    2: list<Term> terms,
+    3: list<Gap> gaps,
+    4: list<AbsentMember> absent,
+    5: list<NodeId> processes,
+}
+
+/** The part of a status that describes the sender's lineage. */
+struct LineageReport {
+    /** True if the sender brings the keys of its base. It is absent until the sender has decided. */
+    1: optional bool is_witness,
+    /** The number of the sender's current term. */
+    2: i64 term,
+    3: i64 revision,
+    /** The revision of the receiver's lineage that the sender has. */
+    4: optional i64 seen_revision,
+    /** It is absent if the receiver has this revision. */
+    5: optional Lineage lineage,
+}
+
 /** A node's report on its progress in the rebalance. */
 struct RebalanceStatus {
     1: NodeId sender,
@@ -601,6 +675,10 @@ struct RebalanceStatus {
     20: optional i64 node_id,
     /** The directories for which the sender keeps its tombstones. */
     21: optional list<MissingDirectory> missing_directories,
+    /** Releases up to 0.1.2 do not send this field. */
+    22: optional LineageReport report,
+    /** The members, present or out of reach, that may run such a release. */
+    23: optional list<NodeId> older_members,
 }
 
 /** How far a node has finished the writes that it coordinates. */
@@ -609,16 +687,6 @@ struct FinishedWrites {
     1: i64 finished,
     /** The node's cluster time. Its later writes get versions of at least this time. */
     2: i64 time,
-}
-
-/** The members that a placement has lost before their keys were copied. */
-struct Gap {
-    1: list<NodeId> placement,
-    2: list<NodeId> lost,
-    /** The lost members that may still return. */
-    3: list<NodeId> awaited,
-    /** The cluster time at which the first loss was noticed. */
-    4: i64 noticed_at,
 }
 
 /** The placements that an admitted node is using. A joining node adopts them. */
@@ -1052,6 +1120,11 @@ service Store extends locator.Locator {
      * `finished` has the number from each member's reply, in the order of the placement.
      */
     void clear_tombstones(1: i64 placement_id, 2: list<i64> finished) throws (1: Refused refused),
+    /**
+     * Returns the positions of the `values` of which this node has neither a value nor a later tombstone. Only their
+     * keys and versions are set. The node refuses unless it has this generation and this base.
+     */
+    list<i32> vet(1: i64 generation, 2: TermId base, 3: list<KeyValue> values) throws (1: Refused refused),
     /**
      * Evicts about so many bytes of the cache keys that have this node as their primary and `replica` as a replica.
      * Returns the number of evicted keys, or -1 if there are no such keys.

@@ -327,6 +327,61 @@ impl From<&Phase> for i32 {
   }
 }
 
+/// How much of a term a node's keys reflect.
+#[derive(Copy, Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct Knowledge(pub i32);
+
+impl Knowledge {
+  pub const HEARD: Knowledge = Knowledge(0);
+  pub const PASSED: Knowledge = Knowledge(1);
+  pub const MERGED: Knowledge = Knowledge(2);
+  pub const ENUM_VALUES: &'static [Self] = &[
+    Self::HEARD,
+    Self::PASSED,
+    Self::MERGED,
+  ];
+}
+
+impl TSerializable for Knowledge {
+  #[allow(clippy::trivially_copy_pass_by_ref)]
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    o_prot.write_i32(self.0)
+  }
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<Knowledge> {
+    let enum_value = i_prot.read_i32()?;
+    Ok(Knowledge::from(enum_value))
+  }
+}
+
+impl From<i32> for Knowledge {
+  fn from(i: i32) -> Self {
+    match i {
+      0 => Knowledge::HEARD,
+      1 => Knowledge::PASSED,
+      2 => Knowledge::MERGED,
+      _ => Knowledge(i)
+    }
+  }
+}
+
+impl From<&i32> for Knowledge {
+  fn from(i: &i32) -> Self {
+    Knowledge::from(*i)
+  }
+}
+
+impl From<Knowledge> for i32 {
+  fn from(e: Knowledge) -> i32 {
+    e.0
+  }
+}
+
+impl From<&Knowledge> for i32 {
+  fn from(e: &Knowledge) -> i32 {
+    e.0
+  }
+}
+
 //
 // Refused
 //
@@ -4136,6 +4191,879 @@ impl Default for MissingDirectory {
 }
 
 //
+// Gap
+//
+
+/// The members that a placement has lost before their keys were copied.
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct Gap {
+  pub placement: Option<Vec<NodeId>>,
+  pub lost: Option<Vec<NodeId>>,
+  /// The lost members that may still return.
+  pub awaited: Option<Vec<NodeId>>,
+  /// The cluster time at which the first loss was noticed.
+  pub noticed_at: Option<i64>,
+  /// The number of the placement's term, if it is known to have been a base.
+  pub term: Option<i64>,
+}
+
+impl Gap {
+  pub fn new<F1, F2, F3, F4>(placement: F1, lost: F2, awaited: F3, noticed_at: F4) -> Gap where F1: Into<Option<Vec<NodeId>>>, F2: Into<Option<Vec<NodeId>>>, F3: Into<Option<Vec<NodeId>>>, F4: Into<Option<i64>> {
+    Gap {
+      placement: placement.into(),
+      lost: lost.into(),
+      awaited: awaited.into(),
+      noticed_at: noticed_at.into(),
+      term: None,
+    }
+  }
+}
+
+impl TSerializable for Gap {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<Gap> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<Vec<NodeId>> = Some(Vec::new());
+    let mut f_2: Option<Vec<NodeId>> = Some(Vec::new());
+    let mut f_3: Option<Vec<NodeId>> = Some(Vec::new());
+    let mut f_4: Option<i64> = Some(0);
+    let mut f_5: Option<i64> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let list_ident = i_prot.read_list_begin()?;
+          let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
+          for _ in 0..list_ident.size {
+            let list_elem_20 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_20);
+          }
+          i_prot.read_list_end()?;
+          f_1 = Some(val);
+        },
+        2 => {
+          let list_ident = i_prot.read_list_begin()?;
+          let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
+          for _ in 0..list_ident.size {
+            let list_elem_21 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_21);
+          }
+          i_prot.read_list_end()?;
+          f_2 = Some(val);
+        },
+        3 => {
+          let list_ident = i_prot.read_list_begin()?;
+          let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
+          for _ in 0..list_ident.size {
+            let list_elem_22 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_22);
+          }
+          i_prot.read_list_end()?;
+          f_3 = Some(val);
+        },
+        4 => {
+          let val = i_prot.read_i64()?;
+          f_4 = Some(val);
+        },
+        5 => {
+          let val = i_prot.read_i64()?;
+          f_5 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = Gap {
+      placement: f_1,
+      lost: f_2,
+      awaited: f_3,
+      noticed_at: f_4,
+      term: f_5,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    if let Some(ref fld_var) = self.placement {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 1))?;
+      o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
+      for e in fld_var {
+        e.write_to_out_protocol(o_prot)?;
+      }
+      o_prot.write_list_end()?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.lost {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 2))?;
+      o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
+      for e in fld_var {
+        e.write_to_out_protocol(o_prot)?;
+      }
+      o_prot.write_list_end()?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.awaited {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 3))?;
+      o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
+      for e in fld_var {
+        e.write_to_out_protocol(o_prot)?;
+      }
+      o_prot.write_list_end()?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.noticed_at {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 4))?;
+      o_prot.write_i64(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.term {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 5))?;
+      o_prot.write_i64(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+impl Default for Gap {
+  fn default() -> Self {
+    Gap{
+      placement: Some(Vec::new()),
+      lost: Some(Vec::new()),
+      awaited: Some(Vec::new()),
+      noticed_at: Some(0),
+      term: Some(0),
+    }
+  }
+}
+
+//
+// TermId
+//
+
+/// One period of one placement. `src/store/lineage` explains this and the following types.
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct TermId {
+  pub number: Option<i64>,
+  pub placement_id: Option<i64>,
+}
+
+impl TermId {
+  pub fn new<F1, F2>(number: F1, placement_id: F2) -> TermId where F1: Into<Option<i64>>, F2: Into<Option<i64>> {
+    TermId {
+      number: number.into(),
+      placement_id: placement_id.into(),
+    }
+  }
+}
+
+impl TSerializable for TermId {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<TermId> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<i64> = Some(0);
+    let mut f_2: Option<i64> = Some(0);
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let val = i_prot.read_i64()?;
+          f_1 = Some(val);
+        },
+        2 => {
+          let val = i_prot.read_i64()?;
+          f_2 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = TermId {
+      number: f_1,
+      placement_id: f_2,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    if let Some(fld_var) = self.number {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 1))?;
+      o_prot.write_i64(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.placement_id {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 2))?;
+      o_prot.write_i64(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+impl Default for TermId {
+  fn default() -> Self {
+    TermId{
+      number: Some(0),
+      placement_id: Some(0),
+    }
+  }
+}
+
+//
+// Term
+//
+
+/// What a node knows about a term. All times are cluster times.
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct Term {
+  pub id: Option<TermId>,
+  pub knowledge: Option<Knowledge>,
+  /// The earliest time in the versions of its writes. It is absent if there are none.
+  pub written_since: Option<i64>,
+  /// The writer ids in those versions, in two big-endian bytes each. It is absent for any writer.
+  pub writers: Option<Vec<u8>>,
+  pub successor: Option<TermId>,
+  pub cleared_at: Option<i64>,
+  pub forgotten_before: Option<i64>,
+}
+
+impl Term {
+  pub fn new<F1, F2, F3, F4, F5, F6, F7>(id: F1, knowledge: F2, written_since: F3, writers: F4, successor: F5, cleared_at: F6, forgotten_before: F7) -> Term where F1: Into<Option<TermId>>, F2: Into<Option<Knowledge>>, F3: Into<Option<i64>>, F4: Into<Option<Vec<u8>>>, F5: Into<Option<TermId>>, F6: Into<Option<i64>>, F7: Into<Option<i64>> {
+    Term {
+      id: id.into(),
+      knowledge: knowledge.into(),
+      written_since: written_since.into(),
+      writers: writers.into(),
+      successor: successor.into(),
+      cleared_at: cleared_at.into(),
+      forgotten_before: forgotten_before.into(),
+    }
+  }
+}
+
+impl TSerializable for Term {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<Term> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<TermId> = None;
+    let mut f_2: Option<Knowledge> = None;
+    let mut f_3: Option<i64> = None;
+    let mut f_4: Option<Vec<u8>> = None;
+    let mut f_5: Option<TermId> = None;
+    let mut f_6: Option<i64> = Some(0);
+    let mut f_7: Option<i64> = Some(0);
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let val = TermId::read_from_in_protocol(i_prot)?;
+          f_1 = Some(val);
+        },
+        2 => {
+          let val = Knowledge::read_from_in_protocol(i_prot)?;
+          f_2 = Some(val);
+        },
+        3 => {
+          let val = i_prot.read_i64()?;
+          f_3 = Some(val);
+        },
+        4 => {
+          let val = i_prot.read_bytes()?;
+          f_4 = Some(val);
+        },
+        5 => {
+          let val = TermId::read_from_in_protocol(i_prot)?;
+          f_5 = Some(val);
+        },
+        6 => {
+          let val = i_prot.read_i64()?;
+          f_6 = Some(val);
+        },
+        7 => {
+          let val = i_prot.read_i64()?;
+          f_7 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = Term {
+      id: f_1,
+      knowledge: f_2,
+      written_since: f_3,
+      writers: f_4,
+      successor: f_5,
+      cleared_at: f_6,
+      forgotten_before: f_7,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    if let Some(ref fld_var) = self.id {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.knowledge {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I32, 2))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.written_since {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 3))?;
+      o_prot.write_i64(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.writers {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 4))?;
+      o_prot.write_bytes(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.successor {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 5))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.cleared_at {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 6))?;
+      o_prot.write_i64(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.forgotten_before {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 7))?;
+      o_prot.write_i64(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+impl Default for Term {
+  fn default() -> Self {
+    Term{
+      id: None,
+      knowledge: None,
+      written_since: Some(0),
+      writers: Some(Vec::new()),
+      successor: None,
+      cleared_at: Some(0),
+      forgotten_before: Some(0),
+    }
+  }
+}
+
+//
+// BaseTerm
+//
+
+/// The last term in which all members were synced.
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct BaseTerm {
+  pub id: Option<TermId>,
+  pub members: Option<Vec<NodeId>>,
+  pub holder: Option<NodeId>,
+  pub replicas: Option<i32>,
+}
+
+impl BaseTerm {
+  pub fn new<F1, F2, F3, F4>(id: F1, members: F2, holder: F3, replicas: F4) -> BaseTerm where F1: Into<Option<TermId>>, F2: Into<Option<Vec<NodeId>>>, F3: Into<Option<NodeId>>, F4: Into<Option<i32>> {
+    BaseTerm {
+      id: id.into(),
+      members: members.into(),
+      holder: holder.into(),
+      replicas: replicas.into(),
+    }
+  }
+}
+
+impl TSerializable for BaseTerm {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<BaseTerm> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<TermId> = None;
+    let mut f_2: Option<Vec<NodeId>> = Some(Vec::new());
+    let mut f_3: Option<NodeId> = None;
+    let mut f_4: Option<i32> = Some(0);
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let val = TermId::read_from_in_protocol(i_prot)?;
+          f_1 = Some(val);
+        },
+        2 => {
+          let list_ident = i_prot.read_list_begin()?;
+          let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
+          for _ in 0..list_ident.size {
+            let list_elem_23 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_23);
+          }
+          i_prot.read_list_end()?;
+          f_2 = Some(val);
+        },
+        3 => {
+          let val = NodeId::read_from_in_protocol(i_prot)?;
+          f_3 = Some(val);
+        },
+        4 => {
+          let val = i_prot.read_i32()?;
+          f_4 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = BaseTerm {
+      id: f_1,
+      members: f_2,
+      holder: f_3,
+      replicas: f_4,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    if let Some(ref fld_var) = self.id {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.members {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 2))?;
+      o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
+      for e in fld_var {
+        e.write_to_out_protocol(o_prot)?;
+      }
+      o_prot.write_list_end()?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.holder {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 3))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.replicas {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I32, 4))?;
+      o_prot.write_i32(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+impl Default for BaseTerm {
+  fn default() -> Self {
+    BaseTerm{
+      id: None,
+      members: Some(Vec::new()),
+      holder: None,
+      replicas: Some(0),
+    }
+  }
+}
+
+//
+// AbsentMember
+//
+
+/// A member that is out of reach, with the number of the base in which it was lost.
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct AbsentMember {
+  pub node: Option<NodeId>,
+  pub term: Option<i64>,
+}
+
+impl AbsentMember {
+  pub fn new<F1, F2>(node: F1, term: F2) -> AbsentMember where F1: Into<Option<NodeId>>, F2: Into<Option<i64>> {
+    AbsentMember {
+      node: node.into(),
+      term: term.into(),
+    }
+  }
+}
+
+impl TSerializable for AbsentMember {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<AbsentMember> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<NodeId> = None;
+    let mut f_2: Option<i64> = Some(0);
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let val = NodeId::read_from_in_protocol(i_prot)?;
+          f_1 = Some(val);
+        },
+        2 => {
+          let val = i_prot.read_i64()?;
+          f_2 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = AbsentMember {
+      node: f_1,
+      term: f_2,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    if let Some(ref fld_var) = self.node {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.term {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 2))?;
+      o_prot.write_i64(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+impl Default for AbsentMember {
+  fn default() -> Self {
+    AbsentMember{
+      node: None,
+      term: Some(0),
+    }
+  }
+}
+
+//
+// Lineage
+//
+
+/// Which writes a node's keys reflect. It is also the content of the file `lineage` in a data directory.
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct Lineage {
+  pub base: Option<BaseTerm>,
+  pub terms: Option<Vec<Term>>,
+  pub gaps: Option<Vec<Gap>>,
+  pub absent: Option<Vec<AbsentMember>>,
+  pub processes: Option<Vec<NodeId>>,
+}
+
+impl Lineage {
+  pub fn new<F1, F2, F3, F4, F5>(base: F1, terms: F2, gaps: F3, absent: F4, processes: F5) -> Lineage where F1: Into<Option<BaseTerm>>, F2: Into<Option<Vec<Term>>>, F3: Into<Option<Vec<Gap>>>, F4: Into<Option<Vec<AbsentMember>>>, F5: Into<Option<Vec<NodeId>>> {
+    Lineage {
+      base: base.into(),
+      terms: terms.into(),
+      gaps: gaps.into(),
+      absent: absent.into(),
+      processes: processes.into(),
+    }
+  }
+}
+
+impl TSerializable for Lineage {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<Lineage> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<BaseTerm> = None;
+    let mut f_2: Option<Vec<Term>> = Some(Vec::new());
+    let mut f_3: Option<Vec<Gap>> = Some(Vec::new());
+    let mut f_4: Option<Vec<AbsentMember>> = Some(Vec::new());
+    let mut f_5: Option<Vec<NodeId>> = Some(Vec::new());
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let val = BaseTerm::read_from_in_protocol(i_prot)?;
+          f_1 = Some(val);
+        },
+        2 => {
+          let list_ident = i_prot.read_list_begin()?;
+          let mut val: Vec<Term> = Vec::with_capacity(list_ident.size as usize);
+          for _ in 0..list_ident.size {
+            let list_elem_24 = Term::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_24);
+          }
+          i_prot.read_list_end()?;
+          f_2 = Some(val);
+        },
+        3 => {
+          let list_ident = i_prot.read_list_begin()?;
+          let mut val: Vec<Gap> = Vec::with_capacity(list_ident.size as usize);
+          for _ in 0..list_ident.size {
+            let list_elem_25 = Gap::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_25);
+          }
+          i_prot.read_list_end()?;
+          f_3 = Some(val);
+        },
+        4 => {
+          let list_ident = i_prot.read_list_begin()?;
+          let mut val: Vec<AbsentMember> = Vec::with_capacity(list_ident.size as usize);
+          for _ in 0..list_ident.size {
+            let list_elem_26 = AbsentMember::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_26);
+          }
+          i_prot.read_list_end()?;
+          f_4 = Some(val);
+        },
+        5 => {
+          let list_ident = i_prot.read_list_begin()?;
+          let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
+          for _ in 0..list_ident.size {
+            let list_elem_27 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_27);
+          }
+          i_prot.read_list_end()?;
+          f_5 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = Lineage {
+      base: f_1,
+      terms: f_2,
+      gaps: f_3,
+      absent: f_4,
+      processes: f_5,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    if let Some(ref fld_var) = self.base {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.terms {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 2))?;
+      o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
+      for e in fld_var {
+        e.write_to_out_protocol(o_prot)?;
+      }
+      o_prot.write_list_end()?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.gaps {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 3))?;
+      o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
+      for e in fld_var {
+        e.write_to_out_protocol(o_prot)?;
+      }
+      o_prot.write_list_end()?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.absent {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 4))?;
+      o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
+      for e in fld_var {
+        e.write_to_out_protocol(o_prot)?;
+      }
+      o_prot.write_list_end()?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.processes {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 5))?;
+      o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
+      for e in fld_var {
+        e.write_to_out_protocol(o_prot)?;
+      }
+      o_prot.write_list_end()?;
+      o_prot.write_field_end()?
+    }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+impl Default for Lineage {
+  fn default() -> Self {
+    Lineage{
+      base: None,
+      terms: Some(Vec::new()),
+      gaps: Some(Vec::new()),
+      absent: Some(Vec::new()),
+      processes: Some(Vec::new()),
+    }
+  }
+}
+
+//
+// LineageReport
+//
+
+/// The part of a status that describes the sender's lineage.
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct LineageReport {
+  /// True if the sender brings the keys of its base. It is absent until the sender has decided.
+  pub is_witness: Option<bool>,
+  /// The number of the sender's current term.
+  pub term: Option<i64>,
+  pub revision: Option<i64>,
+  /// The revision of the receiver's lineage that the sender has.
+  pub seen_revision: Option<i64>,
+  /// It is absent if the receiver has this revision.
+  pub lineage: Option<Lineage>,
+}
+
+impl LineageReport {
+  pub fn new<F1, F2, F3, F4, F5>(is_witness: F1, term: F2, revision: F3, seen_revision: F4, lineage: F5) -> LineageReport where F1: Into<Option<bool>>, F2: Into<Option<i64>>, F3: Into<Option<i64>>, F4: Into<Option<i64>>, F5: Into<Option<Lineage>> {
+    LineageReport {
+      is_witness: is_witness.into(),
+      term: term.into(),
+      revision: revision.into(),
+      seen_revision: seen_revision.into(),
+      lineage: lineage.into(),
+    }
+  }
+}
+
+impl TSerializable for LineageReport {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<LineageReport> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<bool> = None;
+    let mut f_2: Option<i64> = Some(0);
+    let mut f_3: Option<i64> = Some(0);
+    let mut f_4: Option<i64> = None;
+    let mut f_5: Option<Lineage> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let val = i_prot.read_bool()?;
+          f_1 = Some(val);
+        },
+        2 => {
+          let val = i_prot.read_i64()?;
+          f_2 = Some(val);
+        },
+        3 => {
+          let val = i_prot.read_i64()?;
+          f_3 = Some(val);
+        },
+        4 => {
+          let val = i_prot.read_i64()?;
+          f_4 = Some(val);
+        },
+        5 => {
+          let val = Lineage::read_from_in_protocol(i_prot)?;
+          f_5 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = LineageReport {
+      is_witness: f_1,
+      term: f_2,
+      revision: f_3,
+      seen_revision: f_4,
+      lineage: f_5,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    if let Some(fld_var) = self.is_witness {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 1))?;
+      o_prot.write_bool(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.term {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 2))?;
+      o_prot.write_i64(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.revision {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 3))?;
+      o_prot.write_i64(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.seen_revision {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 4))?;
+      o_prot.write_i64(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.lineage {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 5))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+impl Default for LineageReport {
+  fn default() -> Self {
+    LineageReport{
+      is_witness: Some(false),
+      term: Some(0),
+      revision: Some(0),
+      seen_revision: Some(0),
+      lineage: None,
+    }
+  }
+}
+
+//
 // RebalanceStatus
 //
 
@@ -4184,6 +5112,10 @@ pub struct RebalanceStatus {
   pub node_id: Option<i64>,
   /// The directories for which the sender keeps its tombstones.
   pub missing_directories: Option<Vec<MissingDirectory>>,
+  /// Releases up to 0.1.2 do not send this field.
+  pub report: Option<LineageReport>,
+  /// The members, present or out of reach, that may run such a release.
+  pub older_members: Option<Vec<NodeId>>,
 }
 
 impl RebalanceStatus {
@@ -4210,6 +5142,8 @@ impl RebalanceStatus {
       synced_as: None,
       node_id: None,
       missing_directories: None,
+      report: None,
+      older_members: None,
     }
   }
 }
@@ -4238,6 +5172,8 @@ impl TSerializable for RebalanceStatus {
     let mut f_19: Option<Vec<NodeId>> = None;
     let mut f_20: Option<i64> = None;
     let mut f_21: Option<Vec<MissingDirectory>> = None;
+    let mut f_22: Option<LineageReport> = None;
+    let mut f_23: Option<Vec<NodeId>> = None;
     loop {
       let field_ident = i_prot.read_field_begin()?;
       if field_ident.field_type == TType::Stop {
@@ -4269,8 +5205,8 @@ impl TSerializable for RebalanceStatus {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_20 = i_prot.read_i64()?;
-            val.push(list_elem_20);
+            let list_elem_28 = i_prot.read_i64()?;
+            val.push(list_elem_28);
           }
           i_prot.read_list_end()?;
           f_6 = Some(val);
@@ -4327,8 +5263,8 @@ impl TSerializable for RebalanceStatus {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_21 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_21);
+            let list_elem_29 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_29);
           }
           i_prot.read_list_end()?;
           f_19 = Some(val);
@@ -4341,11 +5277,25 @@ impl TSerializable for RebalanceStatus {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<MissingDirectory> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_22 = MissingDirectory::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_22);
+            let list_elem_30 = MissingDirectory::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_30);
           }
           i_prot.read_list_end()?;
           f_21 = Some(val);
+        },
+        22 => {
+          let val = LineageReport::read_from_in_protocol(i_prot)?;
+          f_22 = Some(val);
+        },
+        23 => {
+          let list_ident = i_prot.read_list_begin()?;
+          let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
+          for _ in 0..list_ident.size {
+            let list_elem_31 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_31);
+          }
+          i_prot.read_list_end()?;
+          f_23 = Some(val);
         },
         _ => {
           i_prot.skip(field_ident.field_type)?;
@@ -4376,6 +5326,8 @@ impl TSerializable for RebalanceStatus {
       synced_as: f_19,
       node_id: f_20,
       missing_directories: f_21,
+      report: f_22,
+      older_members: f_23,
     };
     Ok(ret)
   }
@@ -4499,6 +5451,20 @@ impl TSerializable for RebalanceStatus {
       o_prot.write_list_end()?;
       o_prot.write_field_end()?
     }
+    if let Some(ref fld_var) = self.report {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 22))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.older_members {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 23))?;
+      o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
+      for e in fld_var {
+        e.write_to_out_protocol(o_prot)?;
+      }
+      o_prot.write_list_end()?;
+      o_prot.write_field_end()?
+    }
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
   }
@@ -4528,6 +5494,8 @@ impl Default for RebalanceStatus {
       synced_as: Some(Vec::new()),
       node_id: Some(0),
       missing_directories: Some(Vec::new()),
+      report: None,
+      older_members: Some(Vec::new()),
     }
   }
 }
@@ -4615,146 +5583,6 @@ impl Default for FinishedWrites {
 }
 
 //
-// Gap
-//
-
-/// The members that a placement has lost before their keys were copied.
-#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
-pub struct Gap {
-  pub placement: Option<Vec<NodeId>>,
-  pub lost: Option<Vec<NodeId>>,
-  /// The lost members that may still return.
-  pub awaited: Option<Vec<NodeId>>,
-  /// The cluster time at which the first loss was noticed.
-  pub noticed_at: Option<i64>,
-}
-
-impl Gap {
-  pub fn new<F1, F2, F3, F4>(placement: F1, lost: F2, awaited: F3, noticed_at: F4) -> Gap where F1: Into<Option<Vec<NodeId>>>, F2: Into<Option<Vec<NodeId>>>, F3: Into<Option<Vec<NodeId>>>, F4: Into<Option<i64>> {
-    Gap {
-      placement: placement.into(),
-      lost: lost.into(),
-      awaited: awaited.into(),
-      noticed_at: noticed_at.into(),
-    }
-  }
-}
-
-impl TSerializable for Gap {
-  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<Gap> {
-    i_prot.read_struct_begin()?;
-    let mut f_1: Option<Vec<NodeId>> = Some(Vec::new());
-    let mut f_2: Option<Vec<NodeId>> = Some(Vec::new());
-    let mut f_3: Option<Vec<NodeId>> = Some(Vec::new());
-    let mut f_4: Option<i64> = Some(0);
-    loop {
-      let field_ident = i_prot.read_field_begin()?;
-      if field_ident.field_type == TType::Stop {
-        break;
-      }
-      let field_id = field_id(&field_ident)?;
-      match field_id {
-        1 => {
-          let list_ident = i_prot.read_list_begin()?;
-          let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
-          for _ in 0..list_ident.size {
-            let list_elem_23 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_23);
-          }
-          i_prot.read_list_end()?;
-          f_1 = Some(val);
-        },
-        2 => {
-          let list_ident = i_prot.read_list_begin()?;
-          let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
-          for _ in 0..list_ident.size {
-            let list_elem_24 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_24);
-          }
-          i_prot.read_list_end()?;
-          f_2 = Some(val);
-        },
-        3 => {
-          let list_ident = i_prot.read_list_begin()?;
-          let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
-          for _ in 0..list_ident.size {
-            let list_elem_25 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_25);
-          }
-          i_prot.read_list_end()?;
-          f_3 = Some(val);
-        },
-        4 => {
-          let val = i_prot.read_i64()?;
-          f_4 = Some(val);
-        },
-        _ => {
-          i_prot.skip(field_ident.field_type)?;
-        },
-      };
-      i_prot.read_field_end()?;
-    }
-    i_prot.read_struct_end()?;
-    let ret = Gap {
-      placement: f_1,
-      lost: f_2,
-      awaited: f_3,
-      noticed_at: f_4,
-    };
-    Ok(ret)
-  }
-  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
-    let struct_ident = TStructIdentifier::new(String::new());
-    o_prot.write_struct_begin(&struct_ident)?;
-    if let Some(ref fld_var) = self.placement {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 1))?;
-      o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
-      for e in fld_var {
-        e.write_to_out_protocol(o_prot)?;
-      }
-      o_prot.write_list_end()?;
-      o_prot.write_field_end()?
-    }
-    if let Some(ref fld_var) = self.lost {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 2))?;
-      o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
-      for e in fld_var {
-        e.write_to_out_protocol(o_prot)?;
-      }
-      o_prot.write_list_end()?;
-      o_prot.write_field_end()?
-    }
-    if let Some(ref fld_var) = self.awaited {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 3))?;
-      o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
-      for e in fld_var {
-        e.write_to_out_protocol(o_prot)?;
-      }
-      o_prot.write_list_end()?;
-      o_prot.write_field_end()?
-    }
-    if let Some(fld_var) = self.noticed_at {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 4))?;
-      o_prot.write_i64(fld_var)?;
-      o_prot.write_field_end()?
-    }
-    o_prot.write_field_stop()?;
-    o_prot.write_struct_end()
-  }
-}
-
-impl Default for Gap {
-  fn default() -> Self {
-    Gap{
-      placement: Some(Vec::new()),
-      lost: Some(Vec::new()),
-      awaited: Some(Vec::new()),
-      noticed_at: Some(0),
-    }
-  }
-}
-
-//
 // PlacementHistory
 //
 
@@ -4816,13 +5644,13 @@ impl TSerializable for PlacementHistory {
           let mut val: Vec<Vec<NodeId>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
             let list_ident = i_prot.read_list_begin()?;
-            let mut list_elem_26: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
+            let mut list_elem_32: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
             for _ in 0..list_ident.size {
-              let list_elem_27 = NodeId::read_from_in_protocol(i_prot)?;
-              list_elem_26.push(list_elem_27);
+              let list_elem_33 = NodeId::read_from_in_protocol(i_prot)?;
+              list_elem_32.push(list_elem_33);
             }
             i_prot.read_list_end()?;
-            val.push(list_elem_26);
+            val.push(list_elem_32);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -4847,8 +5675,8 @@ impl TSerializable for PlacementHistory {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_28 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_28);
+            let list_elem_34 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_34);
           }
           i_prot.read_list_end()?;
           f_6 = Some(val);
@@ -4865,8 +5693,8 @@ impl TSerializable for PlacementHistory {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Gap> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_29 = Gap::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_29);
+            let list_elem_35 = Gap::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_35);
           }
           i_prot.read_list_end()?;
           f_9 = Some(val);
@@ -5208,9 +6036,9 @@ impl TSerializable for RangeDigests {
           let map_ident = i_prot.read_map_begin()?;
           let mut val: BTreeMap<i32, i64> = BTreeMap::new();
           for _ in 0..map_ident.size {
-            let map_key_30 = i_prot.read_i32()?;
-            let map_val_31 = i_prot.read_i64()?;
-            val.insert(map_key_30, map_val_31);
+            let map_key_36 = i_prot.read_i32()?;
+            let map_val_37 = i_prot.read_i64()?;
+            val.insert(map_key_36, map_val_37);
           }
           i_prot.read_map_end()?;
           f_2 = Some(val);
@@ -5328,8 +6156,8 @@ impl TSerializable for Pull {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_32 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_32);
+            let list_elem_38 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_38);
           }
           i_prot.read_list_end()?;
           f_4 = Some(val);
@@ -5342,8 +6170,8 @@ impl TSerializable for Pull {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_33 = i_prot.read_i64()?;
-            val.push(list_elem_33);
+            let list_elem_39 = i_prot.read_i64()?;
+            val.push(list_elem_39);
           }
           i_prot.read_list_end()?;
           f_6 = Some(val);
@@ -5484,8 +6312,8 @@ impl TSerializable for Page {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<KeyValue> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_34 = KeyValue::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_34);
+            let list_elem_40 = KeyValue::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_40);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -5502,8 +6330,8 @@ impl TSerializable for Page {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i32> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_35 = i_prot.read_i32()?;
-            val.push(list_elem_35);
+            let list_elem_41 = i_prot.read_i32()?;
+            val.push(list_elem_41);
           }
           i_prot.read_list_end()?;
           f_4 = Some(val);
@@ -5512,8 +6340,8 @@ impl TSerializable for Page {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i32> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_36 = i_prot.read_i32()?;
-            val.push(list_elem_36);
+            let list_elem_42 = i_prot.read_i32()?;
+            val.push(list_elem_42);
           }
           i_prot.read_list_end()?;
           f_5 = Some(val);
@@ -5808,8 +6636,8 @@ impl TSerializable for RecentWrites {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<RecentWrite> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_37 = RecentWrite::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_37);
+            let list_elem_43 = RecentWrite::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_43);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -5932,8 +6760,8 @@ impl TSerializable for CommittedKeys {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_38 = i_prot.read_bytes()?;
-            val.push(list_elem_38);
+            let list_elem_44 = i_prot.read_bytes()?;
+            val.push(list_elem_44);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -6256,8 +7084,8 @@ impl TSerializable for Configuration {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Seat> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_39 = Seat::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_39);
+            let list_elem_45 = Seat::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_45);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -6266,8 +7094,8 @@ impl TSerializable for Configuration {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Seat> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_40 = Seat::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_40);
+            let list_elem_46 = Seat::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_46);
           }
           i_prot.read_list_end()?;
           f_3 = Some(val);
@@ -6554,8 +7382,8 @@ impl TSerializable for Relayed {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_41 = i_prot.read_i64()?;
-            val.push(list_elem_41);
+            let list_elem_47 = i_prot.read_i64()?;
+            val.push(list_elem_47);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -6755,8 +7583,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_42 = i_prot.read_i64()?;
-            val.push(list_elem_42);
+            let list_elem_48 = i_prot.read_i64()?;
+            val.push(list_elem_48);
           }
           i_prot.read_list_end()?;
           f_9 = Some(val);
@@ -6765,8 +7593,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_43 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_43);
+            let list_elem_49 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_49);
           }
           i_prot.read_list_end()?;
           f_10 = Some(val);
@@ -6775,8 +7603,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_44 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_44);
+            let list_elem_50 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_50);
           }
           i_prot.read_list_end()?;
           f_11 = Some(val);
@@ -6785,8 +7613,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_45 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_45);
+            let list_elem_51 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_51);
           }
           i_prot.read_list_end()?;
           f_12 = Some(val);
@@ -6795,8 +7623,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_46 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_46);
+            let list_elem_52 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_52);
           }
           i_prot.read_list_end()?;
           f_13 = Some(val);
@@ -7327,6 +8155,12 @@ pub trait TStoreSyncClient : locator::TLocatorSyncClient {
   #[allow(unused_variables)]
   fn clear_tombstones(&mut self, placement_id: i64, finished: Vec<i64>) -> thrift::Result<()> {
     Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method clear_tombstones"))
+  }
+  /// Returns the positions of the `values` of which this node has neither a value nor a later tombstone. Only their
+  /// keys and versions are set. The node refuses unless it has this generation and this base.
+  #[allow(unused_variables)]
+  fn vet(&mut self, generation: i64, base: TermId, values: Vec<KeyValue>) -> thrift::Result<Vec<i32>> {
+    Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method vet"))
   }
   /// Evicts about so many bytes of the cache keys that have this node as their primary and `replica` as a replica.
   /// Returns the number of evicted keys, or -1 if there are no such keys.
@@ -8510,6 +9344,33 @@ impl <C: TThriftClient + TStoreSyncClientMarker + locator::TLocatorSyncClientMar
       result.ok_or()
     }
   }
+  fn vet(&mut self, generation: i64, base: TermId, values: Vec<KeyValue>) -> thrift::Result<Vec<i32>> {
+    (
+      {
+        self.increment_sequence_number();
+        let message_ident = TMessageIdentifier::new("vet", TMessageType::Call, self.sequence_number());
+        let call_args = StoreVetArgs { generation, base, values };
+        self.o_prot_mut().write_message_begin(&message_ident)?;
+        call_args.write_to_out_protocol(self.o_prot_mut())?;
+        self.o_prot_mut().write_message_end()?;
+        self.o_prot_mut().flush()
+      }
+    )?;
+    {
+      let message_ident = self.i_prot_mut().read_message_begin()?;
+      verify_expected_sequence_number(self.sequence_number(), message_ident.sequence_number)?;
+      verify_expected_service_call("vet", &message_ident.name)?;
+      if message_ident.message_type == TMessageType::Exception {
+        let remote_error = thrift::Error::read_application_error_from_in_protocol(self.i_prot_mut())?;
+        self.i_prot_mut().read_message_end()?;
+        return Err(thrift::Error::Application(remote_error))
+      }
+      verify_expected_message_type(TMessageType::Reply, message_ident.message_type)?;
+      let result = StoreVetResult::read_from_in_protocol(self.i_prot_mut())?;
+      self.i_prot_mut().read_message_end()?;
+      result.ok_or()
+    }
+  }
   fn evict(&mut self, replica: NodeId, bytes: i64) -> thrift::Result<i32> {
     (
       {
@@ -8741,6 +9602,12 @@ pub trait StoreSyncHandler : locator::LocatorSyncHandler {
   fn handle_clear_tombstones(&self, placement_id: i64, finished: Vec<i64>) -> thrift::Result<()> {
     Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method clear_tombstones"))
   }
+  /// Returns the positions of the `values` of which this node has neither a value nor a later tombstone. Only their
+  /// keys and versions are set. The node refuses unless it has this generation and this base.
+  #[allow(unused_variables)]
+  fn handle_vet(&self, generation: i64, base: TermId, values: Vec<KeyValue>) -> thrift::Result<Vec<i32>> {
+    Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method vet"))
+  }
   /// Evicts about so many bytes of the cache keys that have this node as their primary and `replica` as a replica.
   /// Returns the number of evicted keys, or -1 if there are no such keys.
   #[allow(unused_variables)]
@@ -8887,6 +9754,9 @@ impl <H: StoreSyncHandler> StoreSyncProcessor<H> {
   }
   fn process_clear_tombstones(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     TStoreProcessFunctions::process_clear_tombstones(&self.handler, incoming_sequence_number, i_prot, o_prot)
+  }
+  fn process_vet(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    TStoreProcessFunctions::process_vet(&self.handler, incoming_sequence_number, i_prot, o_prot)
   }
   fn process_evict(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     TStoreProcessFunctions::process_evict(&self.handler, incoming_sequence_number, i_prot, o_prot)
@@ -11365,6 +12235,66 @@ impl TStoreProcessFunctions {
       },
     }
   }
+  pub fn process_vet<H: StoreSyncHandler>(handler: &H, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let args = StoreVetArgs::read_from_in_protocol(i_prot)?;
+    match handler.handle_vet(args.generation, args.base, args.values) {
+      Ok(handler_return) => {
+        let message_ident = TMessageIdentifier::new("vet", TMessageType::Reply, incoming_sequence_number);
+        o_prot.write_message_begin(&message_ident)?;
+        let ret = StoreVetResult { result_value: Some(handler_return), refused: None };
+        ret.write_to_out_protocol(o_prot)?;
+        o_prot.write_message_end()?;
+        o_prot.flush()
+      },
+      Err(e) => {
+        match e {
+          thrift::Error::User(usr_err) => {
+            if usr_err.downcast_ref::<Refused>().is_some() {
+              let err = usr_err.downcast::<Refused>().expect("downcast already checked");
+              let ret_err = StoreVetResult{ result_value: None, refused: Some(*err) };
+              let message_ident = TMessageIdentifier::new("vet", TMessageType::Reply, incoming_sequence_number);
+              o_prot.write_message_begin(&message_ident)?;
+              ret_err.write_to_out_protocol(o_prot)?;
+              o_prot.write_message_end()?;
+              o_prot.flush()
+            } else {
+              let ret_err = {
+                ApplicationError::new(
+                  ApplicationErrorKind::Unknown,
+                  usr_err.to_string()
+                )
+              };
+              let message_ident = TMessageIdentifier::new("vet", TMessageType::Exception, incoming_sequence_number);
+              o_prot.write_message_begin(&message_ident)?;
+              thrift::Error::write_application_error_to_out_protocol(&ret_err, o_prot)?;
+              o_prot.write_message_end()?;
+              o_prot.flush()
+            }
+          },
+          thrift::Error::Application(app_err) => {
+            let message_ident = TMessageIdentifier::new("vet", TMessageType::Exception, incoming_sequence_number);
+            o_prot.write_message_begin(&message_ident)?;
+            thrift::Error::write_application_error_to_out_protocol(&app_err, o_prot)?;
+            o_prot.write_message_end()?;
+            o_prot.flush()
+          },
+          _ => {
+            let ret_err = {
+              ApplicationError::new(
+                ApplicationErrorKind::Unknown,
+                e.to_string()
+              )
+            };
+            let message_ident = TMessageIdentifier::new("vet", TMessageType::Exception, incoming_sequence_number);
+            o_prot.write_message_begin(&message_ident)?;
+            thrift::Error::write_application_error_to_out_protocol(&ret_err, o_prot)?;
+            o_prot.write_message_end()?;
+            o_prot.flush()
+          },
+        }
+      },
+    }
+  }
   pub fn process_evict<H: StoreSyncHandler>(handler: &H, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     let args = StoreEvictArgs::read_from_in_protocol(i_prot)?;
     match handler.handle_evict(args.replica, args.bytes) {
@@ -11536,6 +12466,9 @@ impl <H: StoreSyncHandler> TProcessor for StoreSyncProcessor<H> {
       },
       "clear_tombstones" => {
         self.process_clear_tombstones(message_ident.sequence_number, i_prot, o_prot)
+      },
+      "vet" => {
+        self.process_vet(message_ident.sequence_number, i_prot, o_prot)
       },
       "evict" => {
         self.process_evict(message_ident.sequence_number, i_prot, o_prot)
@@ -12900,8 +13833,8 @@ impl StoreWriteManyArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Write> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_47 = Write::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_47);
+            let list_elem_53 = Write::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_53);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -12976,8 +13909,8 @@ impl StoreWriteManyResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_48 = WriteResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_48);
+            let list_elem_54 = WriteResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_54);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -13045,8 +13978,8 @@ impl StoreUpdateManyArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Update> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_49 = Update::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_49);
+            let list_elem_55 = Update::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_55);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -13121,8 +14054,8 @@ impl StoreUpdateManyResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_50 = WriteResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_50);
+            let list_elem_56 = WriteResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_56);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -13190,8 +14123,8 @@ impl StoreFetchManyArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_51 = i_prot.read_bytes()?;
-            val.push(list_elem_51);
+            let list_elem_57 = i_prot.read_bytes()?;
+            val.push(list_elem_57);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -13266,8 +14199,8 @@ impl StoreFetchManyResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<ReadResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_52 = ReadResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_52);
+            let list_elem_58 = ReadResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_58);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -14365,8 +15298,8 @@ impl StoreWriteAsPrimaryArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Write> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_53 = Write::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_53);
+            let list_elem_59 = Write::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_59);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -14511,8 +15444,8 @@ impl StoreUpdateAsPrimaryArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Update> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_54 = Update::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_54);
+            let list_elem_60 = Update::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_60);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -14979,8 +15912,8 @@ impl StoreReplicateArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Copy> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_55 = Copy::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_55);
+            let list_elem_61 = Copy::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_61);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -15259,8 +16192,8 @@ impl StoreRecallWritesArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_56 = WriteId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_56);
+            let list_elem_62 = WriteId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_62);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -15335,8 +16268,8 @@ impl StoreRecallWritesResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_57 = WriteResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_57);
+            let list_elem_63 = WriteResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_63);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -15406,8 +16339,8 @@ impl StoreFetchAsOwnerArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_58 = i_prot.read_bytes()?;
-            val.push(list_elem_58);
+            let list_elem_64 = i_prot.read_bytes()?;
+            val.push(list_elem_64);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -15491,8 +16424,8 @@ impl StoreFetchAsOwnerResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<ReadResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_59 = ReadResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_59);
+            let list_elem_65 = ReadResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_65);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -16578,8 +17511,8 @@ impl StoreCountKeysResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<KeyCount> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_60 = KeyCount::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_60);
+            let list_elem_66 = KeyCount::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_66);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -17090,8 +18023,8 @@ impl StoreDeliverArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<BusMessage> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_61 = BusMessage::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_61);
+            let list_elem_67 = BusMessage::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_67);
           }
           i_prot.read_list_end()?;
           f_4 = Some(val);
@@ -17177,8 +18110,8 @@ impl StoreDeliverResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<BusAnswer> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_62 = BusAnswer::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_62);
+            let list_elem_68 = BusAnswer::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_68);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -17367,8 +18300,8 @@ impl StoreClearTombstonesArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_63 = i_prot.read_i64()?;
-            val.push(list_elem_63);
+            let list_elem_69 = i_prot.read_i64()?;
+            val.push(list_elem_69);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -17452,6 +18385,173 @@ impl StoreClearTombstonesResult {
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
+    if let Some(ref fld_var) = self.refused {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
+// StoreVetArgs
+//
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+struct StoreVetArgs {
+  generation: i64,
+  base: TermId,
+  values: Vec<KeyValue>,
+}
+
+impl StoreVetArgs {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<StoreVetArgs> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<i64> = None;
+    let mut f_2: Option<TermId> = None;
+    let mut f_3: Option<Vec<KeyValue>> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let val = i_prot.read_i64()?;
+          f_1 = Some(val);
+        },
+        2 => {
+          let val = TermId::read_from_in_protocol(i_prot)?;
+          f_2 = Some(val);
+        },
+        3 => {
+          let list_ident = i_prot.read_list_begin()?;
+          let mut val: Vec<KeyValue> = Vec::with_capacity(list_ident.size as usize);
+          for _ in 0..list_ident.size {
+            let list_elem_70 = KeyValue::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_70);
+          }
+          i_prot.read_list_end()?;
+          f_3 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    verify_required_field_exists("StoreVetArgs.generation", &f_1)?;
+    verify_required_field_exists("StoreVetArgs.base", &f_2)?;
+    verify_required_field_exists("StoreVetArgs.values", &f_3)?;
+    let ret = StoreVetArgs {
+      generation: f_1.expect("auto-generated code should have checked for presence of required fields"),
+      base: f_2.expect("auto-generated code should have checked for presence of required fields"),
+      values: f_3.expect("auto-generated code should have checked for presence of required fields"),
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 1))?;
+    o_prot.write_i64(self.generation)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 2))?;
+    self.base.write_to_out_protocol(o_prot)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 3))?;
+    o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, self.values.len() as i32))?;
+    for e in &self.values {
+      e.write_to_out_protocol(o_prot)?;
+    }
+    o_prot.write_list_end()?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
+// StoreVetResult
+//
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+struct StoreVetResult {
+  result_value: Option<Vec<i32>>,
+  refused: Option<Refused>,
+}
+
+impl StoreVetResult {
+  fn ok_or(self) -> thrift::Result<Vec<i32>> {
+    if self.refused.is_some() {
+      Err(thrift::Error::User(Box::new(self.refused.unwrap())))
+    } else if self.result_value.is_some() {
+      Ok(self.result_value.unwrap())
+    } else {
+      Err(
+        thrift::Error::Application(
+          ApplicationError::new(
+            ApplicationErrorKind::MissingResult,
+            "no result received for StoreVet"
+          )
+        )
+      )
+    }
+  }
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<StoreVetResult> {
+    i_prot.read_struct_begin()?;
+    let mut f_0: Option<Vec<i32>> = None;
+    let mut f_1: Option<Refused> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        0 => {
+          let list_ident = i_prot.read_list_begin()?;
+          let mut val: Vec<i32> = Vec::with_capacity(list_ident.size as usize);
+          for _ in 0..list_ident.size {
+            let list_elem_71 = i_prot.read_i32()?;
+            val.push(list_elem_71);
+          }
+          i_prot.read_list_end()?;
+          f_0 = Some(val);
+        },
+        1 => {
+          let val = Refused::read_from_in_protocol(i_prot)?;
+          f_1 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = StoreVetResult {
+      result_value: f_0,
+      refused: f_1,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    if let Some(ref fld_var) = self.result_value {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 0))?;
+      o_prot.write_list_begin(&TListIdentifier::new(TType::I32, fld_var.len() as i32))?;
+      for e in fld_var {
+        o_prot.write_i32(*e)?;
+      }
+      o_prot.write_list_end()?;
+      o_prot.write_field_end()?
+    }
     if let Some(ref fld_var) = self.refused {
       o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
       fld_var.write_to_out_protocol(o_prot)?;

@@ -64,7 +64,7 @@
 //! 4. Without a refutation, the suspect is marked DOWN and removed from the ring after 1 or 2 s (refused)
 //!    or 4 s (no reply). This also spreads as a rumor. A node that seems slow itself waits up to four
 //!    times as long for a suspect that does not reply (see `core/local_health`).
-//! 5. The DOWN record is kept for a day as a tombstone, and the location is called occasionally. If the
+//! 5. The DOWN record is kept for at least a day, and the location is called occasionally. If the
 //!    member is still running, for example after a network partition has healed, that call delivers the
 //!    DOWN record and the member refutes it. No ALIVE or LEFT record of the same generation can replace
 //!    a DOWN record. The member must return with a new generation, even if it only wants to leave.

@@ -231,9 +231,7 @@ impl Node {
     /// network partition needs this, because it must not mistake a process behind a firewall for an
     /// exited process.
     pub(crate) fn require_proof(&self) {
-        if !self.shared.requires_proof.swap(true, Relaxed) {
-            self.decide(|membership, _| membership.keep_out_of_reach());
-        }
+        self.shared.requires_proof.store(true, Relaxed);
     }
 
     /// Declares, on an operator's behalf, that a member is gone for good. Returns false unless the
@@ -290,10 +288,35 @@ impl Node {
         self.shared.state.lock().cut_off_at
     }
 
-    /// Returns the members that are live or out of reach, apart from legacy nodes. With `counts_exited`, it also
-    /// returns those that have left or are proven to have exited, until an operator declares them gone.
-    pub(crate) fn expected_members(&self, counts_exited: bool) -> BTreeSet<Location> {
-        self.read(|membership| membership.expected(counts_exited).cloned().collect())
+    /// Returns the members that are live or out of reach, apart from legacy nodes.
+    pub(crate) fn expected_members(&self) -> BTreeSet<Location> {
+        self.read(|membership| membership.expected().cloned().collect())
+    }
+
+    /// Returns the records of the [silent members](Node::silent_members).
+    pub(crate) fn silent_records(&self) -> Vec<Member> {
+        self.read(|membership| {
+            membership
+                .silent()
+                .filter_map(|at| membership.record(at))
+                .cloned()
+                .collect()
+        })
+    }
+
+    /// Reports that the process of this generation has exited, because its node runs at another address.
+    pub(crate) fn report_exit(&self, location: &Location, generation: i64) {
+        self.decide(|membership, now| membership.process_ended(now, location, generation));
+    }
+
+    /// Reports a member that was out of reach before this node restarted.
+    pub(crate) fn recall_absent(&self, location: &Location, generation: i64) {
+        self.decide(|membership, now| membership.recall_absent(now, location, generation));
+    }
+
+    /// Makes the node remember and call the members that are out of reach, however long they are away.
+    pub(crate) fn keep_out_of_reach(&self) {
+        self.decide(|membership, _| membership.keep_out_of_reach());
     }
 
     /// Returns the location and generation of each down member whose process is proven to have exited.

@@ -86,9 +86,10 @@ struct Options {
 
     /// Tell all nodes that the data directories of the former members will never be used again
     ///
-    /// For an hour after a member with --data has gone, and after an upgrade from version 0.1.1 or earlier, the
-    /// cluster remembers every deleted, expired and evicted key. Use this option to free that memory after you have
-    /// removed a node or replaced its disk. If such a directory is used anyway, deleted keys can come back.
+    /// For an hour after a member of version 0.1.2 or earlier has gone with its directory, and after an upgrade from
+    /// 0.1.1 or earlier, the cluster remembers every deleted, expired and evicted key. This option frees that memory.
+    /// If such a directory is used anyway, deleted keys can come back. The cluster also stops accepting the keys that
+    /// it has given up with --declare-gone or --force-bootstrap.
     #[arg(long)]
     forget_directories: bool,
 

@@ -129,6 +129,14 @@ struct Owners {
     indexes: Vec<u16>,
 }
 
+impl PartialEq for Placement {
+    fn eq(&self, other: &Placement) -> bool {
+        self.id == other.id
+    }
+}
+
+impl Eq for Placement {}
+
 impl Placement {
     /// Creates the placement of the given members. If two processes have the same location, the last one
     /// wins.

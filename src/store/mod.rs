@@ -43,13 +43,14 @@
 //! | `peer_wire` | Encodes and decodes the messages that only nodes exchange. |
 //! | `rebalance` | Decides the steps from one placement to the next, without making calls or starting threads. |
 //! | `table`, `replicated_write` | Define the in-memory table, and a write on its way to the replicas. |
+//! | `lineage`, `state_file` | Record which writes a node has seen, and keep such a record in a file. |
 //! | `work_memory` | Limits the memory for the requests of clients. |
 
 // A thread that needs several locks takes them in this order:
 //
 // 1. The listing lock (`client_reads/lister.rs`).
 // 2. Key locks, in sorted order (`storage/key_locks.rs`).
-// 3. The consensus state, which is held while promises are synced (`consensus/driver.rs`).
+// 3. The consensus state or the lineage file, while it is synced (`consensus/driver.rs`, `cluster/view.rs`).
 // 4. The rebalance (`cluster/view.rs`).
 // 5. The membership (`src/node/shared.rs`).
 // 6. The pending writes of one coordinator (`storage/pending_writes.rs`).
@@ -73,6 +74,7 @@ mod directory_claim;
 pub mod durable;
 mod eviction;
 mod legacy;
+mod lineage;
 #[doc(hidden)]
 pub mod partitions;
 #[doc(hidden)]

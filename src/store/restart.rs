@@ -5,7 +5,7 @@
 //!
 //! * **The cluster is running.** The cluster's entries are authoritative. This node fetches its keys as any
 //!   new member does, but skips the entries that it already has. All other recovered entries are removed from
-//!   the disk.
+//!   the disk, unless the cluster cannot know them (`rebalance::offer`).
 //! * **No member is running.** The [`rebalance`](super::rebalance) determines which nodes have the
 //!   acknowledged writes on their disks. Those nodes load all recovered entries into their tables. This
 //!   restart of a whole cluster from its disks is called a *restore*.
@@ -36,6 +36,8 @@ use crate::base::plural::counted;
 use crate::protocol::placement::{Key, Placement};
 use crate::protocol::updates::parse_number;
 use crate::protocol::versions::written_at;
+use crate::store::durable::provenance::Origin;
+use crate::store::rebalance::Doubt;
 use crate::store::replicated_write::Sum;
 use crate::sys::{Instant, random_bits};
 
@@ -147,6 +149,11 @@ impl Restart {
         let used = Used { is_forced, at };
         self.view.rebalance().use_storage(saved, used);
         self.view.rebalance().set_saved_replicas(replicas);
+        let mut lineage = self.view.open_lineage(directory.path())?;
+        if directory.origin() == Origin::OtherCluster {
+            lineage.absent.clear();
+        }
+        self.view.rebalance().use_lineage(lineage);
         self.storage.attach(&directory, recovered)?;
         self.directory = Some(directory);
         Ok(())
@@ -279,12 +286,25 @@ impl Restart {
             self.dedup.on_restore();
         }
         match (&must_reload, &wanted) {
+            (Some(Reload::Refused(doubt)), _) => self.view.fail(refusal_to_merge(*doubt)),
             (Some(Reload::All), _) => {
+                let absent = self.view.rebalance().absent_before_restore();
+                for member in absent {
+                    self.view
+                        .node
+                        .recall_absent(&member.location, member.generation);
+                }
                 self.reload_all()?;
                 let keys = counted(self.storage.table.keys(), "key");
-                info!(
-                    "the cluster is being restored from its data directories; this node holds {keys}"
-                );
+                if self.view.rebalance().is_restored() {
+                    info!(
+                        "the cluster is being restored from its data directories; this node holds {keys}"
+                    );
+                } else {
+                    info!(
+                        "merging {keys} from the data directory, which has writes that the cluster has not seen"
+                    );
+                }
                 self.view.rebalance().on_reloaded(false);
             }
             (Some(Reload::Lost(keys)), _) => {
@@ -292,6 +312,10 @@ impl Restart {
                 self.view.rebalance().on_reloaded(found > 0);
             }
             (None, Some(wanted)) => {
+                // The keys of the old base may go only once the saved lineage has stopped vouching for them.
+                if !self.view.save_lineage() {
+                    return Ok(true);
+                }
                 // Stale entries are removed first, because saving the state marks the directory as up to date. In
                 // the opposite order, a power failure between the two steps could bring deleted keys back.
                 self.remove_unconfirmed(wanted)?;
@@ -401,4 +425,16 @@ impl Restart {
         }
         written.is_ok()
     }
+}
+
+fn refusal_to_merge(doubt: Doubt) -> Error {
+    let why = match doubt {
+        Doubt::GivenUp => "the cluster has given them up and dropped tombstones since",
+        Doubt::Forgotten => "they are from a network partition that the cluster does not remember",
+    };
+    Error::Data(format!(
+        "the data directory may have the only copies of some keys, but these may also have been deleted, because \
+         {why}. To merge them anyway, start this node once with --force-bootstrap. To look at them, open a copy with \
+         --restore-as NAME. To do without them, use an empty directory"
+    ))
 }

@@ -24,6 +24,7 @@ use super::rebalance_driver::puller::Puller;
 use super::rebalance_driver::source::PageSource;
 use super::rebalance_driver::status_exchange::StatusExchange;
 use super::rebalance_driver::sweeper::Sweeper;
+use super::rebalance_driver::vetting::Vetting;
 use super::replica_reads::Lookup;
 use super::replication::coordinator::Coordinator;
 use super::replication::receiver::ReplicaReceiver;
@@ -82,6 +83,7 @@ pub struct Store {
     pub(super) source: PageSource,
     pub(super) clearance: Arc<Clearance>,
     pub(super) sweeper: Sweeper,
+    pub(super) vetting: Vetting,
     pub(super) restart: Restart,
     pub(super) work_memory: Arc<WorkMemory>,
 }
@@ -92,6 +94,7 @@ impl Store {
     pub fn new(node: Node, replicas: Option<usize>, limits: StoreLimits) -> Store {
         // Each component receives only the components that it may call. None of them refers back to the store.
         let (throttle, losses, stopped) = (Arc::default(), Arc::default(), Shutdown::new());
+        node.keep_out_of_reach();
         let storage = Storage::new(limits.clone());
         let view = View::new(node.clone(), &storage, replicas, stopped.clone());
         let peers = Peers::new(&view);
@@ -126,6 +129,7 @@ impl Store {
             scanner: Scanner::new(&view, &storage, &throttle, &guard, &lookup, &expiry),
             turn_taker: TurnTaker::new(&view, &peers, &storage, &fetcher, &primary.turns),
             bus: Bus::new(&view, &peers),
+            vetting: Vetting::new(&view, &peers, &storage),
             lister: Lister::new(&view, &peers, &guard),
             exchange: StatusExchange::new(&view, &peers, &members, &clearance.roster),
             puller: Puller::new(&view, &peers, &storage, &throttle, &losses, &dedup),

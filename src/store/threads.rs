@@ -84,6 +84,9 @@ fn move_keys(store: &Store) {
     let view = &store.view;
     let (mut last_sweep, mut reported_missing) = (LastSweep::default(), Vec::new());
     let mut was_outdated = false;
+    store.clearance.roster.create_file();
+    // If this process crashes while it joins, the next one can then tell the members that it has exited.
+    view.save_lineage();
     while view.wait_until_in_service() {
         // The counter is read first, so that a change during this iteration ends the wait below at once.
         let changes = view.changes();
@@ -93,7 +96,7 @@ fn move_keys(store: &Store) {
         }
         was_outdated = outdated.is_some();
         store.guard.log_missing_members(&mut reported_missing);
-        if store.restart.recover_step() {
+        if store.restart.recover_step() || store.vetting.step() {
             continue;
         }
         let rebalance = view.rebalance();
@@ -102,6 +105,8 @@ fn move_keys(store: &Store) {
         if is_settled {
             store.puller.log_received();
             store.restart.save_use();
+            store.members.report_moves();
+            view.save_lineage();
             // A node without a data directory needs this too, because it may have copied recovered write
             // results from nodes that have one.
             store.dedup.confirm_recovered_writes();

@@ -402,6 +402,7 @@ fn a_call_without_its_arguments_fails_and_harms_no_other_call() {
         "evict",
         "finish_writes",
         "clear_tombstones",
+        "vet",
         "list_keys",
         "scan",
         "write_as_primary",

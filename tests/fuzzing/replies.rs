@@ -149,6 +149,7 @@ impl Replies {
             "end_turn" => client.end_turn(Vec::new(), WriteId::new(1, 2, None)),
             "finish_writes" => client.finish_writes(0).map(drop),
             "clear_tombstones" => client.clear_tombstones(0, Vec::new()),
+            "vet" => client.vet(0, Default::default(), Vec::new()).map(drop),
             "evict" => client.evict(Default::default(), 0).map(drop),
             "forget_directories" => client.forget_directories(),
             "deliver" => client.deliver(0, 0, 0, Vec::new()).map(drop),

@@ -3,17 +3,17 @@
 use std::collections::BTreeMap;
 
 use thrift::protocol::{
-    TBinaryInputProtocol, TBinaryOutputProtocol, TFieldIdentifier, TMessageIdentifier,
-    TMessageType, TOutputProtocol, TSerializable, TType,
+    TBinaryInputProtocol, TBinaryOutputProtocol, TFieldIdentifier, TListIdentifier,
+    TMessageIdentifier, TMessageType, TOutputProtocol, TSerializable, TType,
 };
 use thrifty_p2p::diststore::{
-    Ballot, BusAnswer, BusMessage, BusTopic, ChangedKeys, CommittedKeys, Configuration, Copy,
-    Cursor, FinishedWrites, Gap, HeldCopy, KeyCount, KeyPage, KeyRange, KeyValue, ListedKey,
-    NodeId, NodeStats, Page, Phase, PlacementHistory, PrimaryReply, Pull, ReadResult,
-    RebalanceStatus, RecentWrite, RecentWrites, Refused, Rejection, Relayed, ReplicateResult,
-    Report, RingKeys, Saved, ScannedKeys, Seat, ServerStats, SortedKeys, Stamp, StatusReply,
-    StoreSyncClient, TStoreSyncClient, Topology, Update, UpdateKind, Vote, Write, WriteId,
-    WriteResult,
+    AbsentMember, Ballot, BaseTerm, BusAnswer, BusMessage, BusTopic, ChangedKeys, CommittedKeys,
+    Configuration, Copy, Cursor, FinishedWrites, Gap, HeldCopy, KeyCount, KeyPage, KeyRange,
+    KeyValue, Knowledge, Lineage, LineageReport, ListedKey, NodeId, NodeStats, Page, Phase,
+    PlacementHistory, PrimaryReply, Pull, ReadResult, RebalanceStatus, RecentWrite, RecentWrites,
+    Refused, Rejection, Relayed, ReplicateResult, Report, RingKeys, Saved, ScannedKeys, Seat,
+    ServerStats, SortedKeys, Stamp, StatusReply, StoreSyncClient, TStoreSyncClient, Term, TermId,
+    Topology, Update, UpdateKind, Vote, Write, WriteId, WriteResult,
 };
 use thrifty_p2p::locator::{
     Event, EventKind, Events, Gossip, HealthFinding, HealthProbeReply, Location, Member,
@@ -109,7 +109,7 @@ fn reply_gossip() -> Gossip {
 }
 
 fn status() -> RebalanceStatus {
-    RebalanceStatus::new(
+    let mut status = RebalanceStatus::new(
         process(9901),
         PLACEMENT_ID,
         Phase::SYNCED,
@@ -125,6 +125,28 @@ fn status() -> RebalanceStatus {
         saved(),
         true,
         saved(),
+    );
+    status.report = Some(LineageReport::new(true, 2, 3, 4, lineage()));
+    status.older_members = Some(vec![process(9902)]);
+    status
+}
+
+fn lineage() -> Lineage {
+    let (id, members) = (|| TermId::new(1, PLACEMENT_ID), || vec![process(9901)]);
+    Lineage::new(
+        BaseTerm::new(id(), members(), process(9901), 3),
+        vec![Term::new(
+            id(),
+            Knowledge::MERGED,
+            UNIX_MILLIS,
+            vec![0, 2],
+            id(),
+            UNIX_MILLIS,
+            UNIX_MILLIS,
+        )],
+        vec![Gap::new(members(), members(), members(), UNIX_MILLIS)],
+        vec![AbsentMember::new(process(9902), 1)],
+        members(),
     )
 }
 
@@ -368,6 +390,9 @@ fn requests() -> Vec<Seed> {
         request("end_turn", |c| c.end_turn(key(), WriteId::new(1, 2, None))),
         request("finish_writes", |c| c.finish_writes(7)),
         request("clear_tombstones", |c| c.clear_tombstones(7, vec![1])),
+        request("vet", |c| {
+            c.vet(UNIX_MILLIS, TermId::new(1, PLACEMENT_ID), vec![pair(None)])
+        }),
         request("evict", |c| c.evict(Default::default(), 7)),
         request("forget_directories", |c| c.forget_directories()),
         request("deliver", |c| {
@@ -547,6 +572,10 @@ fn replies() -> Vec<Seed> {
         empty_reply("forget_directories"),
         reply("evict", TType::I32, &|o| o.write_i32(7)),
         empty_reply("clear_tombstones"),
+        reply("vet", TType::List, &|o| {
+            o.write_list_begin(&TListIdentifier::new(TType::I32, 1))?;
+            o.write_i32(0)
+        }),
         reply("finish_writes", TType::Struct, &|o| {
             FinishedWrites::new(7, 7).write_to_out_protocol(o)
         }),

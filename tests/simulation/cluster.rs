@@ -233,6 +233,18 @@ impl Cluster {
         self.resume(host);
     }
 
+    /// Lets a long time pass in few steps, because all machines sleep through it.
+    pub fn skip(&self, time: Duration) {
+        info!("skips {time:?}");
+        let running = self.running().into_iter().map(|host| self.nodes[&host]);
+        let awake = Vec::from_iter(running.filter(|process| !kernel::is_stopped(*process)));
+        awake
+            .iter()
+            .for_each(|process| kernel::suspend(*process, time));
+        sleep(time);
+        awake.into_iter().for_each(kernel::resume);
+    }
+
     /// Lets one host swap, or none.
     pub fn let_swap(&self, host: Option<Host>) {
         info!("the host that swaps: {host:?}");

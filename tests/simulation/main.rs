@@ -35,6 +35,7 @@ mod long;
 mod seeds;
 
 mod attempts;
+mod churn;
 mod cluster;
 mod counters;
 mod defect;

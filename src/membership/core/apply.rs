@@ -232,7 +232,7 @@ impl Membership {
     }
 
     /// Keeps the record of a withdrawn member for as long as that member keeps in touch. A store relies on the
-    /// record to remember the deletions that the member has missed.
+    /// record to know that the member may return with its keys.
     pub(super) fn keep_if_withdrawn(&mut self, sender: &Location) {
         if self.faults.contains_key(sender) {
             self.keep_record(sender, self.config.down_retention);

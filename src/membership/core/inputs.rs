@@ -10,6 +10,7 @@ use crate::membership::config;
 use crate::membership::event::EventKind;
 use crate::membership::gossip::Gossip;
 use crate::membership::member::Status;
+use crate::membership::{Member, Tags};
 
 /// The longest time that it takes to tell all nodes that a member was declared gone. Nodes that have
 /// not been told yet keep gossiping its record, so the record is ignored for this long.
@@ -157,10 +158,25 @@ impl Membership {
     }
 
     /// Makes the node remember members that are out of reach until there is proof that they have
-    /// exited. A service that stops during a network partition needs this. Otherwise the minority side
+    /// exited. A store needs this. Otherwise each side of a network partition
     /// would eventually forget the other members and consider itself the whole cluster.
     pub fn keep_out_of_reach(&mut self) {
         self.keeps_out_of_reach = true;
+    }
+
+    /// Records a member as out of reach, unless this node has a record of its location.
+    pub(crate) fn recall_absent(&mut self, now: Now, location: &Location, generation: i64) {
+        self.advance_to(now);
+        if self.table.get(location).is_none() {
+            self.apply(Member {
+                location: location.clone(),
+                incarnation: generation,
+                status: Status::Down,
+                generation,
+                tags: Tags::default(),
+            });
+            self.has_quiet_change = true;
+        }
     }
 
     /// Handles an operator's declaration that a member which is out of reach has exited or will never
@@ -174,7 +190,7 @@ impl Membership {
             self.forget(location);
             self.push_event(location, EventKind::DeclaredGone);
         } else if let Some(member) = self.table.get(location).filter(|it| !it.status.is_live()) {
-            // Stop expecting this member, and stop reporting it in probes. They would give its record back to
+            // Stop reporting this member in probes. They would give its record back to
             // nodes of older releases, which ignore the proof of its exit.
             let untold = (
                 member.incarnation,
@@ -257,7 +273,7 @@ impl Membership {
         }
         self.local_health.degrade();
         self.push_event(&self.me.clone(), EventKind::ProcessPaused(length));
-        if length > self.config.down_retention / 2 && !self.is_alone() {
+        if length > self.config.down_retention.min(DECLARING_TIME) / 2 && !self.is_alone() {
             // The other members may have declared this node down and since forgotten it, in which case
             // they cannot tell it. Take a new generation to be safe.
             let own = self.own_record();

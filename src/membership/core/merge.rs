@@ -185,7 +185,11 @@ impl Membership {
         if member.status.is_live() && is_new && is_full {
             return Err(RejectReason::TableFull);
         }
-        if known.is_some_and(|known| member.was_declared_down(known)) {
+        let declared = self.declared_gone.get(&member.location);
+        let was_declared_gone = known.is_none()
+            && !member.is_legacy()
+            && declared.is_some_and(|(last, _)| member.generation <= *last);
+        if was_declared_gone || known.is_some_and(|known| member.was_declared_down(known)) {
             // The member has refuted a suspicion or is leaving, and does not know that it has since
             // been declared down. The other members have continued without it, so it must return with a
             // new generation, even if it only wants to leave.

@@ -104,16 +104,16 @@ impl Membership {
         out_of_reach.filter(|location| !self.faults.contains_key(location))
     }
 
-    /// Returns the members that are live or out of reach, apart from legacy nodes. With `counts_exited`, it also
-    /// returns those that have left or are proven to have exited, until an operator declares them gone.
-    pub fn expected(&self, counts_exited: bool) -> impl Iterator<Item = &Location> {
-        let is_expected = move |member: &&Member| {
-            if self.has_ended(member) || member.status == Status::Left {
-                return counts_exited && !self.is_declared_gone(member);
-            }
-            !member.is_legacy()
+    /// Returns the members that are live or out of reach, apart from legacy nodes.
+    pub fn expected(&self) -> impl Iterator<Item = &Location> {
+        let is_expected = |member: &&Member| {
+            !self.has_ended(member) && member.status != Status::Left && !member.is_legacy()
         };
         self.members().filter(is_expected).map(|it| &it.location)
+    }
+
+    pub(crate) fn record(&self, location: &Location) -> Option<&Member> {
+        self.table.get(location)
     }
 
     /// Returns true if the member is DOWN and there is proof that its process has exited.

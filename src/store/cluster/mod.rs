@@ -7,6 +7,7 @@
 //!
 //! This module calls `rebalance`, and reads the state of `storage` and `consensus`.
 
+mod lineage_file;
 pub(super) mod peers;
 pub(super) mod throttle;
 pub(super) mod view;

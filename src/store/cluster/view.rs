@@ -8,7 +8,8 @@
 //! Every change to the rebalance publishes a new snapshot and wakes the threads that are waiting for one.
 //! Stopping the store wakes them too.
 
-use std::collections::BTreeSet;
+use std::path::PathBuf;
+
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -46,7 +47,9 @@ pub(crate) struct View {
     pub started: Instant,
     /// The number of times that calls have been retried.
     pub retries: AtomicU64,
-    storage: Arc<Storage>,
+    pub(super) storage: Arc<Storage>,
+    /// The data directory, if there is one. The lock is held while the lineage is saved.
+    pub(super) lineage_directory: Mutex<Option<PathBuf>>,
     /// Guards the state machine. A read or a write takes this lock only while members change or fail.
     rebalance: UnfairMutex<Rebalance>,
     /// The latest membership revision that has been applied to the rebalance.
@@ -78,6 +81,7 @@ impl View {
             started: Instant::now(),
             retries: AtomicU64::new(0),
             storage: storage.clone(),
+            lineage_directory: Mutex::default(),
             routing: ArcSwap::from_pointee(state.routing()),
             rebalance: UnfairMutex::new(state),
             rebalanced_revision: AtomicU64::new(revision),
@@ -225,12 +229,6 @@ impl View {
     pub fn out_of_reach(&self) -> Vec<Location> {
         let silent = self.node.out_of_reach().into_iter();
         silent.map(|(location, _)| location).collect()
-    }
-
-    /// Returns the members that are running or may come back with their keys. A member that has exited can do so
-    /// only from a data directory, which it is assumed to have if this node has one.
-    pub fn expected_members(&self) -> BTreeSet<Location> {
-        self.node.expected_members(self.storage.disk().is_durable())
     }
 
     /// Returns the latest membership revision that has been applied to the rebalance.

@@ -37,6 +37,7 @@ use crate::diststore::{self as wire, TStoreSyncClient};
 use crate::protocol::placement::{Key, ProcessId};
 use crate::protocol::request::{Executed, WriteId, WriteOutcome, WriteReply, WriteRequest};
 use crate::protocol::types::ATTEMPT_LIFETIME_MS;
+use crate::protocol::updates::Update;
 use crate::protocol::versions::writer_of;
 use crate::store::cluster::peers::Peers;
 use crate::store::cluster::view::View;
@@ -151,7 +152,10 @@ impl Deduplicator {
                 // can be rolled back or get a larger version, so the result is looked up again after the
                 // wait.
                 let is_committed = self.lookup.wait_for_write(key, outcome.version);
-                if is_committed && self.look_up(request) == WriteStatus::Known(outcome) {
+                if is_committed
+                    && self.look_up(request) == WriteStatus::Known(outcome)
+                    && self.record_replayed(request, outcome)
+                {
                     Some(reply_of(outcome))
                 } else {
                     Some(WriteReply::Pending)
@@ -163,6 +167,17 @@ impl Deduplicator {
             WriteStatus::Forgotten => Some(WriteReply::Pending),
             WriteStatus::Unknown => self.reply_without_local_result(key, request, peer_reply),
         }
+    }
+
+    /// Records a value in the lineage before its retry is acknowledged. If its primary died as a network partition
+    /// began, it has been replayed only on this side. Returns false if the lineage cannot be saved.
+    fn record_replayed(&self, request: &WriteRequest, outcome: WriteOutcome) -> bool {
+        let has_value =
+            !request.is_deletion() && (outcome.existed || request.update != Some(Update::Touch));
+        if outcome.is_unmet || !has_value || !self.view.routing().may_have_other_side() {
+            return true;
+        }
+        self.view.record_write(outcome.version)
     }
 
     /// Returns the reply to a write that is not in this node's cache, or None if the primary may execute it.

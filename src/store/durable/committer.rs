@@ -48,6 +48,9 @@ const LOOKS: u32 = 30;
 /// The maximum time between two checks of the free space.
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);
 
+/// How long housekeeping waits for a batch of the clients.
+const BATCH_WAIT: Duration = Duration::from_millis(2);
+
 /// The maximum time between two syncs with [`SyncMode::Interval`].
 const INTERVAL: Duration = Duration::from_secs(1);
 
@@ -222,6 +225,29 @@ impl Disk {
         }
     }
 
+    /// Lets a few row writes go to disk with the next batch of the clients, who would otherwise have to wait for an
+    /// extra sync. If no such batch comes soon, they get their own. Blocks until they are on disk or the disk fails.
+    pub(crate) fn append_to_next_batch(&self, row_writes: Vec<RowWrite>) {
+        let Some(committer) = &self.0 else {
+            return;
+        };
+        let mut queue = committer.queue.lock();
+        committer.enqueue(&mut queue, row_writes);
+        let next = Receipt(queue.last.0 + 1);
+        let is_waiting = |queue: &mut Queue| queue.done < next;
+        wait_while(
+            &committer.committed,
+            &mut queue,
+            Instant::now() + BATCH_WAIT,
+            is_waiting,
+        );
+        if queue.last < next {
+            queue.last = next;
+            committer.appended.notify_one();
+        }
+        committer.wait_while(&mut queue, |queue| queue.done < next);
+    }
+
     /// Waits until the row write with this receipt is on disk, which normally takes one or two syncs. Returns
     /// false if the disk fails or is closed first.
     pub fn wait(&self, receipt: Receipt) -> bool {
@@ -273,14 +299,18 @@ impl Committer {
         self.wait_while(&mut queue, |queue| {
             queue.bytes + queue.row_writes.len() * QUEUED_OVERHEAD > MAX_WAITING
         });
-        let bytes = row_writes.iter().map(RowWrite::size).sum::<usize>();
-        self.waiting.fetch_add(bytes as u64, Relaxed);
-        queue.bytes += bytes;
-        queue.row_writes.extend(row_writes);
+        self.enqueue(&mut queue, row_writes);
         queue.must_sync |= must_sync;
         queue.last.0 += 1;
         self.appended.notify_one();
         queue.last
+    }
+
+    fn enqueue(&self, queue: &mut Queue, row_writes: Vec<RowWrite>) {
+        let bytes = row_writes.iter().map(RowWrite::size).sum::<usize>();
+        self.waiting.fetch_add(bytes as u64, Relaxed);
+        queue.bytes += bytes;
+        queue.row_writes.extend(row_writes);
     }
 
     /// Waits while `is_waiting` is true. Returns false if the disk fails or is closed first.

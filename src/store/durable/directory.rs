@@ -5,7 +5,8 @@
 //! | `lock` | Locked by the process that uses the directory. Records when the node was last settled. |
 //! | `node.json` | The format, the cluster, the provenance and the node's role ([`Saved`]). Replaced atomically. |
 //! | `promises` | With `--on-split stop`, the agreed members and this node's vote on the next change. |
-//! | `roster` | The ids of the members' directories (`rebalance_driver::roster`). |
+//! | `lineage` | Which writes the entries reflect, and which members are away (`lineage`). |
+//! | `roster` | The ids of the directories of older releases (`rebalance_driver::roster`). |
 //! | `rows` | The database that holds the entries. |
 //! | `rows.synced` | With `--sync interval`, how much of the database's journal has been synced. |
 //!

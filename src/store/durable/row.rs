@@ -4,7 +4,7 @@
 //! Rows therefore sort in the same order as the table, and each stripe is one contiguous range. A row contains
 //! flags, the version, the write's id (if known), the expiry time (if any), and the value.
 //!
-//! A tombstone stays on disk for an hour, and takes the size of its key plus about 40 bytes.
+//! A tombstone stays on disk until it is swept, and takes the size of its key plus about 40 bytes.
 
 use crate::protocol::placement::Key;
 use crate::protocol::request::{WriteId, WriteOutcome};

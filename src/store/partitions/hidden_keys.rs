@@ -22,6 +22,8 @@ use crate::sys::Instant;
 /// the same host, which can check the process.
 const PROOF_TIME: Duration = Duration::from_millis(500);
 
+const ADVICE: &str = "(run storestatus for details, and storestatus --declare-gone for members that will not return)";
+
 /// Checks the results of lookups. Shared between threads.
 pub(crate) struct HiddenKeys {
     view: Arc<View>,
@@ -56,9 +58,9 @@ impl HiddenKeys {
         Ok(())
     }
 
-    /// Fails if so many members are out of reach that all replicas of a key could be among them.
+    /// Fails if so many members went out of reach together that all replicas of a key could be among them.
     fn check_other_side(&self, routing: &Routing) -> Result<(), StoreError> {
-        let out_of_reach = self.view.node.silent_count();
+        let out_of_reach = routing.other_side();
         // Under consensus, no node answers a read if all replicas of its key are unreachable. So if a read
         // has found no entry, the key really is missing.
         if routing.is_agreed() {
@@ -70,7 +72,7 @@ impl HiddenKeys {
         if out_of_reach >= replicas {
             return Err(RefusalKind::Unavailable.because(format!(
                 "keys may be on the other side of a network partition, because this node cannot reach {} \
-                 (run storestatus for details)",
+                 {ADVICE}",
                 counted(out_of_reach, "member")
             )));
         }
@@ -110,9 +112,10 @@ impl HiddenKeys {
 
     /// Returns the members that may bring keys back, and have not returned yet.
     pub fn members_away(&self) -> BTreeSet<Location> {
-        let (expected, ring) = (self.view.expected_members(), self.view.node.ring());
-        let routing = self.view.routing();
-        let is_away = |member: &&Location| expected.contains(member) && !ring.contains(member);
+        let (ring, routing) = (self.view.node.ring(), self.view.routing());
+        // Once the cluster has settled with the node at an awaited address, that node is known to be another member.
+        let is_settled = routing.is_settled() && self.view.knows_members();
+        let is_away = |member: &&Location| is_settled || !ring.contains(member);
         routing.gap_members().filter(is_away).cloned().collect()
     }
 }
@@ -120,7 +123,7 @@ impl HiddenKeys {
 fn gap_refusal(routing: &Routing) -> StoreError {
     let members: BTreeSet<&Location> = routing.gap_members().collect();
     RefusalKind::Unavailable.because(format!(
-        "keys may exist only on {} that this node cannot reach (run storestatus for details)",
+        "keys may exist only on {} that this node cannot reach {ADVICE}",
         counted(members.len(), "member")
     ))
 }

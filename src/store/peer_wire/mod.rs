@@ -1,6 +1,7 @@
 //! Encodes and decodes the messages that only nodes exchange. Those that clients use too are in `protocol::wire`.
 
 mod entries;
+mod lineage;
 mod rebalance;
 
 pub use self::entries::{

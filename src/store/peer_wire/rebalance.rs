@@ -18,12 +18,29 @@ use crate::store::table::{BUCKETS, Digests};
 /// The maximum number of members in a node's saved state. Clusters are meant to have only dozens of nodes.
 const MAX_SAVED_NODES: usize = 1_000;
 
-fn nodes(wire: Vec<wire::NodeId>) -> Result<Vec<ProcessId>, DecodeError> {
+pub(super) fn nodes(wire: Vec<wire::NodeId>) -> Result<Vec<ProcessId>, DecodeError> {
     wire.into_iter().map(ProcessId::try_from).collect()
 }
 
 fn placement(members: Vec<wire::NodeId>) -> Result<Arc<Placement>, DecodeError> {
     Ok(Arc::new(Placement::new(nodes(members)?)))
+}
+
+fn check_listed(listed: usize) -> Result<(), DecodeError> {
+    if listed > MAX_LISTED_NODES {
+        return Err(format!(
+            "the placements list {listed} members; at most {MAX_LISTED_NODES} are accepted"
+        ));
+    }
+    Ok(())
+}
+
+pub(super) fn gaps(wire: Vec<wire::Gap>) -> Result<Vec<Gap>, DecodeError> {
+    let lists = wire
+        .iter()
+        .flat_map(|gap| [&gap.placement, &gap.lost, &gap.awaited]);
+    check_listed(lists.flatten().map(Vec::len).sum::<usize>() + wire.len())?;
+    wire.into_iter().map(Gap::try_from).collect()
 }
 
 fn sender(wire: Option<wire::NodeId>) -> Result<ProcessId, DecodeError> {
@@ -79,6 +96,8 @@ impl From<&RebalanceStatus> for wire::RebalanceStatus {
             holds_store: Some(status.holds_store),
             brings_writes: Some(status.brings_writes),
             node_id: None,
+            older_members: None,
+            report: status.report.as_ref().map(Into::into),
             missing_directories: None,
             synced_as: Some(status.synced_as.iter().map(Into::into).collect()),
         }
@@ -119,6 +138,7 @@ impl TryFrom<wire::RebalanceStatus> for RebalanceStatus {
             holds_store: status.holds_store.unwrap_or(true),
             brings_writes: status.brings_writes.unwrap_or(false),
             synced_as: nodes(synced_as)?,
+            report: status.report.map(TryInto::try_into).transpose()?,
         })
     }
 }
@@ -182,17 +202,7 @@ impl TryFrom<wire::PlacementHistory> for PlacementHistory {
     fn try_from(history: wire::PlacementHistory) -> Result<PlacementHistory, DecodeError> {
         let placements = history.placements.unwrap_or_default();
         let restored = history.restored.as_ref().map_or(0, Vec::len);
-        let gaps = history.gaps.unwrap_or_default();
-        let in_gaps = gaps
-            .iter()
-            .flat_map(|gap| [&gap.placement, &gap.lost, &gap.awaited]);
-        let lists = placements.iter().chain(in_gaps.flatten());
-        let listed = lists.map(Vec::len).sum::<usize>() + restored + gaps.len();
-        if listed > MAX_LISTED_NODES {
-            return Err(format!(
-                "the placements list {listed} members; at most {MAX_LISTED_NODES} are accepted"
-            ));
-        }
+        check_listed(placements.iter().map(Vec::len).sum::<usize>() + restored)?;
         let placements = placements.into_iter().map(placement);
         let placements = placements.collect::<Result<Vec<_>, _>>()?;
         let read_placement_id = history.read_placement_id.unwrap_or(0) as u64;
@@ -214,10 +224,7 @@ impl TryFrom<wire::PlacementHistory> for PlacementHistory {
         Ok(PlacementHistory {
             switch_number: history.settlement.unwrap_or(0) as u64,
             restored: history.restored.map(restored).transpose()?,
-            gaps: gaps
-                .into_iter()
-                .map(Gap::try_from)
-                .collect::<Result<_, _>>()?,
+            gaps: gaps(history.gaps.unwrap_or_default())?,
             heard_at: 0,
             placements,
             read_placement_id,
@@ -231,7 +238,10 @@ impl From<&Gap> for wire::Gap {
     fn from(gap: &Gap) -> wire::Gap {
         let lost: Vec<wire::NodeId> = gap.lost.iter().map(Into::into).collect();
         let awaited: Vec<wire::NodeId> = gap.awaited.iter().map(Into::into).collect();
-        wire::Gap::new(members(&gap.placement), lost, awaited, gap.noticed_at)
+        wire::Gap {
+            term: gap.term.map(|number| number as i64),
+            ..wire::Gap::new(members(&gap.placement), lost, awaited, gap.noticed_at)
+        }
     }
 }
 
@@ -244,6 +254,7 @@ impl TryFrom<wire::Gap> for Gap {
             lost: BTreeSet::from_iter(nodes(gap.lost.unwrap_or_default())?),
             awaited: BTreeSet::from_iter(nodes(gap.awaited.unwrap_or_default())?),
             noticed_at: gap.noticed_at.unwrap_or(0).max(0),
+            term: gap.term.map(|number| number as u64),
         })
     }
 }

@@ -34,6 +34,12 @@ impl Rebalance {
     /// Rejoins the cluster as the new process `me`, after the other members have declared this node down.
     pub(super) fn rejoin_as(&mut self, me: ProcessId) {
         self.is_considered_gone = false;
+        self.record.vetted_by.clear();
+        // The peers may have dropped tombstones since they last reported their lineages.
+        self.statuses
+            .values_mut()
+            .filter_map(|it| it.report.as_mut())
+            .for_each(|report| report.lineage = None);
         // This node may hold writes that the other members never received, so it will send all its keys to
         // their replicas. A node that never had a placement list has no keys to send yet, because it only
         // reloads its data directory once it gets a list.
@@ -98,6 +104,7 @@ impl Rebalance {
             self.routing.stops_on_split = self.stops_on_split.or(stops);
             self.offers_all = true;
             self.record_unseen_store();
+            self.collect_gaps();
             self.begin_restore();
             self.start_list(required.unwrap_or(DEFAULT_REPLICAS));
         }

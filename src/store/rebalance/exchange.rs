@@ -38,6 +38,7 @@ impl Rebalance {
             holds_store: self.holds_store(),
             brings_writes: self.brings_writes(),
             synced_as: self.synced_as.clone(),
+            report: Some(self.report_for(receiver)),
         }
     }
 
@@ -75,6 +76,7 @@ impl Rebalance {
         peers.retain(|node| {
             !self.has_reached(node, self.phase)
                 || self.members.leaving.contains(node)
+                || !self.knows_role_of(node)
                 || reconfirmed_by.is_some_and(|confirmed| !confirmed.contains(node))
                 || (!self.is_admitted && !self.confirmed_by.contains(node))
         });
@@ -89,7 +91,7 @@ impl Rebalance {
     pub fn on_status(
         &mut self,
         asked_at: Option<u64>,
-        status: RebalanceStatus,
+        mut status: RebalanceStatus,
         history: Option<PlacementHistory>,
     ) {
         let sender = &status.sender;
@@ -113,6 +115,8 @@ impl Rebalance {
             confirmed.insert(status.sender.clone());
         }
         self.is_considered_gone |= asked_at.is_some() && status.is_receiver_gone;
+        self.hear_lineage(&mut status);
+        self.statuses.insert(status.sender.clone(), status.clone());
         if let Some(history) = history
             && self.should_adopt_list_of(&status)
         {
@@ -124,7 +128,7 @@ impl Rebalance {
         if self.is_counted_on_by(&status) && self.shares_list_with(&status) {
             self.confirmed_by.insert(status.sender.clone());
         }
-        self.statuses.insert(status.sender.clone(), status);
+
         self.changes += 1;
         self.advance();
     }

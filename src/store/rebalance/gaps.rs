@@ -1,75 +1,48 @@
-//! Remembers the keys whose replicas were all lost at once, for as long as one of those replicas may return.
+//! Opens and closes [gaps](Gap), the keys whose replicas were all lost at once.
 //!
-//! Without consensus, a rebalance ends even if nobody could supply some keys. That leaves a *gap*. A key in a gap
-//! may exist although a lookup finds no entry. It may also have changed although a lookup finds an entry, because a
-//! former replica keeps a *leftover copy* until its next sweep, and the rebalance passes that copy on.
+//! Without consensus, a rebalance ends even if nobody could supply some keys. A key leaves the gap when one of its
+//! replicas has returned with its keys. The gap stops hiding its keys when no lost member can return any more.
 //!
-//! A key leaves the gap when one of its replicas has returned with its keys, or when no lost member can return any
-//! more. Joining nodes adopt the gaps with the placement list. Gaps are not saved to disk.
+//! The lineage has the gaps of this node's base. Requests use the gaps of the placement list, which a joining node
+//! adopts, and which include the losses of the read placement. Each switch makes the two equal.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::progress::{Gap, Phase};
-use super::state::Rebalance;
+use super::{Gap, Phase, Rebalance};
 use crate::base::location::Location;
-use crate::protocol::placement::{Key, Placement, ProcessId};
-use crate::protocol::versions::{Entry, written_at};
-
-/// The minimum time between losing a member and declaring it down, in milliseconds.
-const DETECTION_MS: i64 = 100;
-
-impl Gap {
-    /// Returns true if an awaited member may hold the real entry of `key`, for which a lookup has found `entry`.
-    /// That member need not have been a replica, because keys also move on the other side of a network partition.
-    pub(super) fn hides(&self, key: Key<'_>, entry: Option<&Entry>, replicas: usize) -> bool {
-        let is_leftover = |it: &Entry| written_at(it.version) < self.noticed_at - DETECTION_MS;
-        let mut owners = self.placement.owners(key, replicas);
-        !self.awaited.is_empty()
-            && entry.is_none_or(is_leftover)
-            && owners.all(|owner| self.lost.contains(owner))
-    }
-
-    /// Keeps waiting only for the members that `may_return`, and for none if too few are lost to hide a key.
-    fn keep_awaiting(&mut self, replicas: usize, may_return: impl Fn(&Location) -> bool) {
-        if self.lost.len() < replicas.min(self.placement.members().len()) {
-            self.awaited.clear();
-        }
-        self.awaited
-            .retain(|node| self.lost.contains(node) && may_return(&node.location));
-    }
-}
+use crate::protocol::placement::{Placement, ProcessId};
+use crate::store::lineage::Lineage;
 
 impl Rebalance {
+    /// Returns the members that the read placement has lost, if there are any.
+    pub(super) fn losses(&self) -> Option<Gap> {
+        let read = self.read_placement.as_ref()?;
+        let lost: BTreeSet<ProcessId> = read
+            .members()
+            .filter(|node| self.is_gone(node))
+            .cloned()
+            .collect();
+        (!lost.is_empty()).then(|| Gap::new(read.clone(), lost, self.now))
+    }
+
     /// Records which members the read placement has lost. This must happen before the switch to a placement
     /// without them.
     pub(super) fn record_losses(&mut self) {
-        // Under consensus, the rebalance waits for the lost members and leaves no gap. But the consensus does not
-        // know the members that were lost before it began, so the gaps of earlier placements remain.
+        let is_of_read = |gap: &Gap| Some(&gap.placement) == self.read_placement.as_ref();
+        let index = self.gaps.iter().position(is_of_read);
+        let known = index.map(|index| self.routing.gaps.remove(index));
+        // Under consensus, the rebalance waits for the lost members. But the consensus does not know the members
+        // that were lost before it began, so the gaps of earlier placements remain.
         if self.is_agreed {
-            let read = self.read_placement.as_ref().map(|read| read.id());
-            let is_earlier = |gap: &Gap| Some(gap.placement.id()) != read;
-            return self.routing.gaps.retain(is_earlier);
-        }
-        let (Some(read), Some(replicas)) = (self.read_placement.clone(), self.replicas) else {
             return;
-        };
-        let gone = read.members().filter(|node| self.is_gone(node));
-        let lost: BTreeSet<ProcessId> = gone.cloned().collect();
-        let mut gap = Gap {
-            placement: read,
-            awaited: lost.clone(),
-            lost,
-            noticed_at: self.now,
-        };
-        gap.keep_awaiting(replicas, |at| self.expected_members.contains(at));
-        let gaps = &mut self.routing.gaps;
-        let is_same = |known: &Gap| known.placement.id() == gap.placement.id();
-        if let Some(index) = gaps.iter().position(is_same) {
-            gap.noticed_at = gaps.remove(index).noticed_at;
         }
-        if !gap.lost.is_empty() {
-            gaps.push(gap);
+        if let (Some(mut gap), Some(replicas)) = (self.losses(), self.replicas) {
+            gap.noticed_at = known.map_or(self.now, |known| known.noticed_at);
+            let may_have_keys = gap.may_have_keys(replicas);
+            gap.awaited
+                .retain(|node| may_have_keys && self.may_return(node));
+            self.routing.gaps.push(gap);
         }
     }
 
@@ -83,40 +56,178 @@ impl Rebalance {
         let others = known.filter(|node| self.current().member_at(&node.location).is_none());
         let latest: BTreeMap<_, _> = others.map(|node| (&node.location, node.clone())).collect();
         let lost: BTreeSet<ProcessId> = latest.into_values().collect();
-        self.routing.gaps.push(Gap {
-            placement: Arc::new(Placement::new(lost.iter().cloned())),
-            awaited: lost.clone(),
-            lost,
-            noticed_at: self.now,
-        });
+        let placement = Arc::new(Placement::new(lost.iter().cloned()));
+        self.routing.gaps.push(Gap::new(placement, lost, self.now));
     }
 
-    /// Stops waiting for the members that have returned or never will, and forgets the gaps that nobody can fill.
+    /// Gives a new placement list the gaps of all its members, because reads begin before the first switch. A forced
+    /// restore awaits nobody.
+    pub(super) fn collect_gaps(&mut self) {
+        let newest = self.newest_saved().and_then(|saved| saved.placement);
+        let is_in_newest = |node| newest.as_ref().is_some_and(|it| it.contains(node));
+        let restoring = self
+            .lineages()
+            .filter(|(_, lineage)| lineage.processes.iter().any(is_in_newest));
+        let mut gaps = self.gaps_with(
+            restoring
+                .chain(self.witnesses())
+                .map(|(_, lineage)| &**lineage),
+        );
+        // The option lasts as long as the process, but is meant only for its start.
+        if newest.is_some() && self.is_any_forced() && self.witnesses().next().is_none() {
+            gaps.iter_mut().for_each(|gap| gap.awaited.clear());
+        }
+        self.routing.gaps = gaps;
+    }
+
+    /// Returns the gaps of the placement list together with those of the `lineages`.
+    fn gaps_with<'a>(&self, lineages: impl Iterator<Item = &'a Lineage>) -> Vec<Gap> {
+        let mut gaps = self.gaps.clone();
+        for lineage in lineages {
+            for gap in lineage
+                .gaps
+                .iter()
+                .cloned()
+                .chain(self.gap_of_base(lineage))
+            {
+                gap.add_to(&mut gaps);
+            }
+        }
+        gaps
+    }
+
+    /// Returns the gap that the absent members of a node's base leave.
+    fn gap_of_base(&self, lineage: &Lineage) -> Option<Gap> {
+        let base = lineage.base.as_ref()?;
+        // An older release does not record that it has carried the keys of a base on.
+        let is_real = |it: &Lineage| it.base_term().is_some_and(|term| term.number > 0);
+        if self.has_older_peer()
+            || (!is_real(lineage) && self.witnesses().any(|(_, it)| is_real(it)))
+        {
+            return None;
+        }
+        let is_lost = |node: &&ProcessId| self.is_gone(node) && !self.is_inherited(node);
+        let lost: BTreeSet<ProcessId> = base.members.iter().filter(is_lost).cloned().collect();
+        if lost.len() < base.replicas.min(base.members.len()) {
+            return None;
+        }
+        let mut gap = Gap::new(Arc::new(base.placement()), lost, self.now);
+        gap.term = Some(base.term.number);
+        // Under consensus, all members are synced only once nobody is awaited.
+        if self.is_agreed {
+            gap.awaited.clear();
+        }
+        Some(gap)
+    }
+
+    /// Returns the gaps that remain now that the members have merged their keys.
+    pub(super) fn merged_gaps(&self, replicas: usize) -> Vec<Gap> {
+        let mut gaps = self.gaps_with(self.witnesses().map(|(_, lineage)| &**lineage));
+        gaps.retain(|gap| {
+            !self
+                .witnesses()
+                .any(|(_, witness)| witness.has_bridged(gap))
+        });
+        for gap in &mut gaps {
+            gap.lost.retain(|node| !self.is_inherited(node));
+            gap.awaited
+                .retain(|node| gap.lost.contains(node) && !self.is_succeeded(node));
+        }
+        gaps.retain(|gap| gap.may_have_keys(replicas));
+        gaps
+    }
+
+    /// Stops waiting for the members that never will return, and lets requests use the gaps of the base.
     pub(super) fn close_gaps(&mut self) {
         // Only after the switch do reads find the keys that the members have brought.
-        let (Phase::Switched | Phase::Settled, Some(replicas)) = (self.phase, self.replicas) else {
+        if self.phase < Phase::Switched {
             return;
-        };
-        let mut gaps = std::mem::take(&mut self.routing.gaps);
-        let is_away = |at: &Location| {
-            self.expected_members.contains(at) && self.current().member_at(at).is_none()
-        };
-        let mut has_changed = false;
-        for gap in &mut gaps {
-            let awaited_before = gap.awaited.len();
-            gap.lost.retain(|node| !self.is_inherited(node));
-            gap.keep_awaiting(replicas, is_away);
-            has_changed |= gap.awaited.len() != awaited_before;
         }
-        gaps.retain(|gap| !gap.awaited.is_empty());
-        self.routing.gaps = gaps;
-        self.routing.returns += u64::from(has_changed);
+        let mut gaps = self.lineage().gaps.clone();
+        for gap in &mut gaps {
+            gap.awaited.retain(|node| self.may_return(node));
+        }
+        // The gap of a base stays without awaited members, because this node has still not seen its keys.
+        gaps.retain(|gap| gap.term.is_some() || !gap.awaited.is_empty());
+        self.declared_gone.clear();
+        if gaps != self.lineage().gaps {
+            self.record.update(|lineage| lineage.gaps.clone_from(&gaps));
+        }
+        if gaps != self.gaps {
+            let had_hidden_keys = self.gap_members().next().is_some();
+            self.routing.returns += u64::from(had_hidden_keys);
+            self.routing.gaps = gaps;
+            self.changes += 1;
+        }
+    }
+
+    pub(super) fn largest_other_side(&self) -> usize {
+        let is_silent = |node: &&ProcessId| self.silent_members.contains(&node.location);
+        self.gaps
+            .iter()
+            .map(|gap| gap.awaited.iter().filter(is_silent).count())
+            .max()
+            .unwrap_or(0)
+    }
+
+    /// Stops waiting for the lost members at this address. Returns true if a gap was waiting for one.
+    pub(crate) fn give_up_keys_of(&mut self, member: &Location) -> bool {
+        let was_awaited = self.gap_members().any(|awaited| awaited == member);
+        let lost = self.routing.gaps.iter().flat_map(|gap| &gap.lost);
+        self.declared_gone
+            .extend(lost.filter(|node| node.location == *member).cloned());
+        self.changes += 1;
+        self.advance();
+        was_awaited
+    }
+
+    /// Forgets the gaps that await nobody. A directory that returns with their keys then gives way.
+    pub(crate) fn forget_abandoned_gaps(&mut self) {
+        self.record
+            .update(|lineage| lineage.gaps.retain(|gap| !gap.awaited.is_empty()));
+        self.advance();
+    }
+
+    /// Returns true if a lost member may come back with its keys. Once it has exited, that takes a data directory,
+    /// which it is assumed to have if this node has one.
+    fn may_return(&self, node: &ProcessId) -> bool {
+        !self.declared_gone.contains(node)
+            && (self.storage.is_some() || self.expected_members.contains(&node.location))
+    }
+
+    /// Returns true if the node of a lost process is back, or if a new node has replaced it. A directory that has
+    /// moved to its address replaces nobody.
+    fn is_succeeded(&self, node: &ProcessId) -> bool {
+        let has_moved_in = |(member, lineage): (&ProcessId, &Arc<Lineage>)| {
+            member.location == node.location
+                && lineage
+                    .processes
+                    .iter()
+                    .any(|it| it.location != node.location)
+        };
+        self.former_processes().any(|former| former == node)
+            || (self.current().member_at(&node.location).is_some()
+                && !self.lineages().any(has_moved_in))
     }
 
     /// Returns true if a present member holds the keys that the process `node` held.
     fn is_inherited(&self, node: &ProcessId) -> bool {
-        let members = self.current().members();
-        let mut statuses = members.filter_map(|member| self.statuses.get(member));
-        self.synced_as.contains(node) || statuses.any(|status| status.synced_as.contains(node))
+        let peers = self
+            .active_peers
+            .iter()
+            .filter_map(|peer| Some((peer, &self.statuses.get(peer)?.synced_as)));
+        let mut all = peers.chain([(&self.me, &self.synced_as)]);
+        all.any(|(heir, processes)| processes.contains(node) && !self.is_old_copy(heir))
+    }
+
+    /// Returns true if the directory of `node` lacks a clearance in which the node has taken part.
+    fn is_old_copy(&self, node: &ProcessId) -> bool {
+        let Some((_, lineage)) = self.lineages().find(|(other, _)| *other == node) else {
+            return false;
+        };
+        let mut others = self.lineages();
+        lineage
+            .base_term()
+            .is_some_and(|base| others.any(|(_, other)| lineage.has_missed_clearance(other, base)))
     }
 }

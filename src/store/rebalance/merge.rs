@@ -62,6 +62,18 @@ impl Rebalance {
     pub(super) fn merging_nodes(&self) -> Vec<ProcessId> {
         let mut nodes = self.peers();
         nodes.retain(|node| self.statuses.get(node).is_some_and(|it| it.brings_writes));
+        // A node that has restarted knows of its writes only from its lineage.
+        if self.record.is_witness && !self.stops_on_split() {
+            for (node, theirs) in self.lineages() {
+                if !self.is_fellow(node)
+                    && theirs.is_related_to(self.lineage())
+                    && self.has_news_for(theirs, self.lineage())
+                    && !self.has_older_peer()
+                {
+                    nodes.push(node.clone());
+                }
+            }
+        }
         if self.brings_writes() {
             nodes.push(self.me.clone());
         }

@@ -65,9 +65,10 @@
 //! | `transfer` | Which keys a puller requests, and which keys a source sends. |
 //! | `admission` | How a new node gets a placement list, and when it may start to serve. |
 //! | `agreed` | The additional rules for clusters whose members are chosen by consensus. |
+//! | `terms`, `witnesses` | How a node keeps its lineage, and whom it asks about deletions that it has missed. |
 //! | `gaps` | Which keys have lost all their replicas, and who may bring them back. |
 //! | `merge`, `outdated` | The rules for nodes that return from a network partition or from being out of service. |
-//! | `saved`, `restore` | What a node saves on disk, and how a cluster restarts from its disks. |
+//! | `saved`, `restore`, `offer` | What a node saves on disk, when a cluster restarts from it, and with which keys. |
 //! | `routing` | The snapshot of the state that is used to route requests. |
 //! | `ticket`, `sequence` | Counting and numbering the writes in progress. |
 //!
@@ -80,6 +81,7 @@ mod agreed;
 mod exchange;
 mod gaps;
 mod merge;
+mod offer;
 mod outdated;
 mod progress;
 mod restore;
@@ -89,14 +91,18 @@ pub mod sequence;
 mod spare;
 mod state;
 mod state_machine;
+mod terms;
 #[cfg(test)]
 mod tests;
 mod ticket;
 mod transfer;
+mod witnesses;
 
-pub use progress::{Gap, Phase, PlacementHistory, RebalanceStatus};
+pub use super::lineage::Gap;
+pub(crate) use progress::{LineageReport, Role};
+pub use progress::{Phase, PlacementHistory, RebalanceStatus};
 pub use routing::{ReadRoute, Routing};
-pub use saved::{LostKeys, Reload, Restored, Saved, Used};
+pub use saved::{Doubt, LostKeys, Reload, Restored, Saved, Used};
 pub use state::{AttemptId, Authority, DEFAULT_REPLICAS, MemberSnapshot, Rebalance};
 pub use ticket::WriteTicket;
 pub use transfer::{Pull, SharedKeys, TransferFilter};

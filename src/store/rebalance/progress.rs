@@ -1,10 +1,10 @@
 //! The messages in which nodes report the progress of their rebalance to each other.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::saved::{Restored, Saved};
 use crate::protocol::placement::{Placement, ProcessId};
+use crate::store::lineage::{Gap, Lineage};
 
 /// How far a node has progressed in its current placement. The documentation of the `rebalance` module
 /// explains each phase.
@@ -65,6 +65,32 @@ pub struct RebalanceStatus {
     pub brings_writes: bool,
     /// The latest processes whose keys the sender holds. They include the sender once it is synced.
     pub synced_as: Vec<ProcessId>,
+    /// None if the sender runs a release without lineages.
+    pub(crate) report: Option<LineageReport>,
+}
+
+/// What a node brings to a rebalance.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Role {
+    /// It has restarted, and does not know yet whether the cluster needs its directory.
+    Undecided,
+    /// It has no base, or its directory gives way to the cluster.
+    Newcomer,
+    /// It has the keys of its base.
+    Witness,
+}
+
+/// The part of a status that describes the sender's lineage.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct LineageReport {
+    pub role: Role,
+    /// The number of the sender's current term.
+    pub term_number: u64,
+    pub revision: u64,
+    /// The revision of the receiver's lineage that the sender has.
+    pub seen_revision: Option<u64>,
+    /// It is not sent if the receiver has this revision.
+    pub lineage: Option<Arc<Lineage>>,
 }
 
 /// The placement list and the cluster settings, which an admitted node sends to a joining node.
@@ -86,17 +112,4 @@ pub struct PlacementHistory {
     pub gaps: Vec<Gap>,
     /// When this node received the history, in milliseconds since 1970. It is 0 in a node's own history.
     pub heard_at: i64,
-}
-
-/// The members that a read placement has lost before their keys were copied. See the module `gaps`.
-#[derive(Debug, Clone)]
-pub struct Gap {
-    /// The placement by which the cluster read when it lost the members.
-    pub placement: Arc<Placement>,
-    /// The lost members whose keys have not returned.
-    pub lost: BTreeSet<ProcessId>,
-    /// The cluster time at which the first loss was noticed.
-    pub noticed_at: i64,
-    /// The lost members that may still bring their keys back. Empty if every key has another replica.
-    pub awaited: BTreeSet<ProcessId>,
 }

@@ -19,29 +19,14 @@
 //! * A majority is present, because otherwise the missing members may have continued on their own.
 //!
 //! The first node then starts a new placement list. The nodes that hold acknowledged writes send all their
-//! keys to the keys' replicas, and the highest version of each key wins, just as after a network partition. A
-//! node that returns within 50 minutes of the restore may have been among the last nodes running. It
-//! therefore sends its keys too, provided that its directory is up to date or was in use during the last 50
-//! minutes.
-//!
-//! # When a node returns to a running cluster
-//!
-//! In all other cases the running cluster's data takes precedence, because the cluster has already copied
-//! the returning node's keys from other replicas. There is one exception. If all replicas that the node
-//! knew for a key are gone, it gives the cluster its own copy of the key, provided that the cluster has been
-//! waiting for it or that it was away for less than 50 minutes. The cluster remembers deletions while it waits,
-//! and for an hour while a directory is missing, so this cannot bring a deleted key back.
+//! keys to the keys' replicas, and the highest version of each key wins, just as after a network partition.
+//! [`offer`](super::offer) decides which nodes those are.
 
 use std::sync::Arc;
 
-use super::progress::Gap;
-use super::saved::{DiskState, LostKeys, Reload, Reserve, Restored, Saved, Used};
+use super::saved::{DiskState, Restored, Saved, Used};
 use super::state::Rebalance;
 use crate::protocol::placement::{Placement, ProcessId};
-
-/// The longest absence, in milliseconds, after which the cluster still accepts the keys on a node's disk. The
-/// limit of 50 minutes is safely below the hour for which the cluster remembers deletions.
-pub const MAX_ABSENCE_MS: i64 = 50 * 60_000;
 
 impl Rebalance {
     /// Records that this node has a data directory, and the state that was saved in it.
@@ -52,6 +37,8 @@ impl Rebalance {
             saved,
             used,
             replicas: None,
+            opened_with: None,
+            is_loaded: false,
             must_reload: None,
             reserve: None,
         });
@@ -89,7 +76,7 @@ impl Rebalance {
     }
 
     /// Returns true if this node or any peer was started with `--force-bootstrap`.
-    fn is_any_forced(&self) -> bool {
+    pub(super) fn is_any_forced(&self) -> bool {
         self.is_forced() || self.statuses.values().any(|status| status.is_forced)
     }
 
@@ -150,7 +137,17 @@ impl Rebalance {
     /// compared, leaving out the admitted nodes.
     pub(super) fn newest_saved(&self) -> Option<Saved> {
         let all = self.all_saved().filter(|saved| saved.placement.is_some());
-        all.max_by_key(|saved| saved.switch_number)
+        // If one member switched just before a power cut, the others can use its number again after their restart.
+        all.max_by_key(|saved| {
+            let members = saved
+                .placement
+                .iter()
+                .flat_map(|placement| placement.members());
+            (
+                saved.switch_number,
+                members.map(|node| node.generation).max(),
+            )
+        })
     }
 
     /// Returns true if every known data directory belongs to a node that stopped during its first join, and
@@ -173,6 +170,9 @@ impl Rebalance {
         let Some(newest) = self.newest_saved().and_then(|saved| saved.placement) else {
             return Vec::new();
         };
+        if self.has_served_since(&newest) {
+            return Vec::new();
+        }
         let processes: Vec<ProcessId> =
             self.all_saved().flat_map(|saved| saved.processes).collect();
         let members = newest.members();
@@ -198,6 +198,22 @@ impl Rebalance {
         } else {
             missing
         }
+    }
+
+    /// Returns true if a member of `placement` has never stopped, and has only lost its placement list because two
+    /// sides of a partition met. With `--on-split continue`, it may go on without the others as it did before.
+    fn has_served_since(&self, placement: &Placement) -> bool {
+        let holds_store = |node| match self.statuses.get(node) {
+            Some(status) => status.holds_store,
+            None => self.holds_store(),
+        };
+        !self.stops_on_split()
+            && self.witnesses().any(|(node, lineage)| {
+                holds_store(node)
+                    && lineage
+                        .base_term()
+                        .is_some_and(|base| base.placement == placement.id())
+            })
     }
 
     /// Starts to restore the cluster from the state that its nodes have saved, if there is any.
@@ -226,107 +242,6 @@ impl Rebalance {
             at,
         });
         self.take_part_in_restore(restored, None);
-    }
-
-    /// Decides which keys this node reloads from its data directory and sends to the keys' replicas.
-    ///
-    /// `restored` describes the state from which the cluster was restored, if it was. `heard_at` is the time
-    /// at which this node learned that from a peer, in milliseconds since 1970. It is None if this node is
-    /// starting the restore itself.
-    pub(super) fn take_part_in_restore(
-        &mut self,
-        restored: Option<Restored>,
-        heard_at: Option<i64>,
-    ) {
-        if let Some(storage) = &mut self.storage {
-            let (saved, used) = (&storage.saved, storage.used);
-            // This node counts as absent until it reaches the cluster, which can be long after its process
-            // started. The cluster keeps discarding old tombstones during all that time.
-            let now = heard_at.unwrap_or(self.routing.me.generation);
-            // If a clock was set back, the difference is negative and the directory counts as recent. Deleted
-            // keys may then reappear, which is better than losing other keys.
-            let is_recent = used.at.is_some_and(|at| now - at < MAX_ABSENCE_MS);
-            let mut reloads_all = false;
-            if let Some(from) = &restored
-                && (saved.placement.is_some() || saved.holds_keys_of(&from.placement))
-            {
-                let mut members = saved.placement.iter().flat_map(|saved| saved.members());
-                let predates_restore = members.all(|node| node.generation < from.at);
-                let is_restore_recent = now - from.at < MAX_ABSENCE_MS;
-                let is_up_to_date = saved.switch_number >= from.switch_number
-                    || saved.holds_keys_of(&from.placement);
-                reloads_all = if heard_at.is_none() {
-                    is_up_to_date || is_recent || used.is_forced
-                } else {
-                    // The cluster has already restarted and is running. Even `--force-bootstrap` must not
-                    // bring back deleted keys whose tombstones it has discarded. A directory that was saved
-                    // after the restart belongs to an ordinary returning member, whose keys the cluster
-                    // already has.
-                    is_restore_recent && predates_restore && (is_up_to_date || is_recent)
-                };
-            }
-            storage.must_reload = reloads_all.then_some(Reload::All);
-            storage.reserve = (!reloads_all).then_some(Reserve {
-                is_recent,
-                reloaded: None,
-            });
-            self.offers_all |= reloads_all;
-        }
-        self.restored = restored;
-    }
-
-    /// Asks for a reload if the directory holds keys that have no other replica any more. Further replicas can
-    /// be lost while this node is copying its keys, so this is checked after every event.
-    pub(super) fn reload_lost_keys(&mut self) {
-        let lost_keys = self.lost_keys();
-        if let Some(storage) = &mut self.storage
-            && let Some(reserve) = &mut storage.reserve
-            && storage.must_reload.is_none()
-            && reserve.reloaded != lost_keys
-        {
-            reserve.reloaded.clone_from(&lost_keys);
-            storage.must_reload = lost_keys.map(Reload::Lost);
-        }
-    }
-
-    /// Returns the placement in which the directory held keys that the cluster is waiting for. That is the read
-    /// placement under consensus, and otherwise the placement of a gap. A waiting cluster keeps its tombstones, so
-    /// the directory is safe to use after an absence of any length.
-    fn awaiting_placement(&self) -> Option<&Arc<Placement>> {
-        let saved = &self.storage.as_ref()?.saved;
-        let read = self.read_placement.as_ref()?;
-        if self.is_agreed && saved.holds_keys_of(read) {
-            return Some(read);
-        }
-        let has_lost = |gap: &&Gap| saved.processes.iter().any(|it| gap.lost.contains(it));
-        self.gaps.iter().find(has_lost).map(|gap| &gap.placement)
-    }
-
-    /// Returns the keys that the cluster may have lost because all their replicas are gone. Returns None if
-    /// too few members are gone for any key to be lost, or if the directory may not supply such keys.
-    fn lost_keys(&self) -> Option<LostKeys> {
-        let (storage, replicas) = (self.storage.as_ref()?, self.replicas?);
-        let awaiting = self.awaiting_placement();
-        if !storage.reserve.as_ref()?.is_recent && awaiting.is_none() {
-            return None;
-        }
-        let mut lost = Vec::new();
-        for placement in awaiting.into_iter().chain(&storage.saved.placement) {
-            // A member counts as gone even if a new process runs at its address, because the new process may
-            // have started with an empty disk.
-            let gone = placement.members().filter(|node| self.is_gone(node));
-            let gone: Vec<ProcessId> = gone.cloned().collect();
-            if gone.len() >= replicas.min(placement.members().len()) {
-                lost.push((placement.clone(), gone));
-            }
-        }
-        (!lost.is_empty()).then_some(LostKeys { replicas, lost })
-    }
-
-    /// Returns the keys that the caller must load from disk into the table, if any. The rebalance does not
-    /// continue until the caller has called [`on_reloaded`](Rebalance::on_reloaded).
-    pub fn must_reload(&self) -> Option<&Reload> {
-        self.storage.as_ref()?.must_reload.as_ref()
     }
 }
 

@@ -9,13 +9,15 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, fence};
 
 use super::Phase;
-use super::progress::Gap;
+
 use super::sequence::WriteSequence;
 use super::ticket::{WriteCounter, WriteTicket};
 use crate::base::location::Location;
 use crate::protocol::features::Feature;
 use crate::protocol::placement::{Key, Placement, ProcessId};
+use crate::protocol::versions::written_at;
 use crate::protocol::versions::{Entry, writer_of};
+use crate::store::lineage::{Gap, Writes};
 
 /// The node that answers a read of a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -69,6 +71,8 @@ pub struct Routing {
     pub(super) has_unknown_writer: bool,
     /// Whether some member is down and may still be serving clients.
     pub(super) has_silent_members: bool,
+    /// The largest number of silent members that one gap awaits.
+    pub(super) other_side: usize,
     /// Whether this node has stored a client's write while some member was silent. All snapshots share it.
     pub(super) has_written_apart: Arc<AtomicBool>,
     /// The processes that may bring writes from another side of a network partition.
@@ -77,6 +81,14 @@ pub struct Routing {
     pub(super) still_apart: Vec<ProcessId>,
     /// The losses of the read placement, and the earlier losses whose members may still return.
     pub(super) gaps: Vec<Gap>,
+    /// Whether this node has removed the values that its peers have deleted without it.
+    pub(super) is_vetted: bool,
+    /// Whether this node has rejoined or restarted, and has not merged its keys since.
+    pub(super) has_returned: bool,
+    /// The cluster time at which the current placement was installed.
+    pub(super) term_began_at: i64,
+    /// The writes of the current term that the saved lineage includes.
+    pub(super) recorded_writes: Option<Writes>,
     /// How often a gap has stopped waiting for a member.
     pub(super) returns: u64,
     /// The members that this node is waiting for before the cluster can be restored from disk.
@@ -97,6 +109,10 @@ impl Routing {
         let alone = Arc::new(Placement::new([me.clone()]));
         Routing {
             sequence: Arc::new(WriteSequence::new(me.clone())),
+            term_began_at: me.generation,
+            is_vetted: false,
+            has_returned: false,
+            recorded_writes: None,
             me,
             replicas,
             stops_on_split: None,
@@ -118,6 +134,7 @@ impl Routing {
             still_apart: Vec::new(),
             gaps: Vec::new(),
             returns: 0,
+            other_side: 0,
             missing: Vec::new(),
             lost_sources: Vec::new(),
             feature_levels: BTreeMap::new(),
@@ -179,6 +196,31 @@ impl Routing {
         }
     }
 
+    /// Returns true if a write with this version is from the current term. A replay or an expiry may not be.
+    pub(crate) fn is_of_term(&self, version: i64) -> bool {
+        written_at(version) >= self.term_began_at
+    }
+
+    /// Returns true if the saved lineage has a write with this version in the current term.
+    pub(crate) fn has_recorded(&self, version: i64) -> bool {
+        self.recorded_writes
+            .as_ref()
+            .is_some_and(|writes| writes.include(version))
+    }
+
+    /// Returns true if this node has been away, and may still have values that were deleted meanwhile.
+    pub(crate) fn may_have_deleted_values(&self) -> bool {
+        self.has_returned && !self.is_vetted
+    }
+
+    pub(crate) fn term_began_at(&self) -> i64 {
+        self.term_began_at
+    }
+
+    pub(crate) fn gaps(&self) -> &[Gap] {
+        &self.gaps
+    }
+
     /// Returns true if the members are chosen by consensus.
     pub fn is_agreed(&self) -> bool {
         self.is_agreed
@@ -218,6 +260,11 @@ impl Routing {
     /// Returns true if the process is neither this node nor one of its active peers.
     pub fn is_gone(&self, node: &ProcessId) -> bool {
         *node != self.me && !self.active_peers.contains(node)
+    }
+
+    /// Returns the largest number of silent members that were lost together, if they may hold all replicas of a key.
+    pub(crate) fn other_side(&self) -> usize {
+        self.other_side
     }
 
     /// Returns true if a lost member may hold the real entry of `key`, for which a lookup has found `entry`.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use crate::protocol::placement::{Key, Placement, ProcessId};
+use crate::store::lineage::Lineage;
 
 /// The rebalancing state that a node has saved in its data directory.
 #[derive(Debug, Clone, Default)]
@@ -60,10 +61,21 @@ pub struct Used {
 /// Selects the keys that a node must load from its data directory into its table.
 #[derive(Debug, Clone)]
 pub enum Reload {
-    /// All keys, because the whole cluster is restarting from its disks and needs this directory.
+    /// All keys, because the cluster is restarting from its disks or has not seen some of them.
     All,
     /// Only the keys of which the running cluster has no replica left.
     Lost(LostKeys),
+    /// None, and the node must not join either, because that would erase keys.
+    Refused(Doubt),
+}
+
+/// Why nobody can tell whether the keys of a directory were deleted or are the only copies.
+#[derive(Debug, Clone, Copy)]
+pub enum Doubt {
+    /// The cluster has given up keys of the directory, and has forgotten deletions since.
+    GivenUp,
+    /// The directory may have writes from a partition that the cluster does not remember.
+    Forgotten,
 }
 
 /// The set of keys whose replicas, as this node last knew them, are all gone.
@@ -98,7 +110,7 @@ impl PartialEq for LostKeys {
 /// reloaded only if they have no other replica.
 #[derive(Debug)]
 pub(super) struct Reserve {
-    /// Whether the directory was in use so recently that the cluster remembers all deletions since then.
+    /// Whether the directory goes by its age, and the cluster remembers all deletions since it was in use.
     pub(super) is_recent: bool,
     /// The keys for which the last reload was requested.
     pub(super) reloaded: Option<LostKeys>,
@@ -110,6 +122,10 @@ pub(super) struct DiskState {
     /// The state that was last saved to disk.
     pub(super) saved: Saved,
     pub(super) used: Used,
+    /// The lineage of the entries that were on disk at the start. None if an older release wrote them.
+    pub(super) opened_with: Option<Arc<Lineage>>,
+    /// Whether all those entries have been loaded or discarded.
+    pub(super) is_loaded: bool,
     /// The replication factor with which the directory was written, if it is known.
     pub(super) replicas: Option<usize>,
     /// The keys that the caller must load into the table before the rebalance can continue.

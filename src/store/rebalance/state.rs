@@ -8,6 +8,7 @@ use std::sync::Arc;
 use super::progress::{Phase, RebalanceStatus};
 use super::routing::Routing;
 use super::saved::{DiskState, Restored};
+use super::terms::Record;
 use super::ticket::WriteCounter;
 use crate::base::location::Location;
 use crate::protocol::placement::{Placement, ProcessId};
@@ -90,7 +91,10 @@ pub struct Rebalance {
     /// The latest runs of this node whose keys it holds: the runs that its directory lists, and each later run
     /// that has reached the `Synced` phase.
     pub(super) synced_as: Vec<ProcessId>,
-    /// The members that are running or may come back with their keys.
+    pub(super) record: Record,
+    /// The lost members that an operator has declared gone since the last switch.
+    pub(super) declared_gone: BTreeSet<ProcessId>,
+    /// The members that are running or out of reach.
     pub(super) expected_members: BTreeSet<Location>,
     /// The cluster time at which the caller last reported those members.
     pub(super) now: i64,
@@ -139,6 +143,11 @@ impl Rebalance {
             synced_as: Vec::new(),
             expected_members: BTreeSet::new(),
             now: 0,
+            record: Record {
+                term_number: 1,
+                ..Record::default()
+            },
+            declared_gone: BTreeSet::new(),
             outdated_by: BTreeSet::new(),
             has_members_out_of_service: false,
             silent_members: BTreeSet::new(),

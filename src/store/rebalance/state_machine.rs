@@ -63,7 +63,7 @@ impl Rebalance {
         }
     }
 
-    /// Records the members that are running or may come back with their keys, and the present cluster time.
+    /// Records the members that are running or out of reach, and the present cluster time.
     pub fn set_expected_members(&mut self, expected: BTreeSet<Location>, now: i64) {
         self.now = now;
         if self.expected_members != expected {
@@ -89,6 +89,10 @@ impl Rebalance {
         if members == self.members {
             return;
         }
+        let placement = Placement::new(members.live.iter().cloned());
+        if placement.id() != self.current().id() {
+            self.end_term();
+        }
         if members.me != self.me {
             self.rejoin_as(members.me.clone());
         }
@@ -96,7 +100,7 @@ impl Rebalance {
         // Leaving members count too, because a peer may have joined and left between two updates.
         let is_alone = self.members.live.iter().all(|node| *node == self.me);
         self.had_peers |= !is_alone || !self.members.leaving.is_empty();
-        let placement = Placement::new(self.members.live.iter().cloned());
+
         if placement.id() != self.current().id() {
             self.install(Arc::new(placement));
         } else {
@@ -108,6 +112,9 @@ impl Rebalance {
         self.statuses
             .retain(|node, _| members.live.contains(node) || members.leaving.contains(node));
         self.gone.retain(|node| members.leaving.contains(node));
+        self.record
+            .vetted_by
+            .retain(|node| self.statuses.contains_key(node));
         self.changes += 1;
         self.advance();
     }
@@ -203,6 +210,7 @@ impl Rebalance {
         if let Some(storage) = &mut self.storage {
             storage.must_reload = None;
             self.offers_all |= has_lost_keys;
+            self.record.vetted_by.clear();
             self.changes += 1;
             self.advance();
         }
@@ -215,9 +223,10 @@ impl Rebalance {
         // This comes first, because the transitions depend on which processes are gone.
         self.routing.active_peers = self.peers().into_iter().collect();
         self.record_losses();
-        self.reload_lost_keys();
+        self.record_process(&self.me.clone());
         self.make_transitions();
         self.close_gaps();
+        self.publish_recorded_writes();
         if before != (self.phase, self.is_serving()) {
             self.changes += 1;
         }
@@ -229,6 +238,7 @@ impl Rebalance {
             undrained.any(|node| self.may_have_unknown_placement(node));
         self.routing.missing = self.missing();
         self.track_other_sides();
+        self.routing.other_side = self.largest_other_side();
         self.routing.merging_nodes = self.merging_nodes();
         self.routing.still_apart = self.still_apart();
         self.routing.lost_sources = self.lost_sources();
@@ -255,6 +265,13 @@ impl Rebalance {
         self.serve_if_reconfirmed();
         self.admit_if_confirmed();
         self.bootstrap_if_no_member_did();
+        self.offer_directory();
+        self.routing.is_vetted = self.has_vetted_all();
+        self.routing.has_returned = self
+            .lineage()
+            .base
+            .as_ref()
+            .is_some_and(|base| base.holder != self.me);
         // Peers copy from this node as soon as it is drained. By then its table must contain the writes
         // that started earlier and the keys that it reloads from disk, or the peers would miss them.
         if self.phase == Phase::Installed && self.is_drained() && self.must_reload().is_none() {
@@ -269,6 +286,10 @@ impl Rebalance {
                 self.synced_as = with_process(&self.synced_as, &self.me);
                 self.outdated_by.clear();
             }
+        }
+        // After the switch, the term can still get a higher number from a member that saw a joiner come and go.
+        if self.is_ready_for(Phase::Switched) || self.phase >= Phase::Switched {
+            self.rebase();
         }
         if self.is_ready_for(Phase::Switched) && self.may_switch() {
             self.switch_number = self.next_switch_number();
@@ -302,6 +323,7 @@ impl Rebalance {
                     && self.read_placement.is_some()
                     && self.awaited().is_empty()
                     && !self.lacks_source()
+                    && self.is_vetted
             }
             (Phase::Synced, Phase::Switched) => {
                 // All members must be synced, or a read could reach a member that lacks the key. A quorum is

@@ -144,6 +144,10 @@ impl Rebalance {
         let (Some(read), Phase::Drained) = (&self.read_placement, self.phase) else {
             return Vec::new();
         };
+        // Keys that arrived before the vetting would only lengthen it.
+        if !self.is_vetted {
+            return Vec::new();
+        }
         let members = self.placements.iter().flat_map(|known| known.members());
         let down: Vec<ProcessId> = members.filter(|node| self.is_gone(node)).cloned().collect();
         // Naming a read placement tells the sources to skip the keys that it assigns to this node. Just after
@@ -217,6 +221,10 @@ impl Rebalance {
         }
         // If the other members may have continued without this node, its keys may be stale.
         if self.reconfirmed_by.is_some() || self.is_considered_gone || self.lacks_source() {
+            return None;
+        }
+        // A value that a witness has deleted must not spread.
+        if !self.is_vetted {
             return None;
         }
         // Without a placement list, this node cannot tell which keys it is responsible for.

@@ -23,9 +23,9 @@
 //! | at a former replica | A member agrees only if it has swept out all keys of which it is not a replica. |
 //! | in a delayed message | Every member rejects the writes below the numbers, and writes from former members. |
 //! | about to be replayed | A member agrees only if it has no pending write of a former member. |
-//! | in a process that hangs or is cut off | A member agrees only if every process that may be running is present. |
-//! | in the directory of a former member | A member agrees only if its [`roster`](super::roster) is complete. |
-//! | at a legacy node or an older release | Such a node counts as a missing directory. |
+//! | with a member that is away | That member [vets](super::vetting) its values before it shares them. |
+//! | with an older release that is away | A member agrees only if its [`roster`](super::roster) is complete. |
+//! | at a legacy node | Such a node counts as a missing directory. |
 //!
 //! A tombstone also makes the key's next version higher than its last one. It is therefore cleared only if the clocks
 //! of all members have passed its version.
@@ -41,7 +41,7 @@ use super::roster::Roster;
 use crate::base::parallel::parallel_map;
 use crate::diststore::{FinishedWrites, TStoreSyncClient};
 use crate::protocol::features::Feature;
-use crate::protocol::placement::{Placement, ProcessId};
+use crate::protocol::placement::ProcessId;
 use crate::protocol::types::Client;
 use crate::protocol::wire::{invalid, refused};
 use crate::store::cluster::peers::Peers;
@@ -158,6 +158,11 @@ impl Clearance {
             ));
         }
         let time = self.view.node.time();
+        // A copy of the directory from before this moment can then be told from the directory itself.
+        self.view.rebalance().record_clearance(time);
+        if !self.view.save_lineage() {
+            return Err(refused("the disk of this node has failed"));
+        }
         match routing
             .sequence()
             .finish_begun(Instant::now() + FINISH_TIMEOUT)
@@ -206,6 +211,7 @@ impl Clearance {
             ));
         }
         self.roster.forget_missing(routing.current());
+        self.view.rebalance().forget_abandoned_gaps();
         Ok(())
     }
 
@@ -226,7 +232,7 @@ impl Clearance {
             .max()
     }
 
-    /// Returns the routing if this node is settled in the given placement, and nobody else can have keys.
+    /// Returns the routing if this node is settled in the given placement, and no older release can have other keys.
     fn check_members(&self, placement_id: i64) -> thrift::Result<Arc<Routing>> {
         let routing = self.view.routing().clone();
         let current = routing.current();
@@ -236,8 +242,12 @@ impl Clearance {
         {
             return Err(refused("this node is not settled in that placement"));
         }
-        if self.awaits_member(&routing)
-            || !self.has_all_processes(current)
+        let older = self.roster.older_members(&self.view.node, Vec::new());
+        if older
+            .iter()
+            .any(|node| current.member_at(&node.location).is_none())
+            || !self.view.knows_members()
+            || self.view.require(Feature::Reclaiming).is_err()
             || !self.roster.is_complete(current)
         {
             return Err(refused("a member is missing or runs an older release"));
@@ -251,15 +261,6 @@ impl Clearance {
         !self.view.node.out_of_reach().is_empty()
             || routing.gap_members().next().is_some()
             || !self.view.knows_members()
-    }
-
-    /// Returns true if every running node takes part in the clearance. Consensus can leave a running node out.
-    fn has_all_processes(&self, placement: &Placement) -> bool {
-        let running = self.view.node.expected_members(false);
-        running
-            .iter()
-            .all(|node| placement.member_at(node).is_some())
-            && self.view.require(Feature::Reclaiming).is_ok()
     }
 
     pub(super) fn leftover_causes(&self) -> LeftoverCauses {

@@ -56,11 +56,25 @@ impl Members {
         let mut rebalance = self.view.rebalance();
         let has_changed = self.view.members_revision() != revision;
         let has_out_of_service = !self.view.node.members_out_of_service().is_empty();
+        let silent: BTreeSet<ProcessId> = self
+            .view
+            .node
+            .silent_records()
+            .iter()
+            .map(Into::into)
+            .collect();
+        rebalance.record_absent(&silent);
         rebalance.set_down_members(
-            self.view.node.silent_members().into_iter().collect(),
+            silent.into_iter().map(|node| node.location).collect(),
             has_out_of_service,
         );
-        rebalance.set_expected_members(self.view.expected_members(), self.view.node.time());
+        rebalance.set_expected_members(self.view.node.expected_members(), self.view.node.time());
+        // Under consensus, gossip knows this process by another generation than the rebalance does.
+        let own = ProcessId {
+            generation: self.view.node.generation(),
+            ..rebalance.me().clone()
+        };
+        rebalance.record_process(&own);
         let mut removed = Vec::new();
         if let Some(lease_status) = self.view.agreement.lease_status() {
             let (authority, members) = by_consensus(&lease_status);
@@ -78,6 +92,30 @@ impl Members {
         if has_changed {
             self.confirmations.update_quorum();
             self.view.set_members_revision(revision);
+        }
+    }
+
+    /// Tells gossip that nobody runs at the former addresses of the members any more.
+    pub fn report_moves(&self) {
+        let out_of_reach = self.view.out_of_reach();
+        if out_of_reach.is_empty() {
+            return;
+        }
+        let rebalance = self.view.rebalance();
+        let mut former: Vec<ProcessId> = rebalance.former_processes().cloned().collect();
+        // Gossip can declare a peer down before the rebalance hears of it.
+        let peers = rebalance.peers();
+        former.retain(|process| peers.iter().all(|peer| peer.location != process.location));
+        drop(rebalance);
+        for ProcessId {
+            location,
+            generation,
+            ..
+        } in &former
+        {
+            if out_of_reach.contains(location) {
+                self.view.node.report_exit(location, *generation);
+            }
         }
     }
 

@@ -6,7 +6,8 @@
 //! 3. The [`puller`] of each new replica copies keys from the [`source`] of each peer.
 //! 4. Once all nodes read by the new placement, the [`sweeper`] of each former replica drops the moved keys.
 //!
-//! The sweeper also drops tombstones, once the members have given their [`clearance`].
+//! The sweeper also drops tombstones, once the members have given their [`clearance`]. A node that has missed a
+//! clearance makes up for it by [`vetting`] before step 3.
 //!
 //! A leaving node keeps serving until the other members have switched. That wait is its [`handoff`].
 //!
@@ -20,3 +21,4 @@ pub(super) mod roster;
 pub(super) mod source;
 pub(super) mod status_exchange;
 pub(super) mod sweeper;
+pub(super) mod vetting;

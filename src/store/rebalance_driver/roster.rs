@@ -1,15 +1,15 @@
-//! `Roster`: the data directories of the present and the recent members.
+//! `Roster`: the members and data directories of releases up to 0.1.2, for which the cluster keeps its tombstones.
 //!
-//! The directory of a missing member may have keys that were deleted since, and it can offer them to the cluster for
-//! up to 50 minutes (`rebalance::restore`). The membership does not show who is missing: a restart of the whole
-//! cluster forgets the former members, and a directory can change its address. So each node lists the directories by
-//! their ids, and saves a new id before it lets the directory's node take part in a rebalance. Nodes also
-//! tell each other which directories are missing, because all members that knew a directory may be replaced.
+//! Those releases do not vet their keys. A process offers them after an absence of any length, and a directory for
+//! up to 50 minutes (`rebalance::offer`). So each node lists such directories by their ids, and saves a new id before
+//! it lets the directory's node take part in a rebalance. Nodes also tell each other who is missing, because all
+//! members that knew may be replaced. The roster is empty once all directories have been upgraded.
 //!
 //! The file `roster` has the JSON `{"format":1,"directories":[ID,…]}`. It is safe to lose: a node that cannot read
 //! the file assumes that some directory is missing.
 
 use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -20,6 +20,7 @@ use log::debug;
 use serde_json::{Value, json};
 
 use crate::diststore::MissingDirectory;
+use crate::node::Node;
 use crate::protocol::placement::{Placement, ProcessId};
 use crate::sys::{Instant, Mutex, sync_all, sync_directory};
 
@@ -51,6 +52,10 @@ pub(crate) struct Roster {
 #[derive(Default)]
 struct List {
     by_id: BTreeMap<i64, Listed>,
+    /// The directories that have been upgraded, whatever other nodes still say about them.
+    upgraded: BTreeSet<i64>,
+    /// The processes that may run an older release.
+    older: BTreeSet<ProcessId>,
     /// True if the file has exactly these ids.
     is_saved: bool,
 }
@@ -78,21 +83,57 @@ impl Roster {
         }
     }
 
+    /// Creates the file in a new directory, which would otherwise seem to have lost it after a crash.
+    pub fn create_file(&self) {
+        let mut list = self.list.lock();
+        if !list.is_saved {
+            self.save(&mut list);
+        }
+    }
+
     pub fn own_id(&self) -> Option<i64> {
         self.own.get().map(|(id, _)| *id)
     }
 
-    /// Records that `process` uses the directory `id`. If the id is new, this blocks while the file is saved.
+    /// Records that an older `process` uses the directory `id`. If the id is new, this blocks while the file is saved.
     pub fn add(&self, id: i64, process: &ProcessId) {
         let mut list = self.list.lock();
         if id == UNKNOWN || list.by_id.len() >= MAX_LISTED {
             self.mark_seen(&mut list, UNKNOWN);
             return;
         }
+        list.upgraded.remove(&id);
         let processes = &mut self.mark_seen(&mut list, id).processes;
         processes.retain(|known| known != process);
         processes.insert(0, process.clone());
         processes.truncate(MAX_PROCESSES);
+    }
+
+    /// Records that the directory `id` has a lineage. If that is news, this blocks while the file is saved.
+    pub fn add_upgraded(&self, id: i64) {
+        let mut list = self.list.lock();
+
+        if list.by_id.remove(&id).is_some() {
+            self.save(&mut list);
+        }
+        if list.upgraded.len() < MAX_LISTED {
+            list.upgraded.insert(id);
+        }
+    }
+
+    /// Returns the processes that may still be running an older release, after adding `more` to them.
+    pub fn older_members(&self, node: &Node, more: Vec<ProcessId>) -> Vec<ProcessId> {
+        let mut list = self.list.lock();
+        list.older.extend(more);
+        if !list.older.is_empty() {
+            let (expected, members) = (node.expected_members(), node.members());
+            let running = members.iter().filter(|it| expected.contains(&it.location));
+            list.older = running
+                .map(ProcessId::from)
+                .filter(|it| list.older.contains(it))
+                .collect();
+        }
+        list.older.iter().cloned().collect()
     }
 
     /// Records that a member does not say where it keeps its keys, because it runs an older release.
@@ -125,6 +166,7 @@ impl Roster {
             .filter(|directory| directory.id != self.own_id())
         {
             let id = match directory.id {
+                Some(id) if list.upgraded.contains(&id) => continue,
                 Some(id) if list.by_id.len() < MAX_LISTED => id,
                 _ => UNKNOWN,
             };

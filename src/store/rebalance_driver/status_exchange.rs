@@ -24,6 +24,7 @@ use crate::protocol::wire::{invalid, refused};
 use crate::store::cluster::peers::Peers;
 use crate::store::cluster::view::View;
 use crate::store::consensus::waits_for;
+use crate::store::rebalance::Role;
 use crate::store::rebalance::{Phase, PlacementHistory, RebalanceStatus};
 use crate::sys::Instant;
 
@@ -47,9 +48,9 @@ pub(crate) const MEMBERS_TIMEOUT: Duration = Duration::from_millis(500);
 /// Ends the advice to a node whose settings differ from its cluster's. Leaving the option out may not help.
 const OVERRIDES: &str = "which also overrides the setting that a data directory remembers";
 
-/// The current placement id, the phase, and whether the node is serving. The node sends its status to all
+/// The current placement id, the phase, whether the node is serving, and its role. The node sends its status to all
 /// peers whenever one of these changes.
-type Announced = (u64, Phase, bool);
+type Announced = (u64, Phase, bool, Role);
 
 /// Sends this node's status and replies to the statuses of peers. Threads share one instance.
 pub(crate) struct StatusExchange {
@@ -84,7 +85,12 @@ impl StatusExchange {
             self.members.update_rebalance();
             let rebalance = self.view.rebalance();
             let placement_id = rebalance.current().id();
-            let state = (placement_id, rebalance.phase(), rebalance.is_serving());
+            let state = (
+                placement_id,
+                rebalance.phase(),
+                rebalance.is_serving(),
+                rebalance.role(),
+            );
             let is_changed = announced != Some(state);
             let mut peers = if is_changed {
                 rebalance.peers()
@@ -141,12 +147,19 @@ impl StatusExchange {
         }
         let is_down = self.view.node.is_down(&sender.location);
         let mut rebalance = self.view.rebalance();
+        let is_older = status.report.is_none();
         rebalance.on_status(None, status, None);
-        let history = if wants_history {
+        let mut history = if wants_history {
             rebalance.history()
         } else {
             None
         };
+        // An older release takes every gap for one in which all tombstones are kept.
+        if is_older && let Some(history) = &mut history {
+            history
+                .gaps
+                .retain(|gap| gap.term.is_none() || !gap.awaited.is_empty());
+        }
         let mut reply = rebalance.status_for(&sender);
         if is_down && !rebalance.is_agreed() {
             // A sender that was declared down may stay on the ring for a while, but it must not be confirmed.
@@ -190,6 +203,13 @@ impl StatusExchange {
         wire::RebalanceStatus {
             missing_directories: Some(self.roster.missing(&placement, Instant::now())),
             node_id: self.roster.own_id(),
+            older_members: Some(
+                self.roster
+                    .older_members(&self.view.node, Vec::new())
+                    .iter()
+                    .map(Into::into)
+                    .collect(),
+            ),
             ..status.into()
         }
     }
@@ -200,9 +220,28 @@ impl StatusExchange {
             status.node_id,
             status.missing_directories.take().unwrap_or_default(),
         );
+        let older = status.older_members.take().unwrap_or_default().into_iter();
+        let mut older: Vec<ProcessId> = older.map(ProcessId::try_from).collect::<Result<_, _>>()?;
         let status = RebalanceStatus::try_from(status)?;
+        if status.report.is_none() {
+            // The sender does not say which release the absent members run.
+            let out_of_reach = self.view.out_of_reach();
+            let mut members = self.view.node.members();
+            members.retain(|it| {
+                it.location == status.sender.location || out_of_reach.contains(&it.location)
+            });
+            older.extend(members.iter().map(ProcessId::from));
+        }
+        self.roster.older_members(&self.view.node, older);
         self.roster.add_missing(&missing, Instant::now());
-        if let Some(id) = node_id {
+        if let Some(id) = node_id
+            && status.report.is_some()
+        {
+            // Until its first switch, the directory would still go by its age after a crash.
+            if status.phase >= Phase::Switched {
+                self.roster.add_upgraded(id);
+            }
+        } else if let Some(id) = node_id {
             self.roster.add(id, &status.sender);
         } else if !Feature::Reclaiming.is_in(status.feature_level) {
             self.roster.add_unknown();

@@ -8,10 +8,11 @@
 //!
 //! | a tombstone is dropped | if |
 //! |---|---|
-//! | within a minute | The members have given their [`clearance`](super::clearance). |
+//! | after about a minute | The members have given their [`clearance`](super::clearance). |
 //! | within seconds | The same, and the tombstones are filling their share of the memory. |
-//! | after an hour | There is no clearance, for example because a data directory is missing. |
-//! | not at all | A member may return after an absence of any length. |
+//! | once they take some memory | The same, but another side or a lost directory may bring values never seen here. |
+//! | after an hour | There is no clearance, because of an older release, and no member is out of reach. |
+//! | not at all | Its key is in a gap that awaits a member, or an older release is out of reach. |
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,8 +40,8 @@ use crate::sys::Instant;
 /// That placement may make this node a replica of more keys.
 const QUIET_BEFORE_SWEEP: Duration = Duration::from_secs(10);
 
-/// How often a table with tombstones is swept, and at which age a cleared tombstone is dropped. Safety needs no
-/// minimum age, but only its tombstone tells a Redis transaction that a watched key was created and deleted again.
+/// How often a table with tombstones is swept, and at which age a cleared tombstone is dropped. The lineage needs
+/// a second, and only its tombstone tells a Redis transaction that a watched key was created and deleted again.
 struct Pace {
     interval: Duration,
     age: Duration,
@@ -58,6 +59,15 @@ const HURRIED: Pace = Pace {
 
 /// For how long after a clearance the node counts on the next one, and lets writes wait for it.
 const PROMISE: Duration = Duration::from_secs(35);
+
+/// The tombstones that are kept for another side take at most this share of the memory limit, and this many bytes.
+const KEPT_DIVISOR: usize = 8;
+const MAX_KEPT: usize = 32 << 20;
+
+/// The number of rows that a sweep removes from the disk together with one batch of the clients. The number doubles at
+/// this interval, so that a sweep keeps up with any rate of deletions.
+const FIRST_BATCH: usize = 16;
+const DOUBLING_SECONDS: u64 = 15;
 
 /// The interval between sweeps while there is no clearance.
 const SLOW_INTERVAL: Duration = Duration::from_secs(60);
@@ -105,11 +115,7 @@ impl Sweeper {
     /// Sweeps the table if it may have anything to drop. Call this at least every few seconds while the node is
     /// settled. Returns the time after which the next call is due.
     pub fn sweep_if_due(&self, last: &mut LastSweep) -> Duration {
-        let is_hurried = self
-            .storage
-            .memory
-            .has_many_tombstones(self.storage.table.usage());
-        let pace = if is_hurried { HURRIED } else { NORMAL };
+        let pace = if self.is_hurried() { HURRIED } else { NORMAL };
         // The causes are read before the routing, so that a rebalance in between leads to another sweep.
         let (began, causes) = (Instant::now(), self.clearance.leftover_causes());
         let routing = self.view.routing().clone();
@@ -122,7 +128,7 @@ impl Sweeper {
         }
         self.clearance.roster.update(routing.current(), began);
         let settled_for = began - *last.first.get_or_insert(began);
-        let has_tombstones = self.storage.table.tombstones() > 0;
+        let has_tombstones = self.storage.table.usage().tombstones > self.kept_bytes(&routing);
         if !has_tombstones && self.clearance.is_likely(&routing) {
             self.storage.memory.promise(Relief::Sweep, PROMISE);
         }
@@ -138,7 +144,7 @@ impl Sweeper {
             && is_due(last.asked, HURRIED.interval)
         {
             last.asked = Some(began);
-            cleared_before = self.clearance.request();
+            cleared_before = self.clear(pace.age);
         }
         if cleared_before.is_some() {
             last.cleared = Some(began);
@@ -153,7 +159,9 @@ impl Sweeper {
         last.swept = Some(began);
 
         // The hour starts again with a restore, because a missing directory may then offer all its keys.
-        let may_expire = settled_for >= LONG_RETENTION && !self.clearance.awaits_member(&routing);
+        let may_expire = settled_for >= LONG_RETENTION
+            && !self.clearance.is_likely(&routing)
+            && !self.clearance.awaits_member(&routing);
         // A legacy node that has missed a deletion still holds the old value, so the tombstone must stay.
         let oldest_missed = self.legacy.doubts.lock().oldest().unwrap_or(i64::MAX);
         let is_obsolete = |Deletion { age, deleted_at }: Deletion| {
@@ -169,6 +177,24 @@ impl Sweeper {
         pace.interval
     }
 
+    /// Returns how many bytes of tombstones stay although they could be cleared. Only a tombstone can win against a
+    /// value that this side has never seen.
+    fn kept_bytes(&self, routing: &Routing) -> usize {
+        let has_lost_directory = self.storage.disk().is_durable() && !routing.gaps().is_empty();
+        if !routing.may_have_other_side() && !has_lost_directory {
+            return 0;
+        }
+        (self.storage.limits.memory / KEPT_DIVISOR).min(MAX_KEPT)
+    }
+
+    /// Asks for a clearance, and returns the cluster time before which deletions may be forgotten.
+    fn clear(&self, age: Duration) -> Option<i64> {
+        let base = self.view.rebalance().lineage().base_term();
+        let time = self.clearance.request()? - age.as_millis() as i64;
+        let may_forget = self.view.rebalance().forget_deletions(base, time);
+        (may_forget && self.view.save_lineage()).then_some(time)
+    }
+
     /// Drops the obsolete tombstones, and the keys of which this node is not a replica. Returns false if it has
     /// stopped early.
     fn sweep(
@@ -182,21 +208,33 @@ impl Sweeper {
             latest.is_settled()
                 && latest.current().id() == routing.current().id()
                 && self.is_quiet()
+                && !self.view.is_stopped()
         };
         let mut dropped = 0;
+
+        // The table calls `keep` under the stripe's lock, so the removals are written to disk afterwards.
+        let mut removals = Vec::new();
         for stripe in 0..STRIPES {
-            // The table calls `keep` under the stripe's lock, so the removals are written to disk afterwards.
-            let mut removals = Vec::new();
             let keep = |key: Key<'_>, tombstone: Option<Deletion>| {
-                let is_kept =
-                    !tombstone.is_some_and(&is_obsolete) && routing.is_current_replica(key);
+                // Nobody here has seen the value that a tombstone in a gap deletes, so vetting could not remove it.
+                let is_spent = tombstone.is_some_and(&is_obsolete) && !routing.is_in_gap(key, None);
+                let is_kept = !is_spent && routing.is_current_replica(key);
                 if !is_kept && self.storage.disk().is_durable() {
                     removals.push(RowWrite::remove(key));
                 }
                 is_kept
             };
             let swept = self.storage.table.retain(stripe, began, may_drop, keep);
-            self.storage.disk().append(removals);
+            let batch = FIRST_BATCH << (began.elapsed().as_secs() / DOUBLING_SECONDS).min(10);
+            // No member gets a clearance until the keys that have moved away are gone.
+            let is_urgent = self.is_hurried() || self.clearance.may_have_leftovers();
+            while removals.len() >= batch && !is_urgent && may_drop() {
+                let some = removals.split_off(removals.len() - batch);
+                self.storage.disk().append_to_next_batch(some);
+            }
+            if removals.len() >= batch || swept.is_none() || stripe == STRIPES - 1 {
+                self.storage.disk().append(removals.drain(..));
+            }
             let Some(count) = swept else {
                 debug!("stopped sweeping old keys, because the placement may be changing");
                 return false;
@@ -207,6 +245,13 @@ impl Sweeper {
             info!("dropped {}", counted(dropped, "key"));
         }
         true
+    }
+
+    /// Returns true if the clients will soon have to wait for room, unless tombstones go.
+    fn is_hurried(&self) -> bool {
+        self.storage
+            .memory
+            .has_many_tombstones(self.storage.table.usage())
     }
 
     /// Asks the coordinators for the results of the pending writes whose keys have moved away from this

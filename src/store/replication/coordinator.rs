@@ -271,7 +271,11 @@ impl Coordinator {
                 let repeated =
                     on_superseded(&self.view, &self.storage, &self.dedup, execution, &routing);
                 executions.extend(repeated);
-            } else if !(is_replicated && may_commit && self.view.is_current(&routing)) {
+            } else if !(is_replicated
+                && self.record(&execution.writes, &routing)
+                && may_commit
+                && self.view.is_current(&routing))
+            {
                 executions.push(execution);
             } else if execution.writes.restart_ttl(time) {
                 let writes = &execution.writes;
@@ -282,6 +286,13 @@ impl Coordinator {
                 self.commit(execution, own_version, now_ms, replies);
             }
         }
+    }
+
+    /// Records new writes in the lineage before they commit. Returns false if that fails.
+    fn record(&self, writes: &KeyWrites, routing: &Routing) -> bool {
+        let version = writes.version();
+        let is_new = writes.are_from_clients() || routing.is_of_term(version);
+        !is_new || routing.has_recorded(version) || self.view.record_write(version)
     }
 
     /// Removes the "running" mark of these writes from the result cache, without recording a result. Call

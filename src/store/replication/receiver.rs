@@ -111,6 +111,16 @@ impl ReplicaReceiver {
             self.view.routing().note_clients_write();
         }
 
+        let routing = self.view.routing().clone();
+        let mut unrecorded = Vec::new();
+        for write in &writes {
+            if let Some(version) = write.version
+                && !routing.has_recorded(version)
+                && (is_from_client(write) || routing.is_of_term(version))
+            {
+                unrecorded.push(version);
+            }
+        }
         let mut row_writes = Vec::new();
         let mut skipped = Vec::new();
         let mut rejections = Vec::new();
@@ -137,7 +147,11 @@ impl ReplicaReceiver {
         }
         // The reply lets the coordinator commit, so the writes must be on disk before it is sent. If the
         // disk has failed, the reply says "fenced", which does not count as an acknowledgement.
-        let is_durable = self.storage.disk().wait(receipt);
+        unrecorded.sort_unstable();
+        let is_recorded = unrecorded
+            .into_iter()
+            .all(|version| self.view.record_write(version));
+        let is_durable = is_recorded && self.storage.disk().wait(receipt);
         // The placement is read again, so that the coordinator learns of a placement that was installed
         // while the writes were being stored, and sends the writes to the new replicas too.
         let current = self.view.routing().current().id();
@@ -301,6 +315,7 @@ impl ReplicaReceiver {
         if let Some(held) = self.storage.table.look_up(key)
             && held.is_committed
             && must_keep
+            && !self.view.routing().may_have_deleted_values()
         {
             committed = Some(to_read_result(Some(held.entry)));
         }

@@ -26,7 +26,7 @@ const MAX_REPLAYS: usize = 10_000;
 /// Adds a replay to `executions` for each pending write on this node whose coordinator is gone.
 pub(super) fn start_replays(view: &View, storage: &Storage, executions: &mut Vec<Execution>) {
     let routing = view.routing();
-    let may_replay = routing.may_replay();
+    let may_replay = routing.may_replay() && !routing.may_have_deleted_values();
     for coordinator in storage.pending.coordinators() {
         if !may_replay || !routing.is_gone(&coordinator) {
             continue;

@@ -130,6 +130,22 @@ impl Storage {
         }
     }
 
+    /// Returns true if this node has neither a value of `key` nor a tombstone that would replace `version`.
+    pub fn lacks(&self, key: Key<'_>, version: i64) -> bool {
+        // The disk comes first, because its entries move to the table.
+        if self
+            .recovered
+            .load()
+            .as_ref()
+            .is_some_and(|disk| disk.may_have(key, version))
+        {
+            return false;
+        }
+        self.table
+            .read(key)
+            .is_none_or(|entry| entry.is_tombstone() && entry.version < version)
+    }
+
     /// Checks that this node has room for a write that another node has replicated to it.
     ///
     /// # Errors

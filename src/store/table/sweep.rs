@@ -18,6 +18,17 @@ pub(crate) struct Deletion {
 }
 
 impl Table {
+    /// Drops the entry of `key` if it has this version, even if it is pending. Returns true if it did.
+    pub(crate) fn remove(&self, key: Key<'_>, version: i64) -> bool {
+        let mut rows = self.stripe(super::stripe_of(key));
+        let Some(row) = rows.find(key).filter(|row| row.version == version) else {
+            return false;
+        };
+        self.add(&row, -1);
+        rows.remove(key);
+        true
+    }
+
     /// Drops the rows of one stripe that `keep` rejects, for a sweep that `began` at the given time. Returns the
     /// number of values dropped, or `None` if `may_drop` returned false and ended the sweep early.
     ///

@@ -466,6 +466,15 @@ impl StoreSyncHandler for StoreHandler {
         self.clearance.clear_tombstones(placement_id, &finished)
     }
 
+    fn handle_vet(
+        &self,
+        generation: i64,
+        base: wire::TermId,
+        values: Vec<wire::KeyValue>,
+    ) -> thrift::Result<Vec<i32>> {
+        self.vetting.testify(generation, base.into(), &values)
+    }
+
     fn handle_evict(&self, replica: wire::NodeId, bytes: i64) -> thrift::Result<i32> {
         let replica = ProcessId::try_from(replica).map_err(invalid)?;
         let count = self

@@ -98,6 +98,7 @@ impl BaseHandler for StoreHandler {
             "deliver",
             "finish_writes",
             "clear_tombstones",
+            "vet",
             "evict",
         ])
     }
@@ -190,7 +191,8 @@ impl LocatorHandler for StoreHandler {
     }
 
     fn declare_member_gone(&self, location: &Location) -> bool {
-        self.guard.hidden.members_away().contains(location)
+        let was_awaited = self.view.rebalance().give_up_keys_of(location);
+        was_awaited
             | self.consensus.declare_gone(location)
             | self.view.node.declare_gone(location)
             | self.view.rebalance().give_up_writes_of(location)

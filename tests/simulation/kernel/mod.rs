@@ -132,6 +132,10 @@ pub fn stop(process: ProcessId) {
     state().scheduler.processes[process].is_stopped = true;
 }
 
+pub fn is_stopped(process: ProcessId) -> bool {
+    state().scheduler.processes[process].is_stopped
+}
+
 /// SIGCONT, for a process that was not killed.
 pub fn resume(process: ProcessId) {
     state().scheduler.resume(process);

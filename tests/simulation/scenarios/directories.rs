@@ -2,10 +2,14 @@
 
 use std::fs;
 
-use crate::cluster::Cluster;
-use crate::kernel::Link::{DelaysCalls, Drops, Rejects};
+use thrifty_p2p::rpc::dialer::Dialer;
+use thrifty_p2p::status::store::StoreStatus;
+
+use crate::churn::{CACHE, forget_deletions};
+use crate::cluster::{Cluster, location};
+use crate::kernel::Link::{DelaysCalls, Drops};
 use crate::kernel::{Health, Link, ms, sleep};
-use crate::run::simulate;
+use crate::run::{simulate, simulate_seeds};
 use crate::scene::{NO_PULLS, Scene, next_call};
 use crate::story::has_logged;
 
@@ -28,25 +32,30 @@ fn a_node_that_returns_keeps_a_moving_key_on_disk_until_it_has_moved() {
 }
 
 #[test]
-fn a_directory_that_was_cut_off_for_an_hour_after_its_start_offers_nothing() {
-    simulate(1, || {
-        let (mut scene, [owner, other]) = Scene::of("--data --replicas 1");
-        sleep(ms(3_000));
+fn a_directory_that_was_given_up_brings_its_keys_back_unless_deletions_were_forgotten() {
+    simulate_seeds(3, |seed| {
+        let (mut scene, [owner, other]) = Scene::of(&format!("--data --replicas 1 {CACHE}"));
         scene.kill(owner);
         scene.settle();
         scene.declare_gone(owner);
-        scene.split(&[owner], Rejects);
-        scene.start_with(owner, "");
-        sleep(ms(4_000));
-        scene.stop(other);
-        scene.suspend(owner, ms(3_600_000));
-        scene.resume(other);
-        scene.heal();
+        if seed % 3 == 0 {
+            scene.skip(ms(3_600_000));
+            scene.start(owner);
+            return scene.finish();
+        }
+        forget_deletions(&scene, &[&[other]], ms(3_600_000));
+        scene.start(owner);
+        assert_eq!(scene.wait_for_end(owner), 4);
+        assert!(has_logged(owner, "the cluster has given them up"));
+        if seed % 3 == 1 {
+            scene.start_with(owner, "--force-bootstrap");
+            return scene.finish();
+        }
         scene.settle();
-        assert!(!has_logged(
-            owner,
-            "because all other known replicas are gone"
-        ));
+        StoreStatus::forget_directories(&Dialer::default(), &location(other)).unwrap();
+        scene.start(owner);
+        scene.settle();
+        assert_eq!(scene.read(owner), Some(None));
     });
 }
 

@@ -270,14 +270,14 @@ fn record_of_death(host: Host) -> Option<Member> {
 }
 
 #[test]
-fn a_silent_member_is_forgotten_when_the_others_forget_it_unless_splits_stop_the_store() {
-    simulate_seeds(2, |seed| {
-        let choice = ["continue", "stop"][seed as usize % 2];
+fn a_member_is_forgotten_when_the_others_forget_it_unless_it_may_be_running() {
+    simulate_seeds(4, |seed| {
+        let (choice, has_ended) = (["continue", "stop"][seed as usize % 2], seed % 4 >= 2);
         Cluster::of(2, &format!("--on-split {choice}"));
-        tell_of_death(1, Some(2_000), false);
+        tell_of_death(1, Some(2_000), has_ended);
         assert!(record_of_death(1).is_some());
         sleep(ms(4_000));
-        assert_eq!(record_of_death(1).is_some(), choice == "stop");
+        assert_eq!(record_of_death(1).is_some(), !has_ended);
     });
 }
 

@@ -1,5 +1,6 @@
 //! The scenarios. Each test is one scenario, and runs with several seeds.
 
+mod absences;
 mod client_failover;
 mod clients;
 mod clocks;
@@ -32,6 +33,7 @@ mod pages;
 mod pending_writes;
 mod races;
 mod random;
+mod random_absences;
 mod recalls;
 mod redis;
 mod redis_crowds;

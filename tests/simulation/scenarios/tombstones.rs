@@ -188,8 +188,12 @@ fn members_that_have_never_seen_a_missing_directory_keep_tombstones_for_it() {
 #[test]
 fn an_operator_is_told_of_tombstones_that_pile_up_and_can_let_them_go() {
     simulate_seeds(2, |seed| {
-        let cluster = Cluster::of(2, &format!("--data --max-memory 1000000 {}", mode(seed)));
-        cluster.leave(2);
+        let mut cluster = Cluster::of(1, &format!("--data --max-memory 1000000 {}", mode(seed)));
+        // This is the roster of an older release that has lost a member.
+        cluster.kill(1);
+        std::fs::write("1/roster", r#"{"format":1,"directories":[7]}"#).unwrap();
+        cluster.start(1);
+        cluster.settle();
         delete_long_keys(1, 540);
         sleep(ms(15_000));
         let (dialer, peer) = (Dialer::default(), location(1));

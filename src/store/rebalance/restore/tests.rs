@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 
 use super::*;
 use crate::base::location::Location;
-use crate::store::rebalance::{MemberSnapshot, Phase};
+
+use crate::store::rebalance::{MemberSnapshot, Phase, Reload};
 
 fn node(port: u16, generation: i64) -> ProcessId {
     ProcessId::new(Location::new("127.0.0.1", port).unwrap(), generation)

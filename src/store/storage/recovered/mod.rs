@@ -87,12 +87,8 @@ impl Recovered {
     /// Copies the recovered entry of `key` into memory if it is newer than the entry in `table`. This must be called
     /// before the key's row is overwritten or removed.
     pub fn displace(&self, key: Key<'_>, table: &Table) -> io::Result<()> {
-        let (point, version) = (key.point, table.version(key).unwrap_or(0).saturating_add(1));
-        let newer = self.marks[stripe_of(key)]
-            .lock()
-            .iter_from(Mark { point, version })
-            .next();
-        if newer.is_none_or(|mark| mark.point != point) {
+        let version = table.version(key).unwrap_or(0).saturating_add(1);
+        if !self.may_have(key, version) {
             return Ok(());
         }
         self.engine.load_key(key, &|stored| {
@@ -268,6 +264,13 @@ impl Recovered {
             return Err(io::Error::other("a reader thread has panicked"));
         }
         results.into_iter().collect()
+    }
+
+    /// Returns true if some recovered entry at the point of `key` has at least this version.
+    pub fn may_have(&self, key: Key<'_>, version: i64) -> bool {
+        let (marks, point) = (self.marks[stripe_of(key)].lock(), key.point);
+        let next = marks.iter_from(Mark { point, version }).next();
+        next.is_some_and(|mark| mark.point == point)
     }
 
     fn contains(&self, key: Key<'_>, entry: &Entry) -> bool {

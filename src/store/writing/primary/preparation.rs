@@ -21,6 +21,9 @@ use crate::sys::Instant;
 const NO_ROOM_IN_TIME: &str = "the memory for keys and values is full, and no room could be made in time; try again \
                                later, add nodes or raise --max-memory";
 
+const GAP_IS_FULL: &str = "all replicas of the key are out of reach, and this node cannot remember more deletions for \
+                           them; bring one back, or see storestatus --declare-gone";
+
 impl Primary {
     /// Turns the requests for one key into an execution. `before` is the key's latest committed entry.
     ///
@@ -232,6 +235,13 @@ impl Primary {
     /// Checks that this node has room for the writes, and that no other replica is known to be full.
     /// Adds the size of the writes to `used_bytes`.
     fn check_room(&self, writes: &KeyWrites, used_bytes: &mut Usage) -> Result<(), StoreError> {
+        // The tombstones in a gap cannot go, and must not take the room of all other keys.
+        if self.storage.memory.has_many_tombstones(*used_bytes)
+            && self.view.routing().is_in_gap(writes.key(), None)
+            && self.storage.table.version(writes.key()).is_none()
+        {
+            return Err(RefusalKind::Unavailable.because(GAP_IS_FULL));
+        }
         // Deletions are sent to a full replica anyway, because they are how users free space.
         if writes.entries().any(|(_, entry)| !entry.is_tombstone()) {
             let routing = self.view.routing();

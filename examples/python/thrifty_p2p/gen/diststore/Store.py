@@ -549,6 +549,19 @@ class Iface(thrifty_p2p.gen.locator.Locator.Iface):
         """
         pass
 
+    def vet(self, generation, base, values):
+        """
+        Returns the positions of the `values` of which this node has neither a value nor a later tombstone. Only their
+        keys and versions are set. The node refuses unless it has this generation and this base.
+
+        Parameters:
+         - generation
+         - base
+         - values
+
+        """
+        pass
+
     def evict(self, replica, bytes):
         """
         Evicts about so many bytes of the cache keys that have this node as their primary and `replica` as a replica.
@@ -2224,6 +2237,47 @@ class Client(thrifty_p2p.gen.locator.Locator.Client, Iface):
             raise result.refused
         return
 
+    def vet(self, generation, base, values):
+        """
+        Returns the positions of the `values` of which this node has neither a value nor a later tombstone. Only their
+        keys and versions are set. The node refuses unless it has this generation and this base.
+
+        Parameters:
+         - generation
+         - base
+         - values
+
+        """
+        self.send_vet(generation, base, values)
+        return self.recv_vet()
+
+    def send_vet(self, generation, base, values):
+        self._oprot.writeMessageBegin('vet', TMessageType.CALL, self._seqid)
+        args = vet_args()
+        args.generation = generation
+        args.base = base
+        args.values = values
+        args.write(self._oprot)
+        self._oprot.writeMessageEnd()
+        self._oprot.trans.flush()
+
+    def recv_vet(self):
+        iprot = self._iprot
+        (fname, mtype, rseqid) = iprot.readMessageBegin()
+        if mtype == TMessageType.EXCEPTION:
+            x = TApplicationException()
+            x.read(iprot)
+            iprot.readMessageEnd()
+            raise x
+        result = vet_result()
+        result.read(iprot)
+        iprot.readMessageEnd()
+        if result.success is not None:
+            return result.success
+        if result.refused is not None:
+            raise result.refused
+        raise TApplicationException(TApplicationException.MISSING_RESULT, "vet failed: unknown result")
+
     def evict(self, replica, bytes):
         """
         Evicts about so many bytes of the cache keys that have this node as their primary and `replica` as a replica.
@@ -2308,6 +2362,7 @@ class Processor(thrifty_p2p.gen.locator.Locator.Processor, Iface, TProcessor):
         self._processMap["deliver"] = Processor.process_deliver
         self._processMap["finish_writes"] = Processor.process_finish_writes
         self._processMap["clear_tombstones"] = Processor.process_clear_tombstones
+        self._processMap["vet"] = Processor.process_vet
         self._processMap["evict"] = Processor.process_evict
         self._on_message_begin = None
 
@@ -3412,6 +3467,32 @@ class Processor(thrifty_p2p.gen.locator.Locator.Processor, Iface, TProcessor):
             msg_type = TMessageType.EXCEPTION
             result = TApplicationException(TApplicationException.INTERNAL_ERROR, 'Internal error')
         oprot.writeMessageBegin("clear_tombstones", msg_type, seqid)
+        result.write(oprot)
+        oprot.writeMessageEnd()
+        oprot.trans.flush()
+
+    def process_vet(self, seqid, iprot, oprot):
+        args = vet_args()
+        args.read(iprot)
+        iprot.readMessageEnd()
+        result = vet_result()
+        try:
+            result.success = self._handler.vet(args.generation, args.base, args.values)
+            msg_type = TMessageType.REPLY
+        except TTransport.TTransportException:
+            raise
+        except Refused as refused:
+            msg_type = TMessageType.REPLY
+            result.refused = refused
+        except TApplicationException as ex:
+            logging.exception('TApplication exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = ex
+        except Exception:
+            logging.exception('Unexpected exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = TApplicationException(TApplicationException.INTERNAL_ERROR, 'Internal error')
+        oprot.writeMessageBegin("vet", msg_type, seqid)
         result.write(oprot)
         oprot.writeMessageEnd()
         oprot.trans.flush()
@@ -5487,6 +5568,59 @@ class clear_tombstones_result(TBase):
 all_structs.append(clear_tombstones_result)
 clear_tombstones_result.thrift_spec = (
     None,  # 0
+    (1, TType.STRUCT, 'refused', [Refused, None], None, ),  # 1
+)
+
+
+class vet_args(TBase):
+    """
+    Attributes:
+     - generation
+     - base
+     - values
+
+    """
+
+    __slots__ = (
+        'generation',
+        'base',
+        'values',
+    )
+
+
+    def __init__(self, generation=None, base=None, values=None,):
+        self.generation = generation
+        self.base = base
+        self.values = values
+all_structs.append(vet_args)
+vet_args.thrift_spec = (
+    None,  # 0
+    (1, TType.I64, 'generation', None, None, ),  # 1
+    (2, TType.STRUCT, 'base', [TermId, None], None, ),  # 2
+    (3, TType.LIST, 'values', (TType.STRUCT, [KeyValue, None], False), None, ),  # 3
+)
+
+
+class vet_result(TBase):
+    """
+    Attributes:
+     - success
+     - refused
+
+    """
+
+    __slots__ = (
+        'success',
+        'refused',
+    )
+
+
+    def __init__(self, success=None, refused=None,):
+        self.success = success
+        self.refused = refused
+all_structs.append(vet_result)
+vet_result.thrift_spec = (
+    (0, TType.LIST, 'success', (TType.I32, None, False), None, ),  # 0
     (1, TType.STRUCT, 'refused', [Refused, None], None, ),  # 1
 )
 

@@ -156,6 +156,28 @@ class Phase(TBase):
     }
 
 
+class Knowledge(TBase):
+    """
+    How much of a term a node's keys reflect.
+
+    """
+    HEARD = 0
+    PASSED = 1
+    MERGED = 2
+
+    _VALUES_TO_NAMES = {
+        0: "HEARD",
+        1: "PASSED",
+        2: "MERGED",
+    }
+
+    _NAMES_TO_VALUES = {
+        "HEARD": 0,
+        "PASSED": 1,
+        "MERGED": 2,
+    }
+
+
 class Refused(TFrozenExceptionBase):
     """
     The node refused the call, or could not complete it. Check `kind` before you repeat a write. The
@@ -1066,6 +1088,201 @@ class MissingDirectory(TBase):
         self.time_left = time_left
 
 
+class Gap(TBase):
+    """
+    The members that a placement has lost before their keys were copied.
+
+    Attributes:
+     - placement
+     - lost
+     - awaited: The lost members that may still return.
+     - noticed_at: The cluster time at which the first loss was noticed.
+     - term: The number of the placement's term, if it is known to have been a base.
+
+    """
+
+    __slots__ = (
+        'placement',
+        'lost',
+        'awaited',
+        'noticed_at',
+        'term',
+    )
+
+
+    def __init__(self, placement=None, lost=None, awaited=None, noticed_at=None, term=None,):
+        self.placement = placement
+        self.lost = lost
+        self.awaited = awaited
+        self.noticed_at = noticed_at
+        self.term = term
+
+
+class TermId(TBase):
+    """
+    One period of one placement. `src/store/lineage` explains this and the following types.
+
+    Attributes:
+     - number
+     - placement_id
+
+    """
+
+    __slots__ = (
+        'number',
+        'placement_id',
+    )
+
+
+    def __init__(self, number=None, placement_id=None,):
+        self.number = number
+        self.placement_id = placement_id
+
+
+class Term(TBase):
+    """
+    What a node knows about a term. All times are cluster times.
+
+    Attributes:
+     - id
+     - knowledge
+     - written_since: The earliest time in the versions of its writes. It is absent if there are none.
+     - writers: The writer ids in those versions, in two big-endian bytes each. It is absent for any writer.
+     - successor
+     - cleared_at
+     - forgotten_before
+
+    """
+
+    __slots__ = (
+        'id',
+        'knowledge',
+        'written_since',
+        'writers',
+        'successor',
+        'cleared_at',
+        'forgotten_before',
+    )
+
+
+    def __init__(self, id=None, knowledge=None, written_since=None, writers=None, successor=None, cleared_at=None, forgotten_before=None,):
+        self.id = id
+        self.knowledge = knowledge
+        self.written_since = written_since
+        self.writers = writers
+        self.successor = successor
+        self.cleared_at = cleared_at
+        self.forgotten_before = forgotten_before
+
+
+class BaseTerm(TBase):
+    """
+    The last term in which all members were synced.
+
+    Attributes:
+     - id
+     - members
+     - holder
+     - replicas
+
+    """
+
+    __slots__ = (
+        'id',
+        'members',
+        'holder',
+        'replicas',
+    )
+
+
+    def __init__(self, id=None, members=None, holder=None, replicas=None,):
+        self.id = id
+        self.members = members
+        self.holder = holder
+        self.replicas = replicas
+
+
+class AbsentMember(TBase):
+    """
+    A member that is out of reach, with the number of the base in which it was lost.
+
+    Attributes:
+     - node
+     - term
+
+    """
+
+    __slots__ = (
+        'node',
+        'term',
+    )
+
+
+    def __init__(self, node=None, term=None,):
+        self.node = node
+        self.term = term
+
+
+class Lineage(TBase):
+    """
+    Which writes a node's keys reflect. It is also the content of the file `lineage` in a data directory.
+
+    Attributes:
+     - base
+     - terms
+     - gaps
+     - absent
+     - processes
+
+    """
+
+    __slots__ = (
+        'base',
+        'terms',
+        'gaps',
+        'absent',
+        'processes',
+    )
+
+
+    def __init__(self, base=None, terms=None, gaps=None, absent=None, processes=None,):
+        self.base = base
+        self.terms = terms
+        self.gaps = gaps
+        self.absent = absent
+        self.processes = processes
+
+
+class LineageReport(TBase):
+    """
+    The part of a status that describes the sender's lineage.
+
+    Attributes:
+     - is_witness: True if the sender brings the keys of its base. It is absent until the sender has decided.
+     - term: The number of the sender's current term.
+     - revision
+     - seen_revision: The revision of the receiver's lineage that the sender has.
+     - lineage: It is absent if the receiver has this revision.
+
+    """
+
+    __slots__ = (
+        'is_witness',
+        'term',
+        'revision',
+        'seen_revision',
+        'lineage',
+    )
+
+
+    def __init__(self, is_witness=None, term=None, revision=None, seen_revision=None, lineage=None,):
+        self.is_witness = is_witness
+        self.term = term
+        self.revision = revision
+        self.seen_revision = seen_revision
+        self.lineage = lineage
+
+
 class RebalanceStatus(TBase):
     """
     A node's report on its progress in the rebalance.
@@ -1095,6 +1312,8 @@ class RebalanceStatus(TBase):
      - synced_as: The latest processes whose keys the sender holds. They include the sender once it is synced.
      - node_id: The id in the sender's data directory, as in `NodeStats.node_id`. Nodes below level 2 do not send it.
      - missing_directories: The directories for which the sender keeps its tombstones.
+     - report: Releases up to 0.1.2 do not send this field.
+     - older_members: The members, present or out of reach, that may run such a release.
 
     """
 
@@ -1120,10 +1339,12 @@ class RebalanceStatus(TBase):
         'synced_as',
         'node_id',
         'missing_directories',
+        'report',
+        'older_members',
     )
 
 
-    def __init__(self, sender=None, placement_id=None, phase=None, admitted=None, read_placement_id=None, placement_ids=None, seen_generation=None, replicas=None, sequence=None, gave_up=None, stops_on_split=None, settlement=None, saved=None, is_forced=None, saved_in_join=None, feature_level=None, holds_store=None, brings_writes=None, synced_as=None, node_id=None, missing_directories=None,):
+    def __init__(self, sender=None, placement_id=None, phase=None, admitted=None, read_placement_id=None, placement_ids=None, seen_generation=None, replicas=None, sequence=None, gave_up=None, stops_on_split=None, settlement=None, saved=None, is_forced=None, saved_in_join=None, feature_level=None, holds_store=None, brings_writes=None, synced_as=None, node_id=None, missing_directories=None, report=None, older_members=None,):
         self.sender = sender
         self.placement_id = placement_id
         self.phase = phase
@@ -1145,6 +1366,8 @@ class RebalanceStatus(TBase):
         self.synced_as = synced_as
         self.node_id = node_id
         self.missing_directories = missing_directories
+        self.report = report
+        self.older_members = older_members
 
 
 class FinishedWrites(TBase):
@@ -1166,33 +1389,6 @@ class FinishedWrites(TBase):
     def __init__(self, finished=None, time=None,):
         self.finished = finished
         self.time = time
-
-
-class Gap(TBase):
-    """
-    The members that a placement has lost before their keys were copied.
-
-    Attributes:
-     - placement
-     - lost
-     - awaited: The lost members that may still return.
-     - noticed_at: The cluster time at which the first loss was noticed.
-
-    """
-
-    __slots__ = (
-        'placement',
-        'lost',
-        'awaited',
-        'noticed_at',
-    )
-
-
-    def __init__(self, placement=None, lost=None, awaited=None, noticed_at=None,):
-        self.placement = placement
-        self.lost = lost
-        self.awaited = awaited
-        self.noticed_at = noticed_at
 
 
 class PlacementHistory(TBase):
@@ -1994,6 +2190,64 @@ MissingDirectory.thrift_spec = (
     (1, TType.I64, 'id', None, None, ),  # 1
     (2, TType.I64, 'time_left', None, None, ),  # 2
 )
+all_structs.append(Gap)
+Gap.thrift_spec = (
+    None,  # 0
+    (1, TType.LIST, 'placement', (TType.STRUCT, [NodeId, None], False), None, ),  # 1
+    (2, TType.LIST, 'lost', (TType.STRUCT, [NodeId, None], False), None, ),  # 2
+    (3, TType.LIST, 'awaited', (TType.STRUCT, [NodeId, None], False), None, ),  # 3
+    (4, TType.I64, 'noticed_at', None, None, ),  # 4
+    (5, TType.I64, 'term', None, None, ),  # 5
+)
+all_structs.append(TermId)
+TermId.thrift_spec = (
+    None,  # 0
+    (1, TType.I64, 'number', None, None, ),  # 1
+    (2, TType.I64, 'placement_id', None, None, ),  # 2
+)
+all_structs.append(Term)
+Term.thrift_spec = (
+    None,  # 0
+    (1, TType.STRUCT, 'id', [TermId, None], None, ),  # 1
+    (2, TType.I32, 'knowledge', None, None, ),  # 2
+    (3, TType.I64, 'written_since', None, None, ),  # 3
+    (4, TType.STRING, 'writers', 'BINARY', None, ),  # 4
+    (5, TType.STRUCT, 'successor', [TermId, None], None, ),  # 5
+    (6, TType.I64, 'cleared_at', None, None, ),  # 6
+    (7, TType.I64, 'forgotten_before', None, None, ),  # 7
+)
+all_structs.append(BaseTerm)
+BaseTerm.thrift_spec = (
+    None,  # 0
+    (1, TType.STRUCT, 'id', [TermId, None], None, ),  # 1
+    (2, TType.LIST, 'members', (TType.STRUCT, [NodeId, None], False), None, ),  # 2
+    (3, TType.STRUCT, 'holder', [NodeId, None], None, ),  # 3
+    (4, TType.I32, 'replicas', None, None, ),  # 4
+)
+all_structs.append(AbsentMember)
+AbsentMember.thrift_spec = (
+    None,  # 0
+    (1, TType.STRUCT, 'node', [NodeId, None], None, ),  # 1
+    (2, TType.I64, 'term', None, None, ),  # 2
+)
+all_structs.append(Lineage)
+Lineage.thrift_spec = (
+    None,  # 0
+    (1, TType.STRUCT, 'base', [BaseTerm, None], None, ),  # 1
+    (2, TType.LIST, 'terms', (TType.STRUCT, [Term, None], False), None, ),  # 2
+    (3, TType.LIST, 'gaps', (TType.STRUCT, [Gap, None], False), None, ),  # 3
+    (4, TType.LIST, 'absent', (TType.STRUCT, [AbsentMember, None], False), None, ),  # 4
+    (5, TType.LIST, 'processes', (TType.STRUCT, [NodeId, None], False), None, ),  # 5
+)
+all_structs.append(LineageReport)
+LineageReport.thrift_spec = (
+    None,  # 0
+    (1, TType.BOOL, 'is_witness', None, None, ),  # 1
+    (2, TType.I64, 'term', None, None, ),  # 2
+    (3, TType.I64, 'revision', None, None, ),  # 3
+    (4, TType.I64, 'seen_revision', None, None, ),  # 4
+    (5, TType.STRUCT, 'lineage', [Lineage, None], None, ),  # 5
+)
 all_structs.append(RebalanceStatus)
 RebalanceStatus.thrift_spec = (
     None,  # 0
@@ -2018,20 +2272,14 @@ RebalanceStatus.thrift_spec = (
     (19, TType.LIST, 'synced_as', (TType.STRUCT, [NodeId, None], False), None, ),  # 19
     (20, TType.I64, 'node_id', None, None, ),  # 20
     (21, TType.LIST, 'missing_directories', (TType.STRUCT, [MissingDirectory, None], False), None, ),  # 21
+    (22, TType.STRUCT, 'report', [LineageReport, None], None, ),  # 22
+    (23, TType.LIST, 'older_members', (TType.STRUCT, [NodeId, None], False), None, ),  # 23
 )
 all_structs.append(FinishedWrites)
 FinishedWrites.thrift_spec = (
     None,  # 0
     (1, TType.I64, 'finished', None, None, ),  # 1
     (2, TType.I64, 'time', None, None, ),  # 2
-)
-all_structs.append(Gap)
-Gap.thrift_spec = (
-    None,  # 0
-    (1, TType.LIST, 'placement', (TType.STRUCT, [NodeId, None], False), None, ),  # 1
-    (2, TType.LIST, 'lost', (TType.STRUCT, [NodeId, None], False), None, ),  # 2
-    (3, TType.LIST, 'awaited', (TType.STRUCT, [NodeId, None], False), None, ),  # 3
-    (4, TType.I64, 'noticed_at', None, None, ),  # 4
 )
 all_structs.append(PlacementHistory)
 PlacementHistory.thrift_spec = (

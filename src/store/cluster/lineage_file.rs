@@ -1,0 +1,76 @@
+//! Keeps this node's [lineage](crate::store::lineage) in the [`StateFile`] `lineage` of its data directory.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use super::view::View;
+use crate::base::error::Error;
+use crate::diststore as wire;
+use crate::store::lineage::Lineage;
+use crate::store::state_file::StateFile;
+
+const FILE: StateFile = StateFile {
+    name: "lineage",
+    format: 1,
+    remedy: "start the node with an empty data directory, or delete this file if the keys have no other replica",
+};
+
+impl View {
+    /// Reads the lineage in `directory`, and saves all later ones there.
+    ///
+    /// # Errors
+    /// Fails if the file exists but cannot be used.
+    pub fn open_lineage(&self, directory: &Path) -> Result<Lineage, Error> {
+        let found = FILE.read::<wire::Lineage, _>(directory, Lineage::try_from)?;
+        *self.lineage_directory.lock() = Some(directory.to_owned());
+        Ok(found.unwrap_or_default())
+    }
+
+    /// Makes the lineage durable, which blocks for two syncs if it has changed. Returns false if that fails, in
+    /// which case the store shuts down.
+    pub fn save_lineage(&self) -> bool {
+        self.save_lineage_unless(|| false)
+    }
+
+    /// Makes sure that the saved lineage has a write with this version. Returns false if it cannot be saved.
+    pub fn record_write(&self, version: i64) -> bool {
+        let is_recorded = || self.routing().has_recorded(version);
+        if is_recorded() {
+            return true;
+        }
+        self.rebalance().record_write(version);
+        self.save_lineage_unless(is_recorded)
+    }
+
+    fn save_lineage_unless(&self, is_done: impl Fn() -> bool) -> bool {
+        let directory = self.lineage_directory.lock();
+        let Some(directory) = &*directory else {
+            return true;
+        };
+        let rebalance = self.rebalance();
+        let (lineage, saved) = (
+            rebalance.lineage().clone(),
+            rebalance.saved_lineage().clone(),
+        );
+        drop(rebalance);
+        // The thread that had the lock before may have saved enough.
+        if Arc::ptr_eq(&lineage, &saved) || is_done() {
+            return true;
+        }
+        // The keys of a new base go first. A witness that lacked them after a power cut would call them deleted.
+        if lineage.base != saved.base && !self.storage.disk().sync() {
+            return false;
+        }
+        // A sync makes the storage engine release the space that it holds in reserve for a full disk.
+        let make_room = || _ = self.storage.disk().sync();
+        if let Err(e) = FILE.write(directory, &wire::Lineage::from(&*lineage), make_room) {
+            let path = directory.display();
+            self.fail(Error::Data(format!(
+                "cannot save the node's state in {path}: {e}"
+            )));
+            return false;
+        }
+        self.rebalance().on_lineage_saved(lineage);
+        true
+    }
+}

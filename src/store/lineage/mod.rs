@@ -1,0 +1,306 @@
+//! `Lineage`: the record of which writes a node's keys reflect, and which members may hold others.
+//!
+//! The members drop their tombstones without waiting for an absent member. When two nodes meet again and only one
+//! has a key, the key is therefore either new or deleted. Their lineages tell which: the key was deleted if the node
+//! that lacks it has *seen* the write. This is the rule of an observed-remove set without tombstones (Bieniusa et
+//! al., "An Optimized Conflict-free Replicated Set", 2012), with placements in the place of a version vector.
+//!
+//! | term | meaning |
+//! |---|---|
+//! | term | The period in which one placement is current. Its number tells two periods of a placement apart. |
+//! | base | The last term in which all members were synced. The node holds its keys of that placement. |
+//! | gap | The keys of a term of which no replica has taken part in a later term. |
+//! | witness | A node that can say whether it has a key of its base. |
+//! | vetting | Asking the witnesses about one's values, and removing those that they have seen and do not have. |
+//!
+//! # Rules
+//!
+//! 1. **Record a write before it counts.** A node saves the term, the writer and a lower bound of the version before
+//!    it commits or acknowledges a client's write. That takes about one save for each term.
+//! 2. **Merge lineages when keys have merged.** Once all members are synced, each has seen what any witness among
+//!    them had seen, and the terms of its placement list. A base of which too few members are present leaves a gap.
+//! 3. **Record a clearance before using it.** Every member saves the time of a clearance. A node saves the time up
+//!    to which it forgets deletions before it drops their tombstones. It keeps them in a gap that awaits a member.
+//! 4. **Vet before sharing.** A node that has missed a clearance of some witness vets its values before it sends or
+//!    replays any, and before it is synced. Both sides of a partition do so.
+//! 5. **A directory offers what the cluster has not seen:** all its keys if it has recorded writes in an unseen term,
+//!    and otherwise its keys in the cluster's gaps. The rest gives way to the cluster's state.
+//!
+//! # Why no acknowledged write is lost
+//!
+//! A write commits only when every replica in the term has it. One replica of a key therefore has all writes that
+//! will ever commit in that term, even if other members stay in the term for longer. A rebalance passes those writes
+//! on, or leaves a gap. So outside its gaps, a witness has had every committed write of the terms that it has seen.
+//! By rule 1, a value that matches no unseen term of its holder is such a write, or was never acknowledged. Vetting
+//! removes only those values, and only if the witness lacks the key. It writes no tombstone that could spread.
+//!
+//! # Why no deleted key comes back
+//!
+//! While the tombstone exists, it wins by its version. A clearance proves that no member has an older entry, so any
+//! such entry is with a node that has missed the clearance. That includes an old copy of a member's directory. By
+//! rules 3 and 4, this node asks the key's replicas before the entry can spread. They have seen the write that they
+//! deleted, so the entry is removed. Neither argument depends on how long a node was away.
+//!
+//! # What cannot be decided
+//!
+//! * One side of a partition deletes a key, and the other side writes it. Only the tombstone can tell which came
+//!   later, so tombstones stay while another side may exist and they take little memory. Afterwards the value
+//!   survives, and its holder logs a warning. That includes a write that is under way when the partition begins,
+//!   and one that crosses over while the partition heals for a moment.
+//! * A directory returns with the keys of a gap that the operator had given up, and deletions have been forgotten
+//!   since. Or it returns from a partition after it was declared gone, and its terms have been folded away. The node
+//!   refuses to join, and leaves the choice to the operator.
+//!
+//! This module only holds and compares records. `rebalance` applies the rules, and `cluster` saves the record.
+
+mod gap;
+mod term;
+mod testimony;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+pub use self::gap::Gap;
+pub(crate) use self::term::{Knowledge, Term, TermId, Writes};
+pub(crate) use self::testimony::{Absence, Testimony};
+use crate::protocol::placement::{Placement, ProcessId};
+
+/// The number of terms that a lineage keeps, apart from those in which it lost a member.
+const MAX_TERMS: usize = 128;
+
+/// The number of absent members, and of own processes, that a lineage keeps.
+pub(crate) const MAX_LISTED: usize = 64;
+
+/// The last term in which all members were synced.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Base {
+    pub term: TermId,
+    pub members: BTreeSet<ProcessId>,
+    /// The process that this node was. It is not a member if it was leaving.
+    pub holder: ProcessId,
+    pub replicas: usize,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Lineage {
+    pub base: Option<Base>,
+    pub terms: BTreeMap<TermId, Term>,
+    pub gaps: Vec<Gap>,
+    /// The members that may be serving on another side, each with the number of the base in which it was lost.
+    pub absent: BTreeMap<ProcessId, u64>,
+    /// The latest processes of this node at all its addresses, oldest first.
+    pub processes: Vec<ProcessId>,
+}
+
+impl Base {
+    pub fn placement(&self) -> Placement {
+        Placement::new(self.members.iter().cloned())
+    }
+}
+
+impl Lineage {
+    pub fn term(&mut self, id: TermId) -> &mut Term {
+        self.terms.entry(id).or_default()
+    }
+
+    pub fn base_term(&self) -> Option<TermId> {
+        self.base.as_ref().map(|base| base.term)
+    }
+
+    /// Returns the cluster time before which deletions may have left no tombstone.
+    pub fn forgotten_before(&self) -> i64 {
+        self.terms
+            .values()
+            .map(|term| term.forgotten_before)
+            .max()
+            .unwrap_or(0)
+    }
+
+    /// Returns true if `other` has dropped tombstones in the term `id` that this node may never have had.
+    pub fn has_missed_clearance(&self, other: &Lineage, id: TermId) -> bool {
+        let cleared_at = self.terms.get(&id).map_or(0, |term| term.cleared_at);
+        other
+            .terms
+            .get(&id)
+            .is_some_and(|term| term.forgotten_before > cleared_at)
+    }
+
+    fn knowledge(&self, id: TermId) -> Knowledge {
+        self.terms
+            .get(&id)
+            .map_or(Knowledge::Heard, |term| term.knowledge)
+    }
+
+    /// Returns true if this node has had all that `holder` has of the term `id`.
+    fn has_seen(&self, holder: &Lineage, id: TermId) -> bool {
+        let successor = |id: &TermId| holder.terms.get(id)?.successor;
+        let mut later = std::iter::successors(successor(&id), successor).take(holder.terms.len());
+        // A term without a list of writers also stands for keys that were written before it.
+        let writes = holder.terms.get(&id).and_then(|term| term.writes.as_ref());
+        let needed = match writes {
+            Some(Writes { writers: None, .. }) => Knowledge::Merged,
+            _ => Knowledge::Passed,
+        };
+        // An old copy of a directory knows its base, but lacks the writes since the copy was made.
+        (self.knowledge(id) >= needed && !self.has_missed_clearance(holder, id))
+            || later.any(|id| self.knowledge(id) == Knowledge::Merged)
+    }
+
+    /// Returns the writes of which this node may have some that `other` has never had.
+    pub fn writes_unseen_by(&self, other: &Lineage) -> impl Iterator<Item = (TermId, &Writes)> {
+        let written = self
+            .terms
+            .iter()
+            .filter_map(|(id, term)| Some((*id, term.writes.as_ref()?)));
+        written.filter(move |(id, _)| !other.has_seen(self, *id))
+    }
+
+    /// Returns true if both nodes remember a common base.
+    pub fn is_related_to(&self, other: &Lineage) -> bool {
+        let is_common =
+            |id: &TermId| self.knowledge(*id).min(other.knowledge(*id)) == Knowledge::Merged;
+        self.terms.keys().any(is_common)
+    }
+
+    /// Returns true if this node has carried all keys of the gap's term into a later base.
+    pub fn has_bridged(&self, gap: &Gap) -> bool {
+        let Some(number) = gap.term else {
+            return false;
+        };
+        let id = TermId {
+            number,
+            placement: gap.placement.id(),
+        };
+        self.knowledge(id) == Knowledge::Merged
+            && self.base_term() != Some(id)
+            && self.gaps.iter().all(|own| own.placement != gap.placement)
+    }
+
+    /// Returns true if this node has gone on without all the members that `gap` has lost, so that it cannot fill it.
+    pub fn shares(&self, gap: &Gap) -> bool {
+        self.gaps
+            .iter()
+            .any(|own| own.placement == gap.placement && own.lost.is_superset(&gap.lost))
+    }
+
+    /// Notes the terms of a peer from which this node may get keys. It has not seen them yet, but must be able to
+    /// tell to which terms its values may belong.
+    pub fn hear(&mut self, peer: &Lineage) {
+        for (id, theirs) in &peer.terms {
+            let is_seen = self.has_seen(peer, *id);
+            if is_seen && !self.terms.contains_key(id) {
+                continue;
+            }
+            let is_superset = !self.terms.contains_key(id) || peer.has_seen(self, *id);
+            let own = self.term(*id);
+            if let Some(writes) = &theirs.writes {
+                own.add_writes(writes);
+            }
+            // The peer may have more of the term than this node has passed on.
+            if own.knowledge == Knowledge::Heard && !is_seen && own.successor != theirs.successor {
+                own.successor = if is_superset { theirs.successor } else { None };
+            }
+        }
+    }
+
+    /// Returns the lineage of a directory that gives way. Only the terms that it has heard of can matter to others.
+    pub fn without_past(&self) -> Lineage {
+        let mut rest = self.clone();
+        rest.terms
+            .retain(|_, term| term.knowledge == Knowledge::Heard);
+        rest
+    }
+
+    /// Takes over what a witness has seen, once its keys have reached their replicas.
+    pub fn merge(&mut self, witness: &Lineage) {
+        for (id, own) in &mut self.terms {
+            let Some(theirs) = witness.terms.get(id) else {
+                continue;
+            };
+            if theirs.knowledge > own.knowledge {
+                (own.knowledge, own.successor) = (theirs.knowledge, theirs.successor);
+            }
+            own.add_clearances_of(theirs);
+        }
+        for (node, number) in &mut self.absent {
+            *number = witness.absent.get(node).map_or(*number, |theirs| *theirs);
+        }
+    }
+
+    /// Moves on to a new base. `is_listed` selects the placements whose writes have reached its members.
+    pub fn rebase(&mut self, base: Base, is_listed: impl Fn(u64) -> bool) {
+        for (id, term) in &mut self.terms {
+            if is_listed(id.placement) {
+                term.knowledge = term.knowledge.max(Knowledge::Passed);
+            }
+        }
+        // The members have made up for all earlier clearances, which stays true when those terms are folded.
+        let forgotten_before = self.forgotten_before();
+        let term = self.term(base.term);
+        term.cleared_at = term.cleared_at.max(forgotten_before);
+        (term.knowledge, term.successor) = (Knowledge::Merged, None);
+        self.base = Some(base);
+        self.link_to_base();
+    }
+
+    /// Records that the members of the base have got all that this node has.
+    pub fn link_to_base(&mut self) {
+        let (base, known) = (
+            self.base_term(),
+            BTreeSet::from_iter(self.terms.keys().copied()),
+        );
+        for (_, term) in self.terms.iter_mut().filter(|(id, _)| Some(**id) != base) {
+            term.successor = term.successor.filter(|id| known.contains(id)).or(base);
+        }
+    }
+
+    /// Limits the number of terms, by counting the oldest as a part of their successors or of the `current` term.
+    /// The terms that an absent member may know stay, however often the other members change.
+    pub fn fold(&mut self, current: TermId) {
+        if self.terms.len() <= MAX_TERMS {
+            return;
+        }
+        let gaps = self.gaps.iter().filter(|gap| !gap.awaited.is_empty());
+        let losses: Vec<u64> = gaps
+            .filter_map(|gap| gap.term)
+            .chain(self.absent.values().copied())
+            .collect();
+        let mut spare: Vec<TermId> = self.terms.keys().copied().collect();
+        spare.retain(|id| *id != current && Some(*id) != self.base_term());
+        spare.retain(|id| {
+            self.knowledge(*id) == Knowledge::Heard
+                || losses.iter().all(|number| number.abs_diff(id.number) > 1)
+        });
+        spare.truncate(spare.len().saturating_sub(MAX_TERMS));
+        for id in spare {
+            let folded = self.terms.remove(&id).unwrap_or_default();
+            for term in self
+                .terms
+                .values_mut()
+                .filter(|term| term.successor == Some(id))
+            {
+                term.successor = folded.successor;
+            }
+            let heir = self.term(folded.successor.unwrap_or(current));
+            heir.add_clearances_of(&folded);
+            if let Some(Writes { since, .. }) = folded.writes {
+                heir.add_writes(&Writes {
+                    since,
+                    writers: None,
+                });
+            }
+            self.gaps
+                .retain(|gap| gap.placement.id() != id.placement || !gap.awaited.is_empty());
+        }
+    }
+
+    /// Records that this node runs as `process`.
+    pub fn add_process(&mut self, process: &ProcessId) {
+        if !self.processes.contains(process) {
+            self.processes.push(process.clone());
+            self.processes
+                .drain(..self.processes.len().saturating_sub(MAX_LISTED));
+        }
+    }
+}

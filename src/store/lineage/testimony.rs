@@ -1,0 +1,63 @@
+//! `Testimony`: the values about which one witness can be asked.
+
+use super::{Gap, Lineage, TermId, Writes};
+use crate::protocol::placement::{Key, Placement, ProcessId};
+use crate::protocol::versions::written_at;
+
+/// What it would mean if the witness lacked a value.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Absence {
+    /// Nothing: the witness is no replica of the key, or would still have the tombstone.
+    Irrelevant,
+    /// The witness has had the value, so it was deleted.
+    Deleted,
+    /// The witness may never have had the value. But it may also have forgotten a later deletion of the key.
+    Unseen,
+}
+
+pub(crate) struct Testimony {
+    /// The base of the witness. Its answers count only while it has this base.
+    pub base: TermId,
+    placement: Placement,
+    holder: ProcessId,
+    replicas: usize,
+    forgotten_before: i64,
+    gaps: Vec<Gap>,
+    unseen: Vec<Writes>,
+}
+
+impl Testimony {
+    /// Compares the lineage of the values with that of a witness that has been a peer since the cluster time
+    /// `met_at`. Returns None if the witness has no base.
+    pub fn new(own: &Lineage, witness: &Lineage, met_at: i64) -> Option<Testimony> {
+        let base = witness.base.as_ref()?;
+        Some(Testimony {
+            base: base.term,
+            placement: base.placement(),
+            holder: base.holder.clone(),
+            replicas: base.replicas,
+            // The clocks of two sides can differ, and a write that is under way must not look old.
+            forgotten_before: witness.forgotten_before().min(met_at),
+            gaps: witness.gaps.clone(),
+            unseen: own
+                .writes_unseen_by(witness)
+                .map(|(_, writes)| writes.clone())
+                .collect(),
+        })
+    }
+
+    pub fn absence_of(&self, key: Key<'_>, version: i64) -> Absence {
+        if written_at(version) >= self.forgotten_before
+            || !self.placement.owns(&self.holder, key, self.replicas)
+        {
+            return Absence::Irrelevant;
+        }
+        let is_new = self.unseen.iter().any(|writes| writes.include(version));
+        let is_in_gap = |gap: &Gap| gap.may_have_swallowed(key, version, self.replicas);
+        if is_new || self.gaps.iter().any(is_in_gap) {
+            Absence::Unseen
+        } else {
+            Absence::Deleted
+        }
+    }
+}

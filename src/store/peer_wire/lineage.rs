@@ -1,0 +1,175 @@
+//! Encodes and decodes a lineage, for the status exchange and for the data directory.
+
+use std::sync::Arc;
+
+use super::rebalance::{gaps, nodes};
+use crate::diststore as wire;
+use crate::protocol::wire::{DecodeError, MAX_LISTED_NODES};
+use crate::store::lineage::{Base, Knowledge, Lineage, Term, TermId, Writes};
+use crate::store::rebalance::{LineageReport, Role};
+
+/// The maximum number of terms that is accepted. Lineages fold their terms long before they have this many.
+const MAX_TERMS: usize = 4_096;
+
+/// Decodes a count or a time, and leaves room to add to it.
+fn bounded(number: Option<i64>) -> i64 {
+    number.unwrap_or(0).clamp(0, i64::MAX / 2)
+}
+
+impl From<TermId> for wire::TermId {
+    fn from(id: TermId) -> wire::TermId {
+        wire::TermId::new(id.number as i64, id.placement as i64)
+    }
+}
+
+impl From<wire::TermId> for TermId {
+    fn from(id: wire::TermId) -> TermId {
+        TermId {
+            number: bounded(id.number) as u64,
+            placement: id.placement_id.unwrap_or(0) as u64,
+        }
+    }
+}
+
+fn to_term((id, term): (&TermId, &Term)) -> wire::Term {
+    let writers = term
+        .writes
+        .as_ref()
+        .and_then(|writes| writes.writers.as_ref());
+    wire::Term {
+        id: Some((*id).into()),
+        knowledge: Some(wire::Knowledge(term.knowledge as i32)),
+        written_since: term.writes.as_ref().map(|writes| writes.since),
+        writers: writers.map(|ids| ids.iter().flat_map(|id| id.to_be_bytes()).collect()),
+        successor: term.successor.map(Into::into),
+        cleared_at: Some(term.cleared_at),
+        forgotten_before: Some(term.forgotten_before),
+    }
+}
+
+fn from_term(term: wire::Term) -> (TermId, Term) {
+    let writers = term.writers.map(|bytes| {
+        bytes
+            .as_chunks()
+            .0
+            .iter()
+            .map(|id| u16::from_be_bytes(*id))
+            .collect()
+    });
+    let decoded = Term {
+        knowledge: match term.knowledge {
+            Some(wire::Knowledge::PASSED) => Knowledge::Passed,
+            Some(wire::Knowledge::MERGED) => Knowledge::Merged,
+            _ => Knowledge::Heard,
+        },
+        writes: term.written_since.map(|since| Writes { since, writers }),
+        successor: term.successor.map(Into::into),
+        cleared_at: bounded(term.cleared_at),
+        forgotten_before: bounded(term.forgotten_before),
+    };
+    (term.id.unwrap_or_default().into(), decoded)
+}
+
+fn to_base(base: &Base) -> wire::BaseTerm {
+    wire::BaseTerm {
+        id: Some(base.term.into()),
+        members: Some(base.members.iter().map(Into::into).collect()),
+        holder: Some((&base.holder).into()),
+        replicas: Some(base.replicas as i32),
+    }
+}
+
+fn from_base(base: wire::BaseTerm) -> Result<Base, DecodeError> {
+    let members = base.members.unwrap_or_default();
+    if !(1..=MAX_LISTED_NODES).contains(&members.len()) {
+        return Err(format!(
+            "a base must have from 1 to {MAX_LISTED_NODES} members"
+        ));
+    }
+    Ok(Base {
+        term: base.id.unwrap_or_default().into(),
+        members: nodes(members)?.into_iter().collect(),
+        holder: base.holder.unwrap_or_default().try_into()?,
+        replicas: base.replicas.unwrap_or(1).max(1) as usize,
+    })
+}
+
+impl From<&Lineage> for wire::Lineage {
+    fn from(lineage: &Lineage) -> wire::Lineage {
+        let absent = lineage.absent.iter();
+        let absent = absent
+            .map(|(node, term)| wire::AbsentMember::new(wire::NodeId::from(node), *term as i64));
+        wire::Lineage {
+            base: lineage.base.as_ref().map(to_base),
+            terms: Some(lineage.terms.iter().map(to_term).collect()),
+            gaps: Some(lineage.gaps.iter().map(Into::into).collect()),
+            absent: Some(absent.collect()),
+            processes: Some(lineage.processes.iter().map(Into::into).collect()),
+        }
+    }
+}
+
+impl TryFrom<wire::Lineage> for Lineage {
+    type Error = DecodeError;
+
+    fn try_from(lineage: wire::Lineage) -> Result<Lineage, DecodeError> {
+        let terms = lineage.terms.unwrap_or_default();
+        let (absent, processes) = (
+            lineage.absent.unwrap_or_default(),
+            lineage.processes.unwrap_or_default(),
+        );
+        if terms.len() > MAX_TERMS || absent.len() + processes.len() > MAX_LISTED_NODES {
+            return Err("the lineage lists too many terms or members".into());
+        }
+        let from_absent = |it: wire::AbsentMember| {
+            Ok((
+                it.node.unwrap_or_default().try_into()?,
+                bounded(it.term) as u64,
+            ))
+        };
+        Ok(Lineage {
+            base: lineage.base.map(from_base).transpose()?,
+            terms: terms.into_iter().map(from_term).collect(),
+            gaps: gaps(lineage.gaps.unwrap_or_default())?,
+            absent: absent
+                .into_iter()
+                .map(from_absent)
+                .collect::<Result<_, DecodeError>>()?,
+            processes: nodes(processes)?,
+        })
+    }
+}
+
+impl From<&LineageReport> for wire::LineageReport {
+    fn from(report: &LineageReport) -> wire::LineageReport {
+        wire::LineageReport {
+            is_witness: (report.role != Role::Undecided).then_some(report.role == Role::Witness),
+            term: Some(report.term_number as i64),
+            revision: Some(report.revision as i64),
+            seen_revision: report.seen_revision.map(|revision| revision as i64),
+            lineage: report.lineage.as_deref().map(Into::into),
+        }
+    }
+}
+
+impl TryFrom<wire::LineageReport> for LineageReport {
+    type Error = DecodeError;
+
+    fn try_from(report: wire::LineageReport) -> Result<LineageReport, DecodeError> {
+        Ok(LineageReport {
+            role: match report.is_witness {
+                None => Role::Undecided,
+                Some(true) => Role::Witness,
+                Some(false) => Role::Newcomer,
+            },
+            term_number: bounded(report.term) as u64,
+            revision: report.revision.unwrap_or(0) as u64,
+            seen_revision: report.seen_revision.map(|revision| revision as u64),
+            lineage: report
+                .lineage
+                .map(Lineage::try_from)
+                .transpose()?
+                .map(Arc::new),
+        })
+    }
+}

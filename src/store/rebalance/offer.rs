@@ -1,0 +1,314 @@
+//! Decides what a data directory offers to the cluster that its node joins.
+//!
+//! | the directory | offers |
+//! |---|---|
+//! | is of the placement from which the cluster was [restored](super::restore) | all keys |
+//! | has writes that some member has not seen | all keys |
+//! | has keys of which the cluster has lost all replicas | those keys |
+//! | any other | nothing |
+//!
+//! The offered keys are vetted first, so it does not matter how long the node was away. All other entries give way
+//! to the cluster's state, which includes the absence of a key.
+//!
+//! Releases up to 0.1.2 have no lineages. If such a release wrote the directory or is a member, the directory's age
+//! stands in for its lineage, and the cluster keeps its tombstones for an hour (`rebalance_driver::roster`).
+
+use std::sync::Arc;
+
+use super::progress::Role;
+use super::saved::{Doubt, LostKeys, Reload, Reserve, Restored};
+use super::{Gap, Rebalance};
+use crate::protocol::placement::ProcessId;
+use crate::store::lineage::{Base, Lineage, TermId, Writes};
+
+/// The longest absence, in milliseconds, after which a directory offers keys that cannot be vetted. It is safely
+/// below the hour for which the cluster then remembers deletions.
+const MAX_ABSENCE_MS: i64 = 50 * 60_000;
+
+impl Rebalance {
+    /// Takes over the lineage from the data directory. If an older release has used the directory since, its saved
+    /// placement becomes the base of a new lineage.
+    pub(crate) fn use_lineage(&mut self, found: Lineage) {
+        let Some(storage) = &mut self.storage else {
+            return;
+        };
+        let saved = &storage.saved;
+        let latest = |processes: &[ProcessId]| processes.iter().map(|it| it.generation).max();
+        let is_valid = latest(&found.processes) >= latest(&saved.processes)
+            && (found.base.is_some() || saved.placement.is_none());
+        let mut lineage = found;
+        if !is_valid {
+            lineage = Lineage {
+                processes: saved.processes.clone(),
+                ..Lineage::default()
+            };
+            if let (Some(placement), Some(holder), Some(replicas)) =
+                (&saved.placement, saved.processes.first(), storage.replicas)
+            {
+                let term = TermId {
+                    number: 0,
+                    placement: placement.id(),
+                };
+                let members = placement.members().cloned().collect();
+                lineage.rebase(
+                    Base {
+                        term,
+                        members,
+                        holder: holder.clone(),
+                        replicas,
+                    },
+                    |_| false,
+                );
+                lineage.term(term).add_writes(&Writes::ANY);
+            }
+        }
+        self.record.term_number = lineage.base_term().map_or(0, |base| base.number) + 1;
+        self.record.lineage = Arc::new(lineage);
+        // The made-up base is saved too, so it is recognized at the next start by its number.
+        if is_valid
+            && self
+                .record
+                .lineage
+                .base_term()
+                .is_none_or(|base| base.number > 0)
+        {
+            storage.opened_with = Some(self.record.lineage.clone());
+        }
+    }
+
+    /// Decides whether this node reloads all its keys for a restore, or keeps them in reserve.
+    ///
+    /// `restored` describes the state from which the cluster was restored, if it was. `heard_at` is the time
+    /// at which this node learned that from a peer, in milliseconds since 1970. It is None if this node is
+    /// starting the restore itself.
+    pub(super) fn take_part_in_restore(
+        &mut self,
+        restored: Option<Restored>,
+        heard_at: Option<i64>,
+    ) {
+        self.restored = restored;
+        let has_older_peer = self.has_older_peer();
+        let Some(storage) = &mut self.storage else {
+            return;
+        };
+        let (saved, used) = (&storage.saved, storage.used);
+        let goes_by_age = has_older_peer || storage.opened_with.is_none();
+        // This node counts as absent until it reaches the cluster, which can be long after its process
+        // started. The cluster keeps discarding old tombstones during all that time.
+        let now = heard_at.unwrap_or(self.routing.me.generation);
+        // If a clock was set back, the difference is negative and the directory counts as recent. Deleted
+        // keys may then reappear, which is better than losing other keys.
+        let is_recent = goes_by_age && used.at.is_some_and(|at| now - at < MAX_ABSENCE_MS);
+        let mut reloads_all = false;
+        if let Some(from) = &self.restored
+            && (saved.placement.is_some() || saved.holds_keys_of(&from.placement))
+        {
+            let is_up_to_date =
+                saved.switch_number >= from.switch_number || saved.holds_keys_of(&from.placement);
+            // A directory that was saved after the restore belongs to an ordinary returning member.
+            let mut members = saved.placement.iter().flat_map(|saved| saved.members());
+            let predates_restore = members.all(|node| node.generation < from.at);
+            // A latecomer adds the last writes that the other disks had not synced. Much later, its lineage decides.
+            let is_in_time =
+                heard_at.is_none() || (predates_restore && now - from.at < MAX_ABSENCE_MS);
+            let is_forced = used.is_forced && heard_at.is_none();
+            reloads_all = is_in_time && (is_up_to_date || is_recent || is_forced);
+        }
+        if storage.is_loaded {
+            return;
+        }
+        storage.reserve = Some(Reserve {
+            is_recent,
+            reloaded: None,
+        });
+        if reloads_all {
+            self.request_reload(Reload::All);
+        }
+    }
+
+    fn request_reload(&mut self, reload: Reload) {
+        let Some(storage) = &mut self.storage else {
+            return;
+        };
+        match (&reload, &mut storage.reserve) {
+            (Reload::Lost(keys), Some(reserve)) => reserve.reloaded = Some(keys.clone()),
+            _ => storage.reserve = None,
+        }
+        if matches!(reload, Reload::All) {
+            (self.offers_all, storage.is_loaded) = (true, true);
+        }
+        self.record.is_witness |=
+            self.record.lineage.base.is_some() && !matches!(reload, Reload::Refused(_));
+        storage.must_reload = Some(reload);
+        self.changes += 1;
+    }
+
+    fn reserve(&self) -> Option<&Reserve> {
+        self.storage.as_ref()?.reserve.as_ref()
+    }
+
+    /// Returns true if this node cannot tell yet what the cluster lacks. A peer that has a placement list has said
+    /// whether it takes part in a restore, so two directories never wait for each other.
+    pub(super) fn may_yet_offer_directory(&self) -> bool {
+        let has_reported = |peer| {
+            self.statuses.get(peer).is_some_and(|status| {
+                let has_list = status.read_placement_id.is_some();
+                status.report.as_ref().is_none_or(|it| {
+                    it.lineage.is_some() && (has_list || it.role != Role::Undecided)
+                })
+            })
+        };
+        self.read_placement.is_none()
+            || (self.reserve().is_some() && !self.active_peers.iter().all(has_reported))
+    }
+
+    /// Asks for a reload if the keys in reserve include some that the cluster lacks. Further replicas can be lost
+    /// while this node is copying its keys, so this is checked after every event.
+    pub(super) fn offer_directory(&mut self) {
+        let Some(reserve) = self.reserve() else {
+            return;
+        };
+        if self.must_reload().is_some() || self.may_yet_offer_directory() {
+            return;
+        }
+        let lost_keys = self.lost_keys();
+        if let Some(doubt) = self.doubt()
+            && !self.is_forced()
+        {
+            self.request_reload(Reload::Refused(doubt));
+        } else if self.has_unseen_writes() {
+            self.request_reload(Reload::All);
+        } else if lost_keys != reserve.reloaded
+            && let Some(keys) = lost_keys
+        {
+            self.request_reload(Reload::Lost(keys));
+        }
+    }
+
+    fn other_witnesses(&self) -> impl Iterator<Item = &Arc<Lineage>> {
+        self.witnesses()
+            .filter(|(node, _)| **node != self.me)
+            .map(|(_, lineage)| lineage)
+    }
+
+    /// Returns the lineage with which the directory was opened, if the members can compare it with theirs.
+    fn comparable_lineage(&self) -> Option<&Lineage> {
+        if self.has_older_peer() {
+            return None;
+        }
+        self.storage.as_ref()?.opened_with.as_deref()
+    }
+
+    /// Returns true if the members remember none of the directory's bases, because they have changed so often.
+    fn is_forgotten(&self, own: &Lineage) -> bool {
+        let witnesses = || self.other_witnesses();
+        own.base.is_some()
+            && witnesses().next().is_some()
+            && !witnesses().any(|it| own.is_related_to(it))
+    }
+
+    fn has_unseen_writes(&self) -> bool {
+        let Some(own) = self.comparable_lineage() else {
+            return false;
+        };
+        if self.is_forgotten(own) {
+            // Unless it was a side of a partition, the members have gone on with its keys or have given them up.
+            return !self.stops_on_split() && !own.absent.is_empty();
+        }
+        self.other_witnesses()
+            .any(|witness| self.has_news_for(own, witness))
+    }
+
+    /// Returns the reason why the directory has keys that may be either deleted or the only copies.
+    fn doubt(&self) -> Option<Doubt> {
+        if self
+            .comparable_lineage()
+            .is_some_and(|own| self.is_forgotten(own))
+            && self.has_unseen_writes()
+        {
+            return Some(Doubt::Forgotten);
+        }
+        let is_given_up =
+            |gap: &Gap| self.was_replica_in(gap) && self.has_forgotten_deletions_in(gap);
+        self.gaps.iter().any(is_given_up).then_some(Doubt::GivenUp)
+    }
+
+    fn was_replica_in(&self, gap: &Gap) -> bool {
+        self.synced_as
+            .iter()
+            .any(|process| gap.lost.contains(process))
+    }
+
+    /// Returns true if tombstones have been dropped in the gap, which happens only once it awaits nobody.
+    fn has_forgotten_deletions_in(&self, gap: &Gap) -> bool {
+        let has_forgotten = |witness: &Arc<Lineage>| {
+            witness.shares(gap) && witness.forgotten_before() > gap.noticed_at
+        };
+        gap.awaited.is_empty() && self.other_witnesses().any(has_forgotten)
+    }
+
+    /// Returns the keys that the cluster has lost and that the directory may supply, if there can be any.
+    fn lost_keys(&self) -> Option<LostKeys> {
+        let (storage, replicas) = (self.storage.as_ref()?, self.replicas?);
+        let brought = self.other_witnesses().flat_map(|witness| &witness.gaps);
+        let mut gaps: Vec<Gap> = self
+            .gaps
+            .iter()
+            .chain(brought)
+            .cloned()
+            .chain(self.losses())
+            .collect();
+        gaps.retain(|gap| {
+            let may_have_copies = self
+                .comparable_lineage()
+                .is_some_and(|own| !own.shares(gap));
+            self.was_replica_in(gap) || (may_have_copies && !self.has_forgotten_deletions_in(gap))
+        });
+        if self.reserve()?.is_recent
+            && let Some(placement) = &storage.saved.placement
+        {
+            // A member counts as gone even if a new process runs at its address, because the new process may
+            // have started with an empty disk.
+            let gone = placement.members().filter(|node| self.is_gone(node));
+            gaps.push(Gap::new(
+                placement.clone(),
+                gone.cloned().collect(),
+                self.now,
+            ));
+        }
+        let gaps = gaps.into_iter().filter(|gap| gap.may_have_keys(replicas));
+        let mut lost: Vec<_> = gaps
+            .map(|gap| (gap.placement, Vec::from_iter(gap.lost)))
+            .collect();
+        lost.sort_by_key(|(placement, _)| placement.id());
+        lost.dedup();
+        (!lost.is_empty()).then_some(LostKeys { replicas, lost })
+    }
+
+    /// Returns the keys that the caller must load from disk into the table, if any. The rebalance does not
+    /// continue until the caller has called [`on_reloaded`](Rebalance::on_reloaded).
+    pub fn must_reload(&self) -> Option<&Reload> {
+        self.storage.as_ref()?.must_reload.as_ref()
+    }
+
+    /// Returns true if the cluster has been restored from disk since this directory last held its keys.
+    pub(crate) fn is_restored(&self) -> bool {
+        self.restored
+            .as_ref()
+            .is_some_and(|from| self.synced_as.iter().all(|node| node.generation < from.at))
+    }
+
+    /// Returns the members that were out of reach when this node stopped, if gossip has lost them because all other
+    /// nodes of its side have stopped too.
+    pub(crate) fn absent_before_restore(&self) -> Vec<ProcessId> {
+        let is_restoring = self
+            .restored
+            .as_ref()
+            .is_some_and(|from| self.me.generation <= from.at);
+        // Under consensus no other side can serve, and the configuration has the members that matter.
+        if !is_restoring || self.stops_on_split() || self.is_any_forced() {
+            return Vec::new();
+        }
+        self.lineage().absent.keys().cloned().collect()
+    }
+}

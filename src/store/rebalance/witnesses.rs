@@ -1,0 +1,127 @@
+//! Decides which peers are witnesses, and against which of them this node must vet its values.
+//!
+//! A witness answers from its raw entries in any phase, so vetting waits for nothing but the statuses of the peers.
+//! [`lineage`](crate::store::lineage) has the rules.
+
+use std::sync::Arc;
+
+use super::Rebalance;
+use super::progress::{LineageReport, Role};
+use crate::protocol::placement::ProcessId;
+use crate::store::lineage::Lineage;
+
+impl Rebalance {
+    pub(crate) fn role(&self) -> Role {
+        if self.lineage().base.is_none() {
+            Role::Newcomer
+        } else if self.record.is_witness {
+            Role::Witness
+        } else if self.may_yet_offer_directory() {
+            Role::Undecided
+        } else {
+            Role::Newcomer
+        }
+    }
+
+    pub(super) fn report_for(&self, receiver: &ProcessId) -> LineageReport {
+        let theirs = self.report_of(receiver);
+        let is_known = theirs.is_some_and(|it| it.seen_revision == Some(self.record.revision));
+        LineageReport {
+            role: self.role(),
+            term_number: self.record.term_number,
+            revision: self.record.revision,
+            seen_revision: theirs
+                .filter(|it| it.lineage.is_some())
+                .map(|it| it.revision),
+            lineage: (!is_known).then(|| self.lineage().clone()),
+        }
+    }
+
+    pub(super) fn report_of(&self, peer: &ProcessId) -> Option<&LineageReport> {
+        self.statuses.get(peer)?.report.as_ref()
+    }
+
+    pub(super) fn has_older_peer(&self) -> bool {
+        self.statuses.values().any(|status| status.report.is_none())
+    }
+
+    /// Returns the lineages of this node and of its peers.
+    pub(super) fn lineages(&self) -> impl Iterator<Item = (&ProcessId, &Arc<Lineage>)> {
+        let peers = self.active_peers.iter();
+        let theirs = peers.filter_map(|peer| Some((peer, self.report_of(peer)?.lineage.as_ref()?)));
+        theirs.chain([(&self.me, self.lineage())])
+    }
+
+    /// Returns the lineages of the witnesses, which may include this node.
+    pub(super) fn witnesses(&self) -> impl Iterator<Item = (&ProcessId, &Arc<Lineage>)> {
+        self.lineages()
+            .filter(|(node, _)| match self.report_of(node) {
+                Some(report) => report.role == Role::Witness,
+                None => self.record.is_witness,
+            })
+    }
+
+    /// Returns true if `node` is this process, or has been with it ever since its base.
+    pub(super) fn is_fellow(&self, node: &ProcessId) -> bool {
+        let base = self.lineage().base.as_ref();
+        *node == self.me
+            || base.is_some_and(|base| base.holder == self.me && base.members.contains(node))
+    }
+
+    /// Returns true if `peer` has said whether it is a witness. A node of an older release never is.
+    pub(super) fn knows_role_of(&self, peer: &ProcessId) -> bool {
+        let is_clear =
+            |report: &LineageReport| report.lineage.is_some() && report.role != Role::Undecided;
+        self.is_fellow(peer)
+            || self
+                .statuses
+                .get(peer)
+                .is_some_and(|it| it.report.as_ref().is_none_or(is_clear))
+    }
+
+    /// Returns true if `holder` has writes that `other` has not seen, and that are not from the placement list.
+    pub(super) fn has_news_for(&self, holder: &Lineage, other: &Lineage) -> bool {
+        holder
+            .writes_unseen_by(other)
+            .any(|(term, _)| !self.knows(term.placement))
+    }
+
+    /// Returns a witness against which this node has yet to vet its values.
+    pub(crate) fn next_witness(&self) -> Option<(&ProcessId, &Arc<Lineage>)> {
+        self.witnesses().find(|(node, witness)| {
+            !self.is_fellow(node)
+                && !self.record.vetted_by.contains(node)
+                && self.may_have_values_deleted_by(witness)
+        })
+    }
+
+    fn may_have_values_deleted_by(&self, witness: &Lineage) -> bool {
+        let own = self.lineage();
+        // Where all replicas were lost, this node may have copied values that nobody could vet.
+        let mut gaps = own.gaps.iter().cloned().chain(self.losses());
+        let may_have_leftovers =
+            gaps.any(|gap| gap.may_have_keys(self.replicas.unwrap_or(1)) && !witness.shares(&gap));
+        witness
+            .terms
+            .keys()
+            .any(|id| own.has_missed_clearance(witness, *id))
+            || (may_have_leftovers && witness.forgotten_before() > 0)
+    }
+
+    pub(crate) fn on_vetted(&mut self, witness: ProcessId) {
+        self.record.vetted_by.insert(witness);
+        self.changes += 1;
+        self.advance();
+    }
+
+    /// Returns true if no peer can know of a deletion that this node's values have yet to undergo.
+    pub(super) fn has_vetted_all(&self) -> bool {
+        self.must_reload().is_none()
+            && self.role() != Role::Undecided
+            && self
+                .active_peers
+                .iter()
+                .all(|peer| self.knows_role_of(peer))
+            && self.next_witness().is_none()
+    }
+}

@@ -1,0 +1,280 @@
+//! Tests members that stay away for hours, while the others delete keys and drop the tombstones.
+
+use thrifty_p2p::rpc::dialer::Dialer;
+use thrifty_p2p::status::store::StoreStatus;
+
+use super::sides::{DETECTION, HOUR};
+use super::tombstones::mode;
+use crate::churn::{CACHE, forget_deletions};
+use crate::cluster::{Cluster, client, location};
+use crate::judge::Judge;
+use crate::kernel::{Host, Link, eventually, ms, sleep, up_to};
+use crate::run::{simulate, simulate_seeds};
+use crate::scene::{NO_PULLS, NO_REPLICATION, Scene, next_call};
+
+fn assert_safe(host: Host) {
+    let status = || StoreStatus::ask(&Dialer::default(), &location(host)).unwrap();
+    assert!(
+        eventually(ms(10_000), || status().is_safe()),
+        "{}",
+        status().verdict()
+    );
+}
+
+#[test]
+fn a_dead_member_keeps_no_tombstones_alive_and_brings_no_deleted_key_back() {
+    simulate_seeds(2, |seed| {
+        let (mut scene, [dead, one, two]) = Scene::of(&format!("--data {CACHE} {}", mode(seed)));
+        scene.cut_power(dead);
+        scene.delete(one);
+        forget_deletions(&scene, &[&[one, two]], HOUR);
+        scene.start(dead);
+        scene.finish();
+    });
+}
+
+#[test]
+fn a_member_that_wakes_after_it_was_declared_gone_brings_no_deleted_key_back() {
+    simulate_seeds(2, |seed| {
+        let (scene, _) = Scene::of::<3>(mode(seed));
+        scene.stop(3);
+        scene.settle_among(&[1, 2]);
+        scene.delete(1);
+        scene.declare_gone(3);
+        sleep(ms(70_000));
+        scene.resume(3);
+        scene.finish();
+    });
+}
+
+#[test]
+fn a_directory_is_the_same_member_at_a_new_address_and_at_that_of_another_member() {
+    simulate_seeds(2, |seed| {
+        let (mut scene, _) = Scene::of::<3>(&format!("--data {}", mode(seed)));
+        for (from, to) in [(1, 4), (2, 1), (3, 5)] {
+            scene.cut_power(from);
+            sleep(up_to(8_000));
+            scene.move_disk(from, to);
+            scene.start(to);
+            scene.settle();
+            assert_safe(to);
+        }
+        scene.finish();
+    });
+}
+
+#[test]
+fn nodes_without_directories_can_be_replaced_again_and_again() {
+    simulate_seeds(2, |seed| {
+        let (mut scene, _) = Scene::of::<3>(mode(seed));
+        for host in 1..=4 {
+            scene.cut_power(host);
+            scene.start(host + 3);
+            scene.settle();
+        }
+        assert_eq!(client(7).get(b"missing").unwrap(), None);
+        scene.finish();
+    });
+}
+
+#[test]
+fn a_node_that_is_cut_off_refuses_the_same_keys_after_a_restart() {
+    simulate_seeds(2, |seed| {
+        let (mut scene, [_, _, lone]) = Scene::of("--data --replicas 2");
+        scene.split(&[lone], Link::Drops);
+        scene.settle_among(&[lone]);
+        [Cluster::cut_power, Cluster::interrupt][seed as usize % 2](&scene, lone);
+        scene.wait_for_end(lone);
+        scene.start(lone);
+        scene.settle_among(&[lone]);
+        assert_eq!(scene.read(lone), None);
+        assert!(
+            client(lone)
+                .increment(scene.key.as_bytes(), 1, None)
+                .is_err()
+        );
+        let status = StoreStatus::ask(&Dialer::default(), &location(lone)).unwrap();
+        assert!(
+            status.verdict().starts_with("split: 2 of 3"),
+            "{}",
+            status.verdict()
+        );
+        scene.finish();
+    });
+}
+
+#[test]
+fn the_writes_and_deletions_of_both_sides_survive_a_long_partition_and_a_reboot() {
+    simulate_seeds(2, |seed| {
+        let (mut scene, [lone, one, two]) = Scene::of(&format!("--data {CACHE}"));
+        let judge = scene.judge.clone();
+        for host in [lone, one] {
+            judge.put(&client(host), &format!("deleted{host}")).unwrap();
+        }
+        scene.split(&[lone], Link::Drops);
+        sleep(DETECTION);
+        for host in [lone, one] {
+            judge.put(&client(host), &format!("created{host}")).unwrap();
+            judge
+                .delete(&client(host), &format!("deleted{host}"))
+                .unwrap();
+        }
+        assert!(scene.put(lone));
+        forget_deletions(&scene, &[&[lone], &[one, two]], HOUR);
+        scene.heal();
+        if seed % 2 == 0 {
+            scene.cut_power(lone);
+            scene.start(lone);
+        }
+        scene.settle();
+        for key in judge.keys() {
+            judge.read(&client(two), &key).unwrap();
+        }
+        drop(judge);
+        scene.finish();
+    });
+}
+
+#[test]
+fn a_node_that_lost_its_network_before_it_died_brings_no_deleted_key_back() {
+    simulate(1, || {
+        let (mut scene, [lone, one, two]) = Scene::of(&format!("--data {CACHE}"));
+        scene.split(&[lone], Link::Drops);
+        scene.settle_among(&[lone]);
+        scene.kill(lone);
+        scene.delete(one);
+        scene.black_out();
+        forget_deletions(&scene, &[&[one, two]], 4 * HOUR);
+        scene.heal();
+        scene.start(lone);
+        scene.finish();
+    });
+}
+
+#[test]
+fn an_old_copy_of_a_directory_brings_no_deleted_key_back_in_a_restart_of_everything() {
+    simulate_seeds(2, |seed| {
+        let (mut scene, all @ [copied, one, two]) =
+            Scene::of(&format!("--data {CACHE} {}", mode(seed)));
+        scene.copy_disk(copied, 9);
+        scene.delete(one);
+        client(one).put(b"later", b"").unwrap();
+        sleep(ms(65_000));
+        all.into_iter().for_each(|host| scene.kill(host));
+        scene.copy_disk(9, copied);
+        [one, copied, two]
+            .into_iter()
+            .for_each(|host| scene.start(host));
+        scene.settle();
+        assert!(client(one).get(b"later").unwrap().is_some());
+        scene.finish();
+    });
+}
+
+#[test]
+fn nobody_reads_an_old_value_while_a_rebooted_node_brings_its_writes() {
+    simulate(1, || {
+        let (mut scene, [one, two, lone]) = Scene::of("--data");
+        scene.split(&[lone], Link::Drops);
+        sleep(DETECTION);
+        assert!(scene.put(lone));
+        scene.cut_power(lone);
+        scene.heal();
+        scene.spoil(&[one, two], &[lone], NO_PULLS);
+        scene.start(lone);
+        sleep(ms(3_000));
+        scene.begin(&[one], Judge::read);
+        sleep(ms(500));
+        scene.finish();
+    });
+}
+
+#[test]
+fn a_write_survives_that_was_replayed_and_acknowledged_on_one_side() {
+    simulate(1, || {
+        let (scene, [primary, next, far]) = Scene::of(CACHE);
+        scene.delete(primary);
+        scene.spoil(&[primary], &[far], NO_REPLICATION);
+        scene.begin(&[primary, next], Judge::put);
+        next_call("replicate");
+        sleep(ms(100));
+        scene.split(&[far], Link::Drops);
+        scene.kill(primary);
+        scene.wait_for_calls();
+        forget_deletions(&scene, &[&[far]], HOUR);
+        scene.finish();
+    });
+}
+
+#[test]
+fn a_side_remembers_the_deletion_of_a_key_that_it_has_never_had() {
+    simulate_seeds(2, |seed| {
+        let (scene, [one, _, lone]) = Scene::of(&format!("--replicas {} {CACHE}", 2 + seed % 2));
+        scene.judge.expect_partitions();
+        scene.split(&[lone], Link::Drops);
+        sleep(DETECTION);
+        assert!(scene.put(one));
+        sleep(ms(200));
+        scene.delete(lone);
+        // Outside a gap, the tombstone stays only while there are few.
+        if seed % 2 == 0 {
+            forget_deletions(&scene, &[&[lone]], HOUR);
+        }
+        scene.skip(HOUR);
+        sleep(ms(20_000));
+        scene.finish();
+    });
+}
+
+#[test]
+fn the_tombstones_in_a_gap_leave_room_for_the_other_keys() {
+    long_test!();
+    simulate(1, || {
+        let (scene, [stays, dead]) = Scene::of("--replicas 1 --max-memory 1000000");
+        scene.kill(dead);
+        scene.settle();
+        let client = client(stays);
+        let refusal = (0..1_200_u32)
+            .find_map(|number| client.delete(&number.to_be_bytes().repeat(16_000)).err());
+        assert!(refusal.unwrap().to_string().contains("--declare-gone"));
+        scene.finish();
+    });
+}
+
+#[test]
+fn a_pending_write_is_not_replayed_after_its_key_was_deleted() {
+    simulate_seeds(2, |seed| {
+        let (mut scene, [primary, hung, other]) =
+            Scene::of(&format!("--data {CACHE} {}", mode(seed)));
+        assert!(scene.put(primary));
+        scene.stop(hung);
+        scene.delete(primary);
+        scene.kill(primary);
+        scene.start(primary);
+        forget_deletions(&scene, &[&[primary, other]], HOUR);
+        scene.spoil(
+            &[hung],
+            &[primary, other],
+            Link::DelaysCalls("vet", ms(1_000)),
+        );
+        scene.resume(hung);
+        sleep(ms(6_000));
+        scene.finish();
+    });
+}
+
+#[test]
+fn a_node_with_a_directory_keeps_serving_if_a_partition_heals_only_for_a_moment() {
+    simulate(2, || {
+        let (scene, hosts @ [lone, one, two]) = Scene::of("--data");
+        scene.split(&[lone], Link::Drops);
+        sleep(DETECTION);
+        scene.spoil(&hosts, &hosts, Link::DelaysCalls("rebalance_status", HOUR));
+        sleep(ms(5_000));
+        scene.heal();
+        scene.split(&[one], Link::Drops);
+        sleep(DETECTION);
+        assert!(scene.read(one).is_some() && scene.read(two).is_some());
+        scene.finish();
+    });
+}

@@ -1,0 +1,235 @@
+//! Tests random outages that last for hours or weeks, with restarts and moves on either side while they last.
+//!
+//! Each key belongs to one side during an outage, and clients use it only there. So the judge can demand that every
+//! write survives and every deleted key stays deleted, in both modes.
+
+use log::info;
+
+use super::sides::{DETECTION, HOUR};
+use super::tombstones::mode;
+use crate::churn::{CACHE, forget_deletions};
+use crate::cluster::{Cluster, client};
+use crate::judge::Judge;
+use crate::kernel::{Host, Link, any, below, ms, one_in, sleep, up_to, wait_for_call};
+use crate::run::simulate_seeds;
+
+const KEYS: usize = 24;
+
+#[derive(Debug, Clone, Copy)]
+enum Outage {
+    Death,
+    Hang,
+    Partition,
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Incident {
+    Restart,
+    /// A node restarts at a new address.
+    Move,
+    /// All nodes of one side lose power.
+    Blackout,
+    /// A node changes to the other side.
+    Defection,
+    /// The partition heals for a moment.
+    Flap,
+}
+
+struct Scenario {
+    cluster: Cluster,
+    judge: Judge,
+    replicas: usize,
+    /// The groups of nodes that serve clients. The first begins as the majority.
+    sides: Vec<Vec<Host>>,
+    /// The nodes that are dead, hang or have no quorum.
+    idle: Vec<Host>,
+}
+
+/// Waits until some step of the next rebalance.
+fn interrupt_rebalance() {
+    wait_for_call(
+        any(&["rebalance_status", "vet", "pull", "pull_writes"]),
+        ms(5_000),
+    );
+    sleep(up_to(any(&[1, 10, 100])));
+}
+
+impl Scenario {
+    fn use_keys(&self) {
+        for number in 0..KEYS {
+            let client = client(any(&self.sides[number % self.sides.len()]));
+            let key = format!("key{number}");
+            match below(4) {
+                0 => self.judge.put(&client, &key).unwrap(),
+                1 => _ = self.judge.delete(&client, &key).unwrap(),
+                // A side refuses the keys that it lacks.
+                _ => _ = self.judge.read(&client, &key),
+            }
+        }
+    }
+
+    fn let_time_pass(&self) {
+        let sides = Vec::from_iter(self.sides.iter().map(Vec::as_slice));
+        forget_deletions(&self.cluster, &sides, HOUR * any(&[1, 5, 60, 400]));
+    }
+
+    /// Lets each node reach only its own side.
+    fn cut_links(&self) {
+        self.cluster.heal();
+        for side in &self.sides {
+            self.cluster.split(side, Link::Drops);
+        }
+    }
+
+    fn settle(&self) {
+        for side in &self.sides {
+            self.cluster.settle_among(side);
+        }
+    }
+
+    fn begin(&mut self, outage: Outage) {
+        info!("draws the outage {outage:?}");
+        let all = &mut self.sides[0];
+        let is_serving = matches!(outage, Outage::Partition) && !self.cluster.stops_on_split();
+        let most = if is_serving {
+            all.len() / 2
+        } else {
+            (self.replicas - 1).min((all.len() - 1) / 2)
+        };
+        let away = Vec::from_iter((0..=below(most)).map(|_| all.swap_remove(below(all.len()))));
+        match outage {
+            Outage::Death => away.iter().for_each(|host| self.cluster.cut_power(*host)),
+            Outage::Hang => away.iter().for_each(|host| self.cluster.stop(*host)),
+            Outage::Partition => (),
+        }
+        if is_serving {
+            self.sides.push(away);
+        } else {
+            self.idle = away;
+        }
+        self.cut_links();
+        self.settle();
+    }
+
+    fn strike(&mut self, incident: Incident) {
+        info!("draws the incident {incident:?}");
+        let side = below(self.sides.len());
+        let hosts = self.sides[side].clone();
+        let (nth, has_disks) = (below(hosts.len()), self.cluster.has_disks());
+        let can_spare_one = hosts.len() > 1 + usize::from(self.cluster.stops_on_split());
+        match incident {
+            Incident::Restart if has_disks || can_spare_one => {
+                self.cluster.cut_power(hosts[nth]);
+                sleep(up_to(any(&[10, 6_000])));
+                self.cluster.start(hosts[nth]);
+            }
+            Incident::Move if has_disks || can_spare_one => {
+                self.sides[side][nth] = self.move_node(hosts[nth])
+            }
+            Incident::Blackout if has_disks => {
+                hosts.iter().for_each(|host| self.cluster.cut_power(*host));
+                hosts.iter().for_each(|host| self.cluster.start(*host));
+            }
+            Incident::Defection if self.sides.len() == 2 && can_spare_one => {
+                self.sides[side].remove(nth);
+                self.sides[1 - side].push(hosts[nth]);
+            }
+            Incident::Flap if self.sides.len() == 2 => {
+                self.cluster.heal();
+                interrupt_rebalance();
+                self.cut_links();
+                sleep(DETECTION);
+            }
+            _ => return,
+        }
+        self.cut_links();
+        self.settle();
+    }
+
+    fn move_node(&mut self, host: Host) -> Host {
+        let new = self.cluster.new_host();
+        self.cluster.cut_power(host);
+        self.cluster.move_disk(host, new);
+        self.cluster.start(new);
+        new
+    }
+
+    /// Ends the outage. The nodes that were away return one by one, some of them through a reboot.
+    fn end(&mut self) {
+        let mut away = std::mem::take(&mut self.idle);
+        away.extend(self.sides.drain(1..).flatten());
+        for host in &away {
+            if self.cluster.has_disks() && one_in(2) {
+                self.cluster.cut_power(*host);
+            }
+        }
+        self.cluster.heal();
+        for host in away {
+            match self.cluster.end(host) {
+                None => self.cluster.resume(host),
+                Some(_) if one_in(3) => _ = self.move_node(host),
+                Some(_) => self.cluster.start(host),
+            }
+            sleep(up_to(any(&[10, 8_000])));
+        }
+        self.sides[0] = self.cluster.running();
+        if self.cluster.has_disks() && one_in(3) {
+            interrupt_rebalance();
+            let mut off = self.cluster.running();
+            off.retain(|_| !one_in(3));
+            off.iter().for_each(|host| self.cluster.cut_power(*host));
+            off.iter().for_each(|host| self.cluster.start(*host));
+        }
+        self.settle();
+        // With `stop`, a member that has returned may still be dropped.
+        sleep(ms(3_000));
+        self.settle();
+        for key in self.judge.keys() {
+            self.judge.read(&client(any(&self.sides[0])), &key).unwrap();
+        }
+        self.judge.check();
+    }
+}
+
+#[test]
+fn promises_hold_and_memory_is_bounded_however_long_members_are_away() {
+    long_test!();
+    simulate_seeds(8, |seed| {
+        let (replicas, data) = (any(&[2, 3, 3]), any(&["--data", "--data", ""]));
+        let mode = mode(u64::from(seed % 4 == 3));
+        let cluster = Cluster::of(
+            any(&[3, 3, 4, 5]),
+            &format!("--replicas {replicas} {data} {CACHE} {mode}"),
+        );
+        let mut scenario = Scenario {
+            sides: vec![cluster.running()],
+            idle: Vec::new(),
+            judge: Judge::default(),
+            cluster,
+            replicas,
+        };
+        scenario.judge.expect_partitions();
+        for _ in 0..=below(2) {
+            scenario.use_keys();
+            scenario.use_keys();
+            scenario.begin(any(&[
+                Outage::Death,
+                Outage::Hang,
+                Outage::Partition,
+                Outage::Partition,
+            ]));
+            for _ in 0..=below(2) {
+                scenario.use_keys();
+                scenario.let_time_pass();
+                scenario.strike(any(&[
+                    Incident::Restart,
+                    Incident::Move,
+                    Incident::Blackout,
+                    Incident::Defection,
+                    Incident::Flap,
+                ]));
+            }
+            scenario.end();
+        }
+    });
+}
