@@ -313,3 +313,43 @@ fn a_dump_of_a_newer_format_is_refused() {
         Some(1)
     );
 }
+
+#[test]
+fn a_member_of_a4b07b1_that_misses_the_upgrade_returns_without_the_deleted_keys() {
+    let Some(old) = released(A4B07B1) else { return };
+    for (on_split, returns_as) in [("continue", &*old), ("stop", today())] {
+        let directory = tempfile::tempdir().unwrap();
+        let ports = [(); 3].map(|()| free_port());
+        let start_node = |commands: &Path, index: usize, join: &str| {
+            let (port, path) = (ports[index].to_string(), directory.path().display());
+            let data = format!("--data={path}/{port}");
+            start(
+                commands.join("storeserver"),
+                &["--port", &port, "--on-split", on_split, &data, join],
+            )
+        };
+        let via = |index: usize| format!("-h127.0.0.1:{}", ports[index]);
+        let mut stores = Stores::default();
+        stores.admit(start_node(&old, 0, "--bootstrap"));
+        for index in 1..3 {
+            stores.admit(start_node(&old, index, &via(0)));
+        }
+        stores.settle();
+        for key in 0..20 {
+            stores.clients()[0].put(&[key], b"").unwrap();
+        }
+        stores.nodes.remove(2).kill();
+        for index in 0..2 {
+            stores.settle();
+            stores.clients()[0].delete(&[index as u8]).unwrap();
+            assert!(stores.interrupt(0).wait().success());
+            stores.admit(start_node(today(), index, &via(1 - index)));
+        }
+        stores.settle();
+        stores.admit(start_node(returns_as, 2, &via(0)));
+        stores.settle();
+        for key in 0..20 {
+            assert_eq!(stores.clients()[2].get(&[key]).unwrap().is_some(), key >= 2);
+        }
+    }
+}
