@@ -6,11 +6,10 @@ use std::time::Duration;
 use super::{Membership, Now};
 use crate::base::location::Location;
 use crate::membership::action::{Action, Call, Failure, Outcome, Purpose, Reply, Token};
-use crate::membership::config;
 use crate::membership::event::EventKind;
 use crate::membership::gossip::Gossip;
 use crate::membership::member::Status;
-use crate::membership::{Member, Tags};
+use crate::membership::{Member, Tags, config};
 
 /// The longest time that it takes to tell all nodes that a member was declared gone. Nodes that have
 /// not been told yet keep gossiping its record, so the record is ignored for this long.

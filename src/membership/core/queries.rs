@@ -5,9 +5,8 @@ use std::time::Duration;
 
 use super::{Contact, Membership};
 use crate::base::location::Location;
-use crate::membership::Failure;
-use crate::membership::config;
 use crate::membership::member::{Member, Status};
+use crate::membership::{Failure, config};
 
 impl Membership {
     /// Returns the location of this node.

@@ -35,11 +35,6 @@ impl Rebalance {
     pub(super) fn rejoin_as(&mut self, me: ProcessId) {
         self.is_considered_gone = false;
         self.record.vetted_by.clear();
-        // The peers may have dropped tombstones since they last reported their lineages.
-        self.statuses
-            .values_mut()
-            .filter_map(|it| it.report.as_mut())
-            .for_each(|report| report.lineage = None);
         // This node may hold writes that the other members never received, so it will send all its keys to
         // their replicas. A node that never had a placement list has no keys to send yet, because it only
         // reloads its data directory once it gets a list.

@@ -128,7 +128,6 @@ impl Rebalance {
         if self.is_counted_on_by(&status) && self.shares_list_with(&status) {
             self.confirmed_by.insert(status.sender.clone());
         }
-
         self.changes += 1;
         self.advance();
     }

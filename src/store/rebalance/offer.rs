@@ -33,9 +33,7 @@ impl Rebalance {
             return;
         };
         let saved = &storage.saved;
-        let latest = |processes: &[ProcessId]| processes.iter().map(|it| it.generation).max();
-        let is_valid = latest(&found.processes) >= latest(&saved.processes)
-            && (found.base.is_some() || saved.placement.is_none());
+        let is_valid = saved.is_described_by(&found);
         let mut lineage = found;
         if !is_valid {
             lineage = Lineage {

@@ -15,8 +15,7 @@ use super::ticket::{WriteCounter, WriteTicket};
 use crate::base::location::Location;
 use crate::protocol::features::Feature;
 use crate::protocol::placement::{Key, Placement, ProcessId};
-use crate::protocol::versions::written_at;
-use crate::protocol::versions::{Entry, writer_of};
+use crate::protocol::versions::{Entry, writer_of, written_at};
 use crate::store::lineage::{Gap, Writes};
 
 /// The node that answers a read of a key.
@@ -262,7 +261,7 @@ impl Routing {
         *node != self.me && !self.active_peers.contains(node)
     }
 
-    /// Returns the largest number of silent members that were lost together, if they may hold all replicas of a key.
+    /// Returns the largest number of silent members that one gap awaits.
     pub(crate) fn other_side(&self) -> usize {
         self.other_side
     }

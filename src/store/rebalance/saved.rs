@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::protocol::placement::{Key, Placement, ProcessId};
-use crate::store::lineage::Lineage;
+use crate::store::lineage::{Knowledge, Lineage, Term, TermId};
 
 /// The rebalancing state that a node has saved in its data directory.
 #[derive(Debug, Clone, Default)]
@@ -18,6 +18,25 @@ pub struct Saved {
 }
 
 impl Saved {
+    /// Returns false if this state was saved by a release that does not update the directory's `lineage`.
+    pub(super) fn is_described_by(&self, lineage: &Lineage) -> bool {
+        let Some(placement) = &self.placement else {
+            return self
+                .processes
+                .iter()
+                .all(|it| lineage.processes.contains(it));
+        };
+        // The lineage is saved first, so it can be one switch ahead.
+        let is_ahead = lineage
+            .base
+            .as_ref()
+            .is_some_and(|base| self.processes.last() == Some(&base.holder));
+        let is_saved = |(id, term): (&TermId, &Term)| {
+            id.placement == placement.id() && term.knowledge == Knowledge::Merged
+        };
+        is_ahead || lineage.terms.iter().any(is_saved)
+    }
+
     /// Returns true if the directory holds the keys of a member of `placement`.
     pub(super) fn holds_keys_of(&self, placement: &Placement) -> bool {
         self.processes

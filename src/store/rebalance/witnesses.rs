@@ -73,10 +73,11 @@ impl Rebalance {
         let is_clear =
             |report: &LineageReport| report.lineage.is_some() && report.role != Role::Undecided;
         self.is_fellow(peer)
-            || self
-                .statuses
-                .get(peer)
-                .is_some_and(|it| it.report.as_ref().is_none_or(is_clear))
+            || self.statuses.get(peer).is_some_and(|status| {
+                // In an earlier placement, the peer may have dropped tombstones since it sent the status.
+                status.placement_id == self.current().id()
+                    && status.report.as_ref().is_none_or(is_clear)
+            })
     }
 
     /// Returns true if `holder` has writes that `other` has not seen, and that are not from the placement list.

@@ -242,7 +242,7 @@ impl Clearance {
         {
             return Err(refused("this node is not settled in that placement"));
         }
-        let older = self.roster.older_members(&self.view.node, Vec::new());
+        let older = self.roster.older_members(&self.view.node);
         if older
             .iter()
             .any(|node| current.member_at(&node.location).is_none())

@@ -8,8 +8,7 @@
 //! The file `roster` has the JSON `{"format":1,"directories":[ID,…]}`. It is safe to lose: a node that cannot read
 //! the file assumes that some directory is missing.
 
-use std::collections::BTreeMap;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -121,18 +120,17 @@ impl Roster {
         }
     }
 
-    /// Returns the processes that may still be running an older release, after adding `more` to them.
-    pub fn older_members(&self, node: &Node, more: Vec<ProcessId>) -> Vec<ProcessId> {
+    /// Records that these processes may run an older release, unless they have exited.
+    pub fn add_older(&self, processes: Vec<ProcessId>, node: &Node) {
         let mut list = self.list.lock();
-        list.older.extend(more);
-        if !list.older.is_empty() {
-            let (expected, members) = (node.expected_members(), node.members());
-            let running = members.iter().filter(|it| expected.contains(&it.location));
-            list.older = running
-                .map(ProcessId::from)
-                .filter(|it| list.older.contains(it))
-                .collect();
-        }
+        list.older.extend(processes);
+        list.forget_exited(node);
+    }
+
+    /// Returns the processes that may still be running an older release.
+    pub fn older_members(&self, node: &Node) -> Vec<ProcessId> {
+        let mut list = self.list.lock();
+        list.forget_exited(node);
         list.older.iter().cloned().collect()
     }
 
@@ -238,6 +236,17 @@ impl Roster {
             // An outdated file would hide a directory. Removing it works even on a full disk.
             let _ = fs::remove_file(path.join(FILE)).and_then(|()| sync_directory(path));
         }
+    }
+}
+
+impl List {
+    fn forget_exited(&mut self, node: &Node) {
+        if self.older.is_empty() {
+            return;
+        }
+        let (expected, members) = (node.expected_members(), node.members());
+        let running = members.iter().filter(|it| expected.contains(&it.location));
+        self.older = &self.older & &running.map(ProcessId::from).collect();
     }
 }
 

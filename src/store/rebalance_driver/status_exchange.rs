@@ -24,8 +24,7 @@ use crate::protocol::wire::{invalid, refused};
 use crate::store::cluster::peers::Peers;
 use crate::store::cluster::view::View;
 use crate::store::consensus::waits_for;
-use crate::store::rebalance::Role;
-use crate::store::rebalance::{Phase, PlacementHistory, RebalanceStatus};
+use crate::store::rebalance::{Phase, PlacementHistory, RebalanceStatus, Role};
 use crate::sys::Instant;
 
 /// The interval at which lagging peers are polled, in case a status was lost.
@@ -200,21 +199,16 @@ impl StatusExchange {
 
     fn encode(&self, status: &RebalanceStatus) -> wire::RebalanceStatus {
         let placement = self.view.routing().current().clone();
+        let older = self.roster.older_members(&self.view.node);
         wire::RebalanceStatus {
             missing_directories: Some(self.roster.missing(&placement, Instant::now())),
             node_id: self.roster.own_id(),
-            older_members: Some(
-                self.roster
-                    .older_members(&self.view.node, Vec::new())
-                    .iter()
-                    .map(Into::into)
-                    .collect(),
-            ),
+            older_members: Some(older.iter().map(Into::into).collect()),
             ..status.into()
         }
     }
 
-    /// Decodes a peer's status, and adds the data directories that it names to the roster.
+    /// Decodes a peer's status, and adds the older members and the data directories that it names to the roster.
     fn receive(&self, mut status: wire::RebalanceStatus) -> Result<RebalanceStatus, String> {
         let (node_id, missing) = (
             status.node_id,
@@ -232,7 +226,7 @@ impl StatusExchange {
             });
             older.extend(members.iter().map(ProcessId::from));
         }
-        self.roster.older_members(&self.view.node, older);
+        self.roster.add_older(older, &self.view.node);
         self.roster.add_missing(&missing, Instant::now());
         if let Some(id) = node_id
             && status.report.is_some()
