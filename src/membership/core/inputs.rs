@@ -272,7 +272,13 @@ impl Membership {
         }
         self.local_health.degrade();
         self.push_event(&self.me.clone(), EventKind::ProcessPaused(length));
-        if length > self.config.down_retention.min(DECLARING_TIME) / 2 && !self.is_alone() {
+        // Members that are kept for ever are forgotten by a declaration, which can come at any time.
+        let remembered_for = if self.keeps_out_of_reach {
+            DECLARING_TIME
+        } else {
+            self.config.down_retention
+        };
+        if length > remembered_for / 2 && !self.is_alone() {
             // The other members may have declared this node down and since forgotten it, in which case
             // they cannot tell it. Take a new generation to be safe.
             let own = self.own_record();

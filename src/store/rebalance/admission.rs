@@ -100,7 +100,8 @@ impl Rebalance {
             self.offers_all = true;
             self.record_unseen_store();
             self.collect_gaps();
-            self.begin_restore();
+            let restored = self.begin_restore();
+            self.take_part_in_restore(restored, None);
             self.start_list(required.unwrap_or(DEFAULT_REPLICAS));
         }
     }

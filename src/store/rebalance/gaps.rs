@@ -10,7 +10,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::{Gap, Phase, Rebalance};
-use crate::base::location::Location;
 use crate::protocol::placement::{Placement, ProcessId};
 use crate::store::lineage::Lineage;
 
@@ -168,24 +167,6 @@ impl Rebalance {
             .map(|gap| gap.awaited.iter().filter(is_silent).count())
             .max()
             .unwrap_or(0)
-    }
-
-    /// Stops waiting for the lost members at this address. Returns true if a gap was waiting for one.
-    pub(crate) fn give_up_keys_of(&mut self, member: &Location) -> bool {
-        let was_awaited = self.gap_members().any(|awaited| awaited == member);
-        let lost = self.routing.gaps.iter().flat_map(|gap| &gap.lost);
-        self.declared_gone
-            .extend(lost.filter(|node| node.location == *member).cloned());
-        self.changes += 1;
-        self.advance();
-        was_awaited
-    }
-
-    /// Forgets the gaps that await nobody. A directory that returns with their keys then gives way.
-    pub(crate) fn forget_abandoned_gaps(&mut self) {
-        self.record
-            .update(|lineage| lineage.gaps.retain(|gap| !gap.awaited.is_empty()));
-        self.advance();
     }
 
     /// Returns true if a lost member may come back with its keys. Once it has exited, that takes a data directory,

@@ -65,7 +65,7 @@
 //! | `transfer` | Which keys a puller requests, and which keys a source sends. |
 //! | `admission` | How a new node gets a placement list, and when it may start to serve. |
 //! | `agreed` | The additional rules for clusters whose members are chosen by consensus. |
-//! | `terms`, `witnesses` | How a node keeps its lineage, and whom it asks about deletions that it has missed. |
+//! | `terms`, `witnesses`, `vetting` | How a node keeps its lineage, and whom it asks about missed deletions. |
 //! | `gaps` | Which keys have lost all their replicas, and who may bring them back. |
 //! | `merge`, `outdated` | The rules for nodes that return from a network partition or from being out of service. |
 //! | `saved`, `restore`, `offer` | What a node saves on disk, when a cluster restarts from it, and with which keys. |
@@ -96,6 +96,7 @@ mod terms;
 mod tests;
 mod ticket;
 mod transfer;
+mod vetting;
 mod witnesses;
 
 pub use super::lineage::Gap;

@@ -217,7 +217,7 @@ impl Rebalance {
     }
 
     /// Starts to restore the cluster from the state that its nodes have saved, if there is any.
-    pub(super) fn begin_restore(&mut self) {
+    pub(super) fn begin_restore(&mut self) -> Option<Restored> {
         let newest = self.newest_saved();
         let saved_number = newest.as_ref().map_or(0, |saved| saved.switch_number);
         // The new list needs a higher switch number than every known placement. Otherwise a later restart
@@ -236,12 +236,11 @@ impl Rebalance {
         }
         let generations = self.current().members().map(|node| node.generation);
         let at = generations.max().unwrap_or(0);
-        let restored = placement.map(|placement| Restored {
+        placement.map(|placement| Restored {
             placement,
             switch_number: saved_number,
             at,
-        });
-        self.take_part_in_restore(restored, None);
+        })
     }
 }
 

@@ -84,6 +84,31 @@ impl Rebalance {
         was_awaited
     }
 
+    /// Stops waiting for the lost members at this address. Returns true if a gap was waiting for one.
+    pub(crate) fn give_up_keys_of(&mut self, member: &Location) -> bool {
+        let was_awaited = self.gap_members().any(|awaited| awaited == member);
+        let lost = self.routing.gaps.iter().flat_map(|gap| &gap.lost);
+        self.declared_gone
+            .extend(lost.filter(|node| node.location == *member).cloned());
+        self.changes += 1;
+        self.advance();
+        was_awaited
+    }
+
+    /// Forgets the gaps that await nobody. A directory that returns with their keys then gives way.
+    pub(crate) fn forget_abandoned_gaps(&mut self) {
+        self.record
+            .update(|lineage| lineage.gaps.retain(|gap| !gap.awaited.is_empty()));
+        self.advance();
+    }
+
+    /// Records that the caller has vetted the values against `witness`.
+    pub(crate) fn on_vetted(&mut self, witness: ProcessId) {
+        self.record.vetted_by.insert(witness);
+        self.changes += 1;
+        self.advance();
+    }
+
     /// Applies a new set of members, and installs a new placement if the live members have changed.
     pub fn update_members(&mut self, members: MemberSnapshot) {
         if members == self.members {

@@ -40,10 +40,6 @@ impl Record {
 }
 
 impl Rebalance {
-    pub(crate) fn lineage(&self) -> &Arc<Lineage> {
-        &self.record.lineage
-    }
-
     pub(super) fn current_term(&self) -> TermId {
         TermId {
             number: self.record.term_number,
@@ -120,11 +116,6 @@ impl Rebalance {
         if !self.lineage().processes.contains(process) {
             self.record.update(|lineage| lineage.add_process(process));
         }
-    }
-
-    /// Returns the processes that the present members have been, wherever they ran.
-    pub(crate) fn former_processes(&self) -> impl Iterator<Item = &ProcessId> {
-        self.lineages().flat_map(|(_, lineage)| &lineage.processes)
     }
 
     /// Records the members that may be serving on another side.

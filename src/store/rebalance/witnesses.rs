@@ -1,7 +1,4 @@
-//! Decides which peers are witnesses, and against which of them this node must vet its values.
-//!
-//! A witness answers from its raw entries in any phase, so vetting waits for nothing but the statuses of the peers.
-//! [`lineage`](crate::store::lineage) has the rules.
+//! Looks up the lineages that the peers have reported, and which of the peers are witnesses.
 
 use std::sync::Arc;
 
@@ -11,30 +8,13 @@ use crate::protocol::placement::ProcessId;
 use crate::store::lineage::Lineage;
 
 impl Rebalance {
-    pub(crate) fn role(&self) -> Role {
-        if self.lineage().base.is_none() {
-            Role::Newcomer
-        } else if self.record.is_witness {
-            Role::Witness
-        } else if self.may_yet_offer_directory() {
-            Role::Undecided
-        } else {
-            Role::Newcomer
-        }
+    pub(crate) fn lineage(&self) -> &Arc<Lineage> {
+        &self.record.lineage
     }
 
-    pub(super) fn report_for(&self, receiver: &ProcessId) -> LineageReport {
-        let theirs = self.report_of(receiver);
-        let is_known = theirs.is_some_and(|it| it.seen_revision == Some(self.record.revision));
-        LineageReport {
-            role: self.role(),
-            term_number: self.record.term_number,
-            revision: self.record.revision,
-            seen_revision: theirs
-                .filter(|it| it.lineage.is_some())
-                .map(|it| it.revision),
-            lineage: (!is_known).then(|| self.lineage().clone()),
-        }
+    /// Returns the processes that the present members have been, wherever they ran.
+    pub(crate) fn former_processes(&self) -> impl Iterator<Item = &ProcessId> {
+        self.lineages().flat_map(|(_, lineage)| &lineage.processes)
     }
 
     pub(super) fn report_of(&self, peer: &ProcessId) -> Option<&LineageReport> {
@@ -68,61 +48,10 @@ impl Rebalance {
             || base.is_some_and(|base| base.holder == self.me && base.members.contains(node))
     }
 
-    /// Returns true if `peer` has said whether it is a witness. A node of an older release never is.
-    pub(super) fn knows_role_of(&self, peer: &ProcessId) -> bool {
-        let is_clear =
-            |report: &LineageReport| report.lineage.is_some() && report.role != Role::Undecided;
-        self.is_fellow(peer)
-            || self.statuses.get(peer).is_some_and(|status| {
-                // In an earlier placement, the peer may have dropped tombstones since it sent the status.
-                status.placement_id == self.current().id()
-                    && status.report.as_ref().is_none_or(is_clear)
-            })
-    }
-
     /// Returns true if `holder` has writes that `other` has not seen, and that are not from the placement list.
     pub(super) fn has_news_for(&self, holder: &Lineage, other: &Lineage) -> bool {
         holder
             .writes_unseen_by(other)
             .any(|(term, _)| !self.knows(term.placement))
-    }
-
-    /// Returns a witness against which this node has yet to vet its values.
-    pub(crate) fn next_witness(&self) -> Option<(&ProcessId, &Arc<Lineage>)> {
-        self.witnesses().find(|(node, witness)| {
-            !self.is_fellow(node)
-                && !self.record.vetted_by.contains(node)
-                && self.may_have_values_deleted_by(witness)
-        })
-    }
-
-    fn may_have_values_deleted_by(&self, witness: &Lineage) -> bool {
-        let own = self.lineage();
-        // Where all replicas were lost, this node may have copied values that nobody could vet.
-        let mut gaps = own.gaps.iter().cloned().chain(self.losses());
-        let may_have_leftovers =
-            gaps.any(|gap| gap.may_have_keys(self.replicas.unwrap_or(1)) && !witness.shares(&gap));
-        witness
-            .terms
-            .keys()
-            .any(|id| own.has_missed_clearance(witness, *id))
-            || (may_have_leftovers && witness.forgotten_before() > 0)
-    }
-
-    pub(crate) fn on_vetted(&mut self, witness: ProcessId) {
-        self.record.vetted_by.insert(witness);
-        self.changes += 1;
-        self.advance();
-    }
-
-    /// Returns true if no peer can know of a deletion that this node's values have yet to undergo.
-    pub(super) fn has_vetted_all(&self) -> bool {
-        self.must_reload().is_none()
-            && self.role() != Role::Undecided
-            && self
-                .active_peers
-                .iter()
-                .all(|peer| self.knows_role_of(peer))
-            && self.next_witness().is_none()
     }
 }
