@@ -6,7 +6,7 @@ use thrifty_p2p::status::store::StoreStatus;
 use super::sides::{DETECTION, HOUR};
 use super::tombstones::mode;
 use crate::churn::{CACHE, forget_deletions};
-use crate::cluster::{Cluster, client, location};
+use crate::cluster::{Cluster, client, location, stats};
 use crate::judge::Judge;
 use crate::kernel::{Host, Link, eventually, ms, sleep, up_to};
 use crate::run::{simulate, simulate_seeds};
@@ -37,6 +37,8 @@ fn a_dead_member_keeps_no_tombstones_alive_and_brings_no_deleted_key_back() {
 fn a_member_that_wakes_after_it_was_declared_gone_brings_no_deleted_key_back() {
     simulate_seeds(2, |seed| {
         let (scene, _) = Scene::of::<3>(mode(seed));
+        // No message may wait in its sockets and tell it what has happened.
+        scene.split(&[3], Link::Rejects);
         scene.stop(3);
         scene.settle_among(&[1, 2]);
         scene.delete(1);
@@ -144,6 +146,10 @@ fn a_node_that_lost_its_network_before_it_died_brings_no_deleted_key_back() {
         scene.kill(lone);
         scene.delete(one);
         scene.black_out();
+        assert_eq!(
+            stats(one).unwrap().silent,
+            Some(vec![(&location(lone)).into()])
+        );
         forget_deletions(&scene, &[&[one, two]], 4 * HOUR);
         scene.heal();
         scene.start(lone);
@@ -247,11 +253,13 @@ fn a_pending_write_is_not_replayed_after_its_key_was_deleted() {
         let (mut scene, [primary, hung, other]) =
             Scene::of(&format!("--data {CACHE} {}", mode(seed)));
         assert!(scene.put(primary));
+        scene.split(&[hung], Link::Rejects);
         scene.stop(hung);
         scene.delete(primary);
         scene.kill(primary);
         scene.start(primary);
         forget_deletions(&scene, &[&[primary, other]], HOUR);
+        scene.heal();
         scene.spoil(
             &[hung],
             &[primary, other],

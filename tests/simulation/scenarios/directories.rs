@@ -7,7 +7,7 @@ use thrifty_p2p::status::store::StoreStatus;
 
 use crate::churn::{CACHE, forget_deletions};
 use crate::cluster::{Cluster, location};
-use crate::kernel::Link::{DelaysCalls, Drops};
+use crate::kernel::Link::{DelaysCalls, Drops, Rejects};
 use crate::kernel::{Health, Link, ms, sleep};
 use crate::run::{simulate, simulate_seeds};
 use crate::scene::{NO_PULLS, Scene, next_call};
@@ -56,6 +56,31 @@ fn a_directory_that_was_given_up_brings_its_keys_back_unless_deletions_were_forg
         scene.start(owner);
         scene.settle();
         assert_eq!(scene.read(owner), Some(None));
+    });
+}
+
+#[test]
+fn an_older_directory_that_was_cut_off_for_an_hour_after_its_start_offers_nothing() {
+    simulate(1, || {
+        let (mut scene, [owner, other]) = Scene::of("--data --replicas 1");
+        sleep(ms(3_000));
+        scene.kill(owner);
+        scene.settle();
+        scene.declare_gone(owner);
+        StoreStatus::forget_directories(&Dialer::default(), &location(other)).unwrap();
+        fs::remove_file(format!("{owner}/lineage")).unwrap();
+        scene.split(&[owner], Rejects);
+        scene.start_with(owner, "");
+        sleep(ms(4_000));
+        scene.stop(other);
+        scene.suspend(owner, ms(3_600_000));
+        scene.resume(other);
+        scene.heal();
+        scene.settle();
+        assert!(!has_logged(
+            owner,
+            "because all other known replicas are gone"
+        ));
     });
 }
 

@@ -347,3 +347,16 @@ fn a_former_replicas_copy_is_not_taken_for_the_value_while_all_replicas_are_away
         scene.finish();
     });
 }
+
+#[test]
+fn a_node_hides_the_keys_of_a_gap_while_it_joins() {
+    simulate(1, || {
+        let (mut scene, [lost, stays]) = Scene::of("--data --replicas 1");
+        scene.kill_with_proof(&[lost]);
+        scene.settle();
+        scene.spoil(&[3], &[stays], NO_PULLS);
+        scene.start(3);
+        sleep(ms(2_000));
+        assert_hidden(&scene, 3);
+    });
+}

@@ -30,6 +30,7 @@ fn most_members_do_not_serve_while_the_others_are_all_replicas_of_a_key() {
         hosts[2..].iter().for_each(|host| scene.start(*host));
         sleep(ms(4_000));
         assert_eq!(scene.read(hosts[2]), None);
+        assert_eq!(stats(hosts[2]).unwrap().missing.unwrap().len(), 2);
         scene.start(hosts[0]);
         scene.finish();
     });

@@ -12,6 +12,7 @@ use crate::judge::Judge;
 use crate::kernel::{Health, Host, Link, Trap, eventually, ms, sleep};
 use crate::run::{simulate, simulate_seeds, simulate_timed};
 use crate::scene::{Scene, next_call};
+use crate::trial::CLOSED_PORT;
 
 /// A cleared tombstone is gone after this time.
 pub const A_MINUTE: Duration = ms(65_000);
@@ -194,16 +195,20 @@ fn an_operator_is_told_of_tombstones_that_pile_up_and_can_let_them_go() {
         std::fs::write("1/roster", r#"{"format":1,"directories":[7]}"#).unwrap();
         cluster.start(1);
         cluster.settle();
-        delete_long_keys(1, 540);
+        // The next node knows of the directory only from the first.
+        cluster.start(2);
+        cluster.settle();
+        cluster.leave(1);
+        delete_long_keys(2, 540);
         sleep(ms(15_000));
-        let (dialer, peer) = (Dialer::default(), location(1));
+        let (dialer, peer) = (Dialer::default(), location(2));
         let table = StoreStatus::ask(&dialer, &peer).unwrap().table();
         assert!(
             table.contains("tombstones pile up for another 60 minutes"),
             "{table}"
         );
         StoreStatus::forget_directories(&dialer, &peer).unwrap();
-        assert!(eventually(ms(10_000), || bytes(1) == 0));
+        assert!(eventually(ms(10_000), || bytes(2) == 0));
     });
 }
 
@@ -307,5 +312,19 @@ fn a_client_that_outruns_the_expiry_is_slowed_down_and_not_refused() {
                 .put_expiring(&[number], &[0; 1_000], ms(50), None)
                 .unwrap();
         }
+    });
+}
+
+#[test]
+fn no_tombstone_is_kept_for_a_node_that_is_out_of_service() {
+    simulate(1, || {
+        let (scene, [one, two, bad]) = Scene::of("");
+        CLOSED_PORT.inflict(&scene, bad);
+        scene.put(one);
+        scene.settle_among(&[one, two]);
+        scene.delete(one);
+        let with_tombstone = bytes(one);
+        sleep(A_MINUTE);
+        assert!(bytes(one) < with_tombstone);
     });
 }
