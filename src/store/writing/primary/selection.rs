@@ -144,8 +144,10 @@ impl Primary {
             return None;
         }
         let refusal = self.guard.hidden.check_entry(key, before).err()?;
-        // The deletion of an expired entry replaces no other entry, and the expiry thread would wait for it.
-        if request.is_deletion() && before.is_some_and(|it| it.has_expired(self.view.node.time())) {
+        // An expiry or an eviction replaces no other entry, and the memory must become free in any case.
+        let is_expiry =
+            request.is_deletion() && before.is_some_and(|it| it.has_expired(self.view.node.time()));
+        if is_expiry || matches!(request.condition, Some(Condition::Evictable(_))) {
             return None;
         }
         if self.guard.hidden.may_know_soon(key, before) {
