@@ -9,6 +9,7 @@
 //! A side without writers brings nothing, and holds nobody up.
 //! Until a returning member has heard of the merge, no writes are forwarded to it.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::SeqCst;
 
 use super::state::Rebalance;
@@ -56,6 +57,19 @@ impl Rebalance {
             self.served_without.contains(&node.location) && !self.confirmed_by.contains(node)
         });
         nodes
+    }
+
+    /// Returns true if one admitted peer reads by a placement to which another does not write. Both sides keep their
+    /// lists if neither has declared the other's present processes down.
+    pub(super) fn has_rival_lists(&self) -> bool {
+        let admitted = || {
+            self.statuses
+                .values()
+                .filter(|it| it.admitted && it.placement_id == self.current().id())
+        };
+        let reads: BTreeSet<u64> = admitted().filter_map(|it| it.read_placement_id).collect();
+        !self.stops_on_split()
+            && admitted().any(|it| reads.iter().any(|id| !it.placement_ids.contains(id)))
     }
 
     /// Returns the processes that may bring writes, which may include this node.

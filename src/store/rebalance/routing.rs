@@ -78,6 +78,8 @@ pub struct Routing {
     pub(super) merging_nodes: Vec<ProcessId>,
     /// The members that have returned from another side, and may still be serving that side's keys.
     pub(super) still_apart: Vec<ProcessId>,
+    /// Whether this node cannot be admitted before the switch, because two sides have kept their placement lists.
+    pub(super) is_between_sides: bool,
     /// The losses of the read placement, and the earlier losses whose members may still return.
     pub(super) gaps: Vec<Gap>,
     /// Whether this node has removed the values that its peers have deleted without it.
@@ -111,6 +113,7 @@ impl Routing {
             term_began_at: me.generation,
             is_vetted: false,
             has_returned: false,
+            is_between_sides: false,
             recorded_writes: None,
             me,
             replicas,
@@ -555,14 +558,14 @@ impl Routing {
 
     /// Returns true if this node may replay the pending writes of a process that is gone.
     pub fn may_replay(&self) -> bool {
-        // A leaving node may replay even if it was never admitted. Otherwise the writes that it holds would
-        // stay pending, and it could never hand their keys over to the remaining nodes.
+        // A node that cannot be admitted may replay anyway. Otherwise the writes that it holds would stay pending, and
+        // it could never send their keys to the other nodes.
         let is_leaving = !self.current().contains(&self.me);
         // A replay would pass an outdated entry to nodes that have nothing newer.
         self.reconfirmed_by.is_none()
             && self.lost_sources.is_empty()
             && self.read_placement.is_some()
-            && (self.is_admitted || is_leaving)
+            && (self.is_admitted || is_leaving || self.is_between_sides)
     }
 
     /// Returns true if the placement list has just one placement, and had only that placement when the write

@@ -266,6 +266,7 @@ impl Rebalance {
         self.routing.other_side = self.largest_other_side();
         self.routing.merging_nodes = self.merging_nodes();
         self.routing.still_apart = self.still_apart();
+        self.routing.is_between_sides = !self.is_admitted && self.has_rival_lists();
         self.routing.lost_sources = self.lost_sources();
         let level = |node: &ProcessId| Some((node.clone(), self.statuses.get(node)?.feature_level));
         self.routing.feature_levels = self.active_peers.iter().filter_map(level).collect();
