@@ -23,7 +23,7 @@ use super::clearance::Clearance;
 use super::roster::LONG_RETENTION;
 use crate::base::plural::counted;
 use crate::protocol::features::Feature;
-use crate::protocol::placement::Key;
+use crate::protocol::placement::{Key, ProcessId};
 use crate::protocol::stripes::STRIPES;
 use crate::store::cluster::view::View;
 use crate::store::durable::row::RowWrite;
@@ -136,6 +136,7 @@ impl Sweeper {
             return pace.interval;
         }
 
+        self.resolve_orphans(&routing);
         let is_due =
             |at: Option<Instant>, interval: Duration| at.is_none_or(|at| began - at >= interval);
         let mut cleared_before = None;
@@ -170,7 +171,10 @@ impl Sweeper {
                 (is_cleared && age >= pace.age) || (may_expire && age >= LONG_RETENTION);
             is_old_enough && deleted_at < oldest_missed
         };
-        let are_resolved = self.resolve_pending_writes(|key| !routing.is_current_replica(key));
+        // The coordinators send this node no more writes of the keys that have moved away.
+        let coordinators = self.storage.pending.coordinators();
+        let are_resolved =
+            self.resolve_pending_writes(coordinators, |key| !routing.is_current_replica(key));
         if self.sweep(&routing, began, is_obsolete) && are_resolved {
             self.clearance.on_swept(causes);
         }
@@ -211,7 +215,6 @@ impl Sweeper {
                 && !self.view.is_stopped()
         };
         let mut dropped = 0;
-
         // The table calls `keep` under the stripe's lock, so the removals are written to disk afterwards.
         let mut removals = Vec::new();
         for stripe in 0..STRIPES {
@@ -254,15 +257,26 @@ impl Sweeper {
             .has_many_tombstones(self.storage.table.usage())
     }
 
-    /// Asks the coordinators for the results of the pending writes whose keys have moved away from this
-    /// node. A coordinator normally reports results along with later writes, but it sends this node no more
-    /// writes of those keys. Returns false at the first write that is still pending.
-    fn resolve_pending_writes(&self, has_moved_away: impl Fn(Key<'_>) -> bool) -> bool {
-        for coordinator in self.storage.pending.coordinators() {
+    /// Ends the pending writes of former members, which hold up every clearance. No replay ends such a write while a
+    /// later write of its key is pending, and an idle coordinator never reports that commit.
+    fn resolve_orphans(&self, routing: &Routing) {
+        let mut coordinators = self.storage.pending.coordinators();
+        coordinators.retain(|coordinator| routing.is_gone(coordinator));
+        self.resolve_pending_writes(coordinators, |_| true);
+    }
+
+    /// Asks for the results of the selected pending writes, which a coordinator otherwise reports along with later
+    /// writes. Returns false at the first write that is still pending.
+    fn resolve_pending_writes(
+        &self,
+        coordinators: Vec<ProcessId>,
+        is_selected: impl Fn(Key<'_>) -> bool,
+    ) -> bool {
+        for coordinator in coordinators {
             let writes = self.storage.pending.of(&coordinator).all();
             for (_, write) in writes {
                 let key = write.key();
-                if has_moved_away(key) && !self.lookup.wait_for_write(key, write.version) {
+                if is_selected(key) && !self.lookup.wait_for_write(key, write.version) {
                     return false;
                 }
             }
