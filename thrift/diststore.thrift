@@ -603,6 +603,12 @@ struct AbsentMember {
     2: i64 term,
 }
 
+/** What one side of a partition had seen before a merge. */
+struct Branch {
+    1: list<Term> terms,
+    2: list<Gap> gaps,
+}
+
 /** Which writes a node's keys reflect. It is also the content of the file `lineage` in a data directory. */
 struct Lineage {
     1: optional BaseTerm base,
@@ -610,6 +616,7 @@ struct Lineage {
     3: list<Gap> gaps,
     4: list<AbsentMember> absent,
     5: list<NodeId> processes,
+    6: optional list<Branch> branches,
 }
 
 /** The part of a status that describes the sender's lineage. */
@@ -623,6 +630,8 @@ struct LineageReport {
     4: optional i64 seen_revision,
     /** It is absent if the receiver has this revision. */
     5: optional Lineage lineage,
+    /** True if the sender is a witness, but has loaded only the lost keys from its data directory. */
+    6: optional bool is_partial,
 }
 
 /** A node's report on its progress in the rebalance. */

@@ -4776,6 +4776,106 @@ impl Default for AbsentMember {
 }
 
 //
+// Branch
+//
+
+/// What one side of a partition had seen before a merge.
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct Branch {
+  pub terms: Option<Vec<Term>>,
+  pub gaps: Option<Vec<Gap>>,
+}
+
+impl Branch {
+  pub fn new<F1, F2>(terms: F1, gaps: F2) -> Branch where F1: Into<Option<Vec<Term>>>, F2: Into<Option<Vec<Gap>>> {
+    Branch {
+      terms: terms.into(),
+      gaps: gaps.into(),
+    }
+  }
+}
+
+impl TSerializable for Branch {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<Branch> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<Vec<Term>> = Some(Vec::new());
+    let mut f_2: Option<Vec<Gap>> = Some(Vec::new());
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let list_ident = i_prot.read_list_begin()?;
+          let mut val: Vec<Term> = Vec::with_capacity(list_ident.size as usize);
+          for _ in 0..list_ident.size {
+            let list_elem_24 = Term::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_24);
+          }
+          i_prot.read_list_end()?;
+          f_1 = Some(val);
+        },
+        2 => {
+          let list_ident = i_prot.read_list_begin()?;
+          let mut val: Vec<Gap> = Vec::with_capacity(list_ident.size as usize);
+          for _ in 0..list_ident.size {
+            let list_elem_25 = Gap::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_25);
+          }
+          i_prot.read_list_end()?;
+          f_2 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = Branch {
+      terms: f_1,
+      gaps: f_2,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    if let Some(ref fld_var) = self.terms {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 1))?;
+      o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
+      for e in fld_var {
+        e.write_to_out_protocol(o_prot)?;
+      }
+      o_prot.write_list_end()?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.gaps {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 2))?;
+      o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
+      for e in fld_var {
+        e.write_to_out_protocol(o_prot)?;
+      }
+      o_prot.write_list_end()?;
+      o_prot.write_field_end()?
+    }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+impl Default for Branch {
+  fn default() -> Self {
+    Branch{
+      terms: Some(Vec::new()),
+      gaps: Some(Vec::new()),
+    }
+  }
+}
+
+//
 // Lineage
 //
 
@@ -4787,16 +4887,18 @@ pub struct Lineage {
   pub gaps: Option<Vec<Gap>>,
   pub absent: Option<Vec<AbsentMember>>,
   pub processes: Option<Vec<NodeId>>,
+  pub branches: Option<Vec<Branch>>,
 }
 
 impl Lineage {
-  pub fn new<F1, F2, F3, F4, F5>(base: F1, terms: F2, gaps: F3, absent: F4, processes: F5) -> Lineage where F1: Into<Option<BaseTerm>>, F2: Into<Option<Vec<Term>>>, F3: Into<Option<Vec<Gap>>>, F4: Into<Option<Vec<AbsentMember>>>, F5: Into<Option<Vec<NodeId>>> {
+  pub fn new<F1, F2, F3, F4, F5, F6>(base: F1, terms: F2, gaps: F3, absent: F4, processes: F5, branches: F6) -> Lineage where F1: Into<Option<BaseTerm>>, F2: Into<Option<Vec<Term>>>, F3: Into<Option<Vec<Gap>>>, F4: Into<Option<Vec<AbsentMember>>>, F5: Into<Option<Vec<NodeId>>>, F6: Into<Option<Vec<Branch>>> {
     Lineage {
       base: base.into(),
       terms: terms.into(),
       gaps: gaps.into(),
       absent: absent.into(),
       processes: processes.into(),
+      branches: branches.into(),
     }
   }
 }
@@ -4809,6 +4911,7 @@ impl TSerializable for Lineage {
     let mut f_3: Option<Vec<Gap>> = Some(Vec::new());
     let mut f_4: Option<Vec<AbsentMember>> = Some(Vec::new());
     let mut f_5: Option<Vec<NodeId>> = Some(Vec::new());
+    let mut f_6: Option<Vec<Branch>> = None;
     loop {
       let field_ident = i_prot.read_field_begin()?;
       if field_ident.field_type == TType::Stop {
@@ -4824,8 +4927,8 @@ impl TSerializable for Lineage {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Term> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_24 = Term::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_24);
+            let list_elem_26 = Term::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_26);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -4834,8 +4937,8 @@ impl TSerializable for Lineage {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Gap> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_25 = Gap::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_25);
+            let list_elem_27 = Gap::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_27);
           }
           i_prot.read_list_end()?;
           f_3 = Some(val);
@@ -4844,8 +4947,8 @@ impl TSerializable for Lineage {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<AbsentMember> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_26 = AbsentMember::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_26);
+            let list_elem_28 = AbsentMember::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_28);
           }
           i_prot.read_list_end()?;
           f_4 = Some(val);
@@ -4854,11 +4957,21 @@ impl TSerializable for Lineage {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_27 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_27);
+            let list_elem_29 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_29);
           }
           i_prot.read_list_end()?;
           f_5 = Some(val);
+        },
+        6 => {
+          let list_ident = i_prot.read_list_begin()?;
+          let mut val: Vec<Branch> = Vec::with_capacity(list_ident.size as usize);
+          for _ in 0..list_ident.size {
+            let list_elem_30 = Branch::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_30);
+          }
+          i_prot.read_list_end()?;
+          f_6 = Some(val);
         },
         _ => {
           i_prot.skip(field_ident.field_type)?;
@@ -4873,6 +4986,7 @@ impl TSerializable for Lineage {
       gaps: f_3,
       absent: f_4,
       processes: f_5,
+      branches: f_6,
     };
     Ok(ret)
   }
@@ -4920,6 +5034,15 @@ impl TSerializable for Lineage {
       o_prot.write_list_end()?;
       o_prot.write_field_end()?
     }
+    if let Some(ref fld_var) = self.branches {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 6))?;
+      o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
+      for e in fld_var {
+        e.write_to_out_protocol(o_prot)?;
+      }
+      o_prot.write_list_end()?;
+      o_prot.write_field_end()?
+    }
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
   }
@@ -4933,6 +5056,7 @@ impl Default for Lineage {
       gaps: Some(Vec::new()),
       absent: Some(Vec::new()),
       processes: Some(Vec::new()),
+      branches: Some(Vec::new()),
     }
   }
 }
@@ -4953,16 +5077,19 @@ pub struct LineageReport {
   pub seen_revision: Option<i64>,
   /// It is absent if the receiver has this revision.
   pub lineage: Option<Lineage>,
+  /// True if the sender is a witness, but has loaded only the lost keys from its data directory.
+  pub is_partial: Option<bool>,
 }
 
 impl LineageReport {
-  pub fn new<F1, F2, F3, F4, F5>(is_witness: F1, term: F2, revision: F3, seen_revision: F4, lineage: F5) -> LineageReport where F1: Into<Option<bool>>, F2: Into<Option<i64>>, F3: Into<Option<i64>>, F4: Into<Option<i64>>, F5: Into<Option<Lineage>> {
+  pub fn new<F1, F2, F3, F4, F5, F6>(is_witness: F1, term: F2, revision: F3, seen_revision: F4, lineage: F5, is_partial: F6) -> LineageReport where F1: Into<Option<bool>>, F2: Into<Option<i64>>, F3: Into<Option<i64>>, F4: Into<Option<i64>>, F5: Into<Option<Lineage>>, F6: Into<Option<bool>> {
     LineageReport {
       is_witness: is_witness.into(),
       term: term.into(),
       revision: revision.into(),
       seen_revision: seen_revision.into(),
       lineage: lineage.into(),
+      is_partial: is_partial.into(),
     }
   }
 }
@@ -4975,6 +5102,7 @@ impl TSerializable for LineageReport {
     let mut f_3: Option<i64> = Some(0);
     let mut f_4: Option<i64> = None;
     let mut f_5: Option<Lineage> = None;
+    let mut f_6: Option<bool> = None;
     loop {
       let field_ident = i_prot.read_field_begin()?;
       if field_ident.field_type == TType::Stop {
@@ -5002,6 +5130,10 @@ impl TSerializable for LineageReport {
           let val = Lineage::read_from_in_protocol(i_prot)?;
           f_5 = Some(val);
         },
+        6 => {
+          let val = i_prot.read_bool()?;
+          f_6 = Some(val);
+        },
         _ => {
           i_prot.skip(field_ident.field_type)?;
         },
@@ -5015,6 +5147,7 @@ impl TSerializable for LineageReport {
       revision: f_3,
       seen_revision: f_4,
       lineage: f_5,
+      is_partial: f_6,
     };
     Ok(ret)
   }
@@ -5046,6 +5179,11 @@ impl TSerializable for LineageReport {
       fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
+    if let Some(fld_var) = self.is_partial {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 6))?;
+      o_prot.write_bool(fld_var)?;
+      o_prot.write_field_end()?
+    }
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
   }
@@ -5059,6 +5197,7 @@ impl Default for LineageReport {
       revision: Some(0),
       seen_revision: Some(0),
       lineage: None,
+      is_partial: Some(false),
     }
   }
 }
@@ -5205,8 +5344,8 @@ impl TSerializable for RebalanceStatus {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_28 = i_prot.read_i64()?;
-            val.push(list_elem_28);
+            let list_elem_31 = i_prot.read_i64()?;
+            val.push(list_elem_31);
           }
           i_prot.read_list_end()?;
           f_6 = Some(val);
@@ -5263,8 +5402,8 @@ impl TSerializable for RebalanceStatus {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_29 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_29);
+            let list_elem_32 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_32);
           }
           i_prot.read_list_end()?;
           f_19 = Some(val);
@@ -5277,8 +5416,8 @@ impl TSerializable for RebalanceStatus {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<MissingDirectory> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_30 = MissingDirectory::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_30);
+            let list_elem_33 = MissingDirectory::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_33);
           }
           i_prot.read_list_end()?;
           f_21 = Some(val);
@@ -5291,8 +5430,8 @@ impl TSerializable for RebalanceStatus {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_31 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_31);
+            let list_elem_34 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_34);
           }
           i_prot.read_list_end()?;
           f_23 = Some(val);
@@ -5644,13 +5783,13 @@ impl TSerializable for PlacementHistory {
           let mut val: Vec<Vec<NodeId>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
             let list_ident = i_prot.read_list_begin()?;
-            let mut list_elem_32: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
+            let mut list_elem_35: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
             for _ in 0..list_ident.size {
-              let list_elem_33 = NodeId::read_from_in_protocol(i_prot)?;
-              list_elem_32.push(list_elem_33);
+              let list_elem_36 = NodeId::read_from_in_protocol(i_prot)?;
+              list_elem_35.push(list_elem_36);
             }
             i_prot.read_list_end()?;
-            val.push(list_elem_32);
+            val.push(list_elem_35);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -5675,8 +5814,8 @@ impl TSerializable for PlacementHistory {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_34 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_34);
+            let list_elem_37 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_37);
           }
           i_prot.read_list_end()?;
           f_6 = Some(val);
@@ -5693,8 +5832,8 @@ impl TSerializable for PlacementHistory {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Gap> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_35 = Gap::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_35);
+            let list_elem_38 = Gap::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_38);
           }
           i_prot.read_list_end()?;
           f_9 = Some(val);
@@ -6036,9 +6175,9 @@ impl TSerializable for RangeDigests {
           let map_ident = i_prot.read_map_begin()?;
           let mut val: BTreeMap<i32, i64> = BTreeMap::new();
           for _ in 0..map_ident.size {
-            let map_key_36 = i_prot.read_i32()?;
-            let map_val_37 = i_prot.read_i64()?;
-            val.insert(map_key_36, map_val_37);
+            let map_key_39 = i_prot.read_i32()?;
+            let map_val_40 = i_prot.read_i64()?;
+            val.insert(map_key_39, map_val_40);
           }
           i_prot.read_map_end()?;
           f_2 = Some(val);
@@ -6156,8 +6295,8 @@ impl TSerializable for Pull {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_38 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_38);
+            let list_elem_41 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_41);
           }
           i_prot.read_list_end()?;
           f_4 = Some(val);
@@ -6170,8 +6309,8 @@ impl TSerializable for Pull {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_39 = i_prot.read_i64()?;
-            val.push(list_elem_39);
+            let list_elem_42 = i_prot.read_i64()?;
+            val.push(list_elem_42);
           }
           i_prot.read_list_end()?;
           f_6 = Some(val);
@@ -6312,8 +6451,8 @@ impl TSerializable for Page {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<KeyValue> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_40 = KeyValue::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_40);
+            let list_elem_43 = KeyValue::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_43);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -6330,8 +6469,8 @@ impl TSerializable for Page {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i32> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_41 = i_prot.read_i32()?;
-            val.push(list_elem_41);
+            let list_elem_44 = i_prot.read_i32()?;
+            val.push(list_elem_44);
           }
           i_prot.read_list_end()?;
           f_4 = Some(val);
@@ -6340,8 +6479,8 @@ impl TSerializable for Page {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i32> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_42 = i_prot.read_i32()?;
-            val.push(list_elem_42);
+            let list_elem_45 = i_prot.read_i32()?;
+            val.push(list_elem_45);
           }
           i_prot.read_list_end()?;
           f_5 = Some(val);
@@ -6636,8 +6775,8 @@ impl TSerializable for RecentWrites {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<RecentWrite> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_43 = RecentWrite::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_43);
+            let list_elem_46 = RecentWrite::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_46);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -6760,8 +6899,8 @@ impl TSerializable for CommittedKeys {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_44 = i_prot.read_bytes()?;
-            val.push(list_elem_44);
+            let list_elem_47 = i_prot.read_bytes()?;
+            val.push(list_elem_47);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -7084,8 +7223,8 @@ impl TSerializable for Configuration {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Seat> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_45 = Seat::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_45);
+            let list_elem_48 = Seat::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_48);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -7094,8 +7233,8 @@ impl TSerializable for Configuration {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Seat> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_46 = Seat::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_46);
+            let list_elem_49 = Seat::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_49);
           }
           i_prot.read_list_end()?;
           f_3 = Some(val);
@@ -7382,8 +7521,8 @@ impl TSerializable for Relayed {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_47 = i_prot.read_i64()?;
-            val.push(list_elem_47);
+            let list_elem_50 = i_prot.read_i64()?;
+            val.push(list_elem_50);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -7583,8 +7722,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_48 = i_prot.read_i64()?;
-            val.push(list_elem_48);
+            let list_elem_51 = i_prot.read_i64()?;
+            val.push(list_elem_51);
           }
           i_prot.read_list_end()?;
           f_9 = Some(val);
@@ -7593,8 +7732,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_49 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_49);
+            let list_elem_52 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_52);
           }
           i_prot.read_list_end()?;
           f_10 = Some(val);
@@ -7603,8 +7742,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_50 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_50);
+            let list_elem_53 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_53);
           }
           i_prot.read_list_end()?;
           f_11 = Some(val);
@@ -7613,8 +7752,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_51 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_51);
+            let list_elem_54 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_54);
           }
           i_prot.read_list_end()?;
           f_12 = Some(val);
@@ -7623,8 +7762,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_52 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_52);
+            let list_elem_55 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_55);
           }
           i_prot.read_list_end()?;
           f_13 = Some(val);
@@ -13833,8 +13972,8 @@ impl StoreWriteManyArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Write> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_53 = Write::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_53);
+            let list_elem_56 = Write::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_56);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -13909,8 +14048,8 @@ impl StoreWriteManyResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_54 = WriteResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_54);
+            let list_elem_57 = WriteResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_57);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -13978,8 +14117,8 @@ impl StoreUpdateManyArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Update> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_55 = Update::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_55);
+            let list_elem_58 = Update::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_58);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -14054,8 +14193,8 @@ impl StoreUpdateManyResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_56 = WriteResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_56);
+            let list_elem_59 = WriteResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_59);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -14123,8 +14262,8 @@ impl StoreFetchManyArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_57 = i_prot.read_bytes()?;
-            val.push(list_elem_57);
+            let list_elem_60 = i_prot.read_bytes()?;
+            val.push(list_elem_60);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -14199,8 +14338,8 @@ impl StoreFetchManyResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<ReadResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_58 = ReadResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_58);
+            let list_elem_61 = ReadResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_61);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -15298,8 +15437,8 @@ impl StoreWriteAsPrimaryArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Write> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_59 = Write::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_59);
+            let list_elem_62 = Write::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_62);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -15444,8 +15583,8 @@ impl StoreUpdateAsPrimaryArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Update> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_60 = Update::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_60);
+            let list_elem_63 = Update::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_63);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -15912,8 +16051,8 @@ impl StoreReplicateArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Copy> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_61 = Copy::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_61);
+            let list_elem_64 = Copy::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_64);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -16192,8 +16331,8 @@ impl StoreRecallWritesArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_62 = WriteId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_62);
+            let list_elem_65 = WriteId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_65);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -16268,8 +16407,8 @@ impl StoreRecallWritesResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_63 = WriteResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_63);
+            let list_elem_66 = WriteResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_66);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -16339,8 +16478,8 @@ impl StoreFetchAsOwnerArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_64 = i_prot.read_bytes()?;
-            val.push(list_elem_64);
+            let list_elem_67 = i_prot.read_bytes()?;
+            val.push(list_elem_67);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -16424,8 +16563,8 @@ impl StoreFetchAsOwnerResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<ReadResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_65 = ReadResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_65);
+            let list_elem_68 = ReadResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_68);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -17511,8 +17650,8 @@ impl StoreCountKeysResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<KeyCount> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_66 = KeyCount::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_66);
+            let list_elem_69 = KeyCount::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_69);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -18023,8 +18162,8 @@ impl StoreDeliverArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<BusMessage> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_67 = BusMessage::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_67);
+            let list_elem_70 = BusMessage::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_70);
           }
           i_prot.read_list_end()?;
           f_4 = Some(val);
@@ -18110,8 +18249,8 @@ impl StoreDeliverResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<BusAnswer> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_68 = BusAnswer::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_68);
+            let list_elem_71 = BusAnswer::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_71);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -18300,8 +18439,8 @@ impl StoreClearTombstonesArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_69 = i_prot.read_i64()?;
-            val.push(list_elem_69);
+            let list_elem_72 = i_prot.read_i64()?;
+            val.push(list_elem_72);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -18431,8 +18570,8 @@ impl StoreVetArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<KeyValue> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_70 = KeyValue::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_70);
+            let list_elem_73 = KeyValue::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_73);
           }
           i_prot.read_list_end()?;
           f_3 = Some(val);
@@ -18517,8 +18656,8 @@ impl StoreVetResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i32> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_71 = i_prot.read_i32()?;
-            val.push(list_elem_71);
+            let list_elem_74 = i_prot.read_i32()?;
+            val.push(list_elem_74);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);

@@ -7,13 +7,14 @@ use thrift::protocol::{
     TMessageIdentifier, TMessageType, TOutputProtocol, TSerializable, TType,
 };
 use thrifty_p2p::diststore::{
-    AbsentMember, Ballot, BaseTerm, BusAnswer, BusMessage, BusTopic, ChangedKeys, CommittedKeys,
-    Configuration, Copy, Cursor, FinishedWrites, Gap, HeldCopy, KeyCount, KeyPage, KeyRange,
-    KeyValue, Knowledge, Lineage, LineageReport, ListedKey, NodeId, NodeStats, Page, Phase,
-    PlacementHistory, PrimaryReply, Pull, ReadResult, RebalanceStatus, RecentWrite, RecentWrites,
-    Refused, Rejection, Relayed, ReplicateResult, Report, RingKeys, Saved, ScannedKeys, Seat,
-    ServerStats, SortedKeys, Stamp, StatusReply, StoreSyncClient, TStoreSyncClient, Term, TermId,
-    Topology, Update, UpdateKind, Vote, Write, WriteId, WriteResult,
+    AbsentMember, Ballot, BaseTerm, Branch, BusAnswer, BusMessage, BusTopic, ChangedKeys,
+    CommittedKeys, Configuration, Copy, Cursor, FinishedWrites, Gap, HeldCopy, KeyCount, KeyPage,
+    KeyRange, KeyValue, Knowledge, Lineage, LineageReport, ListedKey, NodeId, NodeStats, Page,
+    Phase, PlacementHistory, PrimaryReply, Pull, ReadResult, RebalanceStatus, RecentWrite,
+    RecentWrites, Refused, Rejection, Relayed, ReplicateResult, Report, RingKeys, Saved,
+    ScannedKeys, Seat, ServerStats, SortedKeys, Stamp, StatusReply, StoreSyncClient,
+    TStoreSyncClient, Term, TermId, Topology, Update, UpdateKind, Vote, Write, WriteId,
+    WriteResult,
 };
 use thrifty_p2p::locator::{
     Event, EventKind, Events, Gossip, HealthFinding, HealthProbeReply, Location, Member,
@@ -126,27 +127,30 @@ fn status() -> RebalanceStatus {
         true,
         saved(),
     );
-    status.report = Some(LineageReport::new(true, 2, 3, 4, lineage()));
+    status.report = Some(LineageReport::new(true, 2, 3, 4, lineage(), true));
     status.older_members = Some(vec![process(9902)]);
     status
 }
 
 fn lineage() -> Lineage {
     let (id, members) = (|| TermId::new(1, PLACEMENT_ID), || vec![process(9901)]);
+    let terms = vec![Term::new(
+        id(),
+        Knowledge::MERGED,
+        UNIX_MILLIS,
+        vec![0, 2],
+        id(),
+        UNIX_MILLIS,
+        UNIX_MILLIS,
+    )];
+    let gaps = vec![Gap::new(members(), members(), members(), UNIX_MILLIS)];
     Lineage::new(
         BaseTerm::new(id(), members(), process(9901), 3),
-        vec![Term::new(
-            id(),
-            Knowledge::MERGED,
-            UNIX_MILLIS,
-            vec![0, 2],
-            id(),
-            UNIX_MILLIS,
-            UNIX_MILLIS,
-        )],
-        vec![Gap::new(members(), members(), members(), UNIX_MILLIS)],
+        terms.clone(),
+        gaps.clone(),
         vec![AbsentMember::new(process(9902), 1)],
         members(),
+        vec![Branch::new(terms, gaps)],
     )
 }
 

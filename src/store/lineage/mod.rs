@@ -53,6 +53,7 @@
 //!
 //! This module only holds and compares records. `rebalance` applies the rules, and `cluster` saves the record.
 
+mod branch;
 mod gap;
 mod term;
 mod testimony;
@@ -61,6 +62,7 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+pub(crate) use self::branch::MAX_BRANCHES;
 pub use self::gap::Gap;
 pub(crate) use self::term::{Knowledge, Term, TermId, Writes};
 pub(crate) use self::testimony::{Absence, Testimony};
@@ -87,6 +89,8 @@ pub(crate) struct Lineage {
     pub base: Option<Base>,
     pub terms: BTreeMap<TermId, Term>,
     pub gaps: Vec<Gap>,
+    /// Each [`branch`] has only terms and gaps.
+    pub branches: Vec<Lineage>,
     /// The members that may be serving on another side, each with the number of the base in which it was lost.
     pub absent: BTreeMap<ProcessId, u64>,
     /// The latest processes of this node at all its addresses, oldest first.

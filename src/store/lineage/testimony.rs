@@ -22,8 +22,14 @@ pub(crate) struct Testimony {
     holder: ProcessId,
     replicas: usize,
     forgotten_before: i64,
+    /// One item for the lineage of the witness, and one for each of its branches.
+    missed: Vec<Missed>,
+}
+
+/// The writes that a lineage may not have seen.
+struct Missed {
     gaps: Vec<Gap>,
-    unseen: Vec<Writes>,
+    writes: Vec<Writes>,
 }
 
 impl Testimony {
@@ -31,6 +37,13 @@ impl Testimony {
     /// `met_at`. Returns None if the witness has no base.
     pub fn new(own: &Lineage, witness: &Lineage, met_at: i64) -> Option<Testimony> {
         let base = witness.base.as_ref()?;
+        let missed_by = |lineage: &Lineage| Missed {
+            gaps: lineage.gaps.clone(),
+            writes: own
+                .writes_unseen_by(lineage)
+                .map(|(_, writes)| writes.clone())
+                .collect(),
+        };
         Some(Testimony {
             base: base.term,
             placement: base.placement(),
@@ -38,10 +51,11 @@ impl Testimony {
             replicas: base.replicas,
             // The clocks of two sides can differ, and a write that is under way must not look old.
             forgotten_before: witness.forgotten_before().min(met_at),
-            gaps: witness.gaps.clone(),
-            unseen: own
-                .writes_unseen_by(witness)
-                .map(|(_, writes)| writes.clone())
+            missed: witness
+                .branches
+                .iter()
+                .chain([witness])
+                .map(missed_by)
                 .collect(),
         })
     }
@@ -52,9 +66,10 @@ impl Testimony {
         {
             return Absence::Irrelevant;
         }
-        let is_new = self.unseen.iter().any(|writes| writes.include(version));
+        let is_new = |writes: &Writes| writes.include(version);
         let is_in_gap = |gap: &Gap| gap.may_have_swallowed(key, version, self.replicas);
-        if is_new || self.gaps.iter().any(is_in_gap) {
+        let is_missed = |it: &Missed| it.writes.iter().any(is_new) || it.gaps.iter().any(is_in_gap);
+        if self.missed.iter().all(is_missed) {
             Absence::Unseen
         } else {
             Absence::Deleted

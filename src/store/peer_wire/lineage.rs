@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::rebalance::{gaps, nodes};
 use crate::diststore as wire;
 use crate::protocol::wire::{DecodeError, MAX_LISTED_NODES};
-use crate::store::lineage::{Base, Knowledge, Lineage, Term, TermId, Writes};
+use crate::store::lineage::{Base, Knowledge, Lineage, MAX_BRANCHES, Term, TermId, Writes};
 use crate::store::rebalance::{LineageReport, Role};
 
 /// The maximum number of terms that is accepted. Lineages fold their terms long before they have this many.
@@ -94,6 +94,19 @@ fn from_base(base: wire::BaseTerm) -> Result<Base, DecodeError> {
     })
 }
 
+fn to_branch(branch: &Lineage) -> wire::Branch {
+    let wire::Lineage { terms, gaps, .. } = branch.into();
+    wire::Branch { terms, gaps }
+}
+
+fn from_branch(wire::Branch { terms, gaps }: wire::Branch) -> Result<Lineage, DecodeError> {
+    Lineage::try_from(wire::Lineage {
+        terms,
+        gaps,
+        ..wire::Lineage::default()
+    })
+}
+
 impl From<&Lineage> for wire::Lineage {
     fn from(lineage: &Lineage) -> wire::Lineage {
         let absent = lineage.absent.iter();
@@ -103,6 +116,7 @@ impl From<&Lineage> for wire::Lineage {
             base: lineage.base.as_ref().map(to_base),
             terms: Some(lineage.terms.iter().map(to_term).collect()),
             gaps: Some(lineage.gaps.iter().map(Into::into).collect()),
+            branches: Some(lineage.branches.iter().map(to_branch).collect()),
             absent: Some(absent.collect()),
             processes: Some(lineage.processes.iter().map(Into::into).collect()),
         }
@@ -127,10 +141,12 @@ impl TryFrom<wire::Lineage> for Lineage {
                 bounded(it.term) as u64,
             ))
         };
+        let branches = lineage.branches.into_iter().flatten().take(MAX_BRANCHES);
         Ok(Lineage {
             base: lineage.base.map(from_base).transpose()?,
             terms: terms.into_iter().map(from_term).collect(),
             gaps: gaps(lineage.gaps.unwrap_or_default())?,
+            branches: branches.map(from_branch).collect::<Result<_, _>>()?,
             absent: absent
                 .into_iter()
                 .map(from_absent)
@@ -144,6 +160,7 @@ impl From<&LineageReport> for wire::LineageReport {
     fn from(report: &LineageReport) -> wire::LineageReport {
         wire::LineageReport {
             is_witness: (report.role != Role::Undecided).then_some(report.role == Role::Witness),
+            is_partial: report.is_partial.then_some(true),
             term: Some(report.term_number as i64),
             revision: Some(report.revision as i64),
             seen_revision: report.seen_revision.map(|revision| revision as i64),
@@ -162,6 +179,7 @@ impl TryFrom<wire::LineageReport> for LineageReport {
                 Some(true) => Role::Witness,
                 Some(false) => Role::Newcomer,
             },
+            is_partial: report.is_partial == Some(true),
             term_number: bounded(report.term) as u64,
             revision: report.revision.unwrap_or(0) as u64,
             seen_revision: report.seen_revision.map(|revision| revision as u64),

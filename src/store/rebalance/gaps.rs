@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use super::{Gap, Phase, Rebalance};
 use crate::protocol::placement::{Placement, ProcessId};
-use crate::store::lineage::Lineage;
+use crate::store::lineage::{Base, Lineage, TermId};
 
 impl Rebalance {
     /// Returns the members that the read placement has lost, if there are any.
@@ -134,6 +134,44 @@ impl Rebalance {
         }
         gaps.retain(|gap| gap.may_have_keys(replicas));
         gaps
+    }
+
+    /// Gives `merged`, whose base will be `term`, the branches that its gaps call for.
+    pub(super) fn merge_branches(&self, merged: &mut Lineage, term: TermId) {
+        let sides: BTreeMap<TermId, &Lineage> = self
+            .witnesses()
+            .filter_map(|(_, it)| Some((it.base_term()?, &**it)))
+            .collect();
+        // A member that has moved on has done this with the lineages from before the merge.
+        if let Some(first) = sides.get(&term) {
+            return merged.branches.clone_from(&first.branches);
+        }
+        merged.branches.clear();
+        if merged.gaps.is_empty() {
+            return;
+        }
+        for side in sides.values() {
+            let left_behind = side.base.as_ref().and_then(|base| self.left_behind(base));
+            for branch in side.branches.iter().chain([*side]) {
+                merged.add_branch(branch, left_behind.as_ref());
+            }
+        }
+    }
+
+    /// Returns the keys of `base` that no witness brings from there. A member with a later base may have dropped them.
+    fn left_behind(&self, base: &Base) -> Option<Gap> {
+        let mut lost = base.members.clone();
+        for (node, witness) in self.witnesses() {
+            if let Some(theirs) = &witness.base
+                && theirs.term == base.term
+                && !self.is_partial_witness(node)
+                && !self.is_old_copy(node)
+            {
+                lost.remove(&theirs.holder);
+            }
+        }
+        let gap = Gap::new(Arc::new(base.placement()), lost, self.now);
+        gap.may_have_keys(base.replicas).then_some(gap)
     }
 
     /// Stops waiting for the members that never will return, and lets requests use the gaps of the base.

@@ -84,6 +84,8 @@ pub(crate) enum Role {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct LineageReport {
     pub role: Role,
+    /// Whether the sender is a witness that has loaded only the lost keys from its data directory.
+    pub is_partial: bool,
     /// The number of the sender's current term.
     pub term_number: u64,
     pub revision: u64,

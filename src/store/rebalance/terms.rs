@@ -210,6 +210,7 @@ impl Rebalance {
             merged.term(term).add_writes(&Writes::ANY);
         }
         merged.gaps = self.merged_gaps(replicas);
+        self.merge_branches(&mut merged, term);
         let (members, holder) = (self.current().members().cloned().collect(), self.me.clone());
         merged.rebase(
             Base {

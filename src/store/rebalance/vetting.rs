@@ -27,6 +27,7 @@ impl Rebalance {
         let is_known = theirs.is_some_and(|it| it.seen_revision == Some(self.record.revision));
         LineageReport {
             role: self.role(),
+            is_partial: self.is_partial_witness(&self.me),
             term_number: self.record.term_number,
             revision: self.record.revision,
             seen_revision: theirs

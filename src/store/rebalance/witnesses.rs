@@ -41,6 +41,14 @@ impl Rebalance {
             })
     }
 
+    /// Returns true if the witness `node` has loaded only the lost keys from its data directory.
+    pub(super) fn is_partial_witness(&self, node: &ProcessId) -> bool {
+        match self.report_of(node) {
+            Some(report) => report.is_partial,
+            None => self.record.is_witness && self.storage.as_ref().is_some_and(|it| !it.is_loaded),
+        }
+    }
+
     /// Returns true if `node` is this process, or has been with it ever since its base.
     pub(super) fn is_fellow(&self, node: &ProcessId) -> bool {
         let base = self.lineage().base.as_ref();

@@ -1223,6 +1223,27 @@ class AbsentMember(TBase):
         self.term = term
 
 
+class Branch(TBase):
+    """
+    What one side of a partition had seen before a merge.
+
+    Attributes:
+     - terms
+     - gaps
+
+    """
+
+    __slots__ = (
+        'terms',
+        'gaps',
+    )
+
+
+    def __init__(self, terms=None, gaps=None,):
+        self.terms = terms
+        self.gaps = gaps
+
+
 class Lineage(TBase):
     """
     Which writes a node's keys reflect. It is also the content of the file `lineage` in a data directory.
@@ -1233,6 +1254,7 @@ class Lineage(TBase):
      - gaps
      - absent
      - processes
+     - branches
 
     """
 
@@ -1242,15 +1264,17 @@ class Lineage(TBase):
         'gaps',
         'absent',
         'processes',
+        'branches',
     )
 
 
-    def __init__(self, base=None, terms=None, gaps=None, absent=None, processes=None,):
+    def __init__(self, base=None, terms=None, gaps=None, absent=None, processes=None, branches=None,):
         self.base = base
         self.terms = terms
         self.gaps = gaps
         self.absent = absent
         self.processes = processes
+        self.branches = branches
 
 
 class LineageReport(TBase):
@@ -1263,6 +1287,7 @@ class LineageReport(TBase):
      - revision
      - seen_revision: The revision of the receiver's lineage that the sender has.
      - lineage: It is absent if the receiver has this revision.
+     - is_partial: True if the sender is a witness, but has loaded only the lost keys from its data directory.
 
     """
 
@@ -1272,15 +1297,17 @@ class LineageReport(TBase):
         'revision',
         'seen_revision',
         'lineage',
+        'is_partial',
     )
 
 
-    def __init__(self, is_witness=None, term=None, revision=None, seen_revision=None, lineage=None,):
+    def __init__(self, is_witness=None, term=None, revision=None, seen_revision=None, lineage=None, is_partial=None,):
         self.is_witness = is_witness
         self.term = term
         self.revision = revision
         self.seen_revision = seen_revision
         self.lineage = lineage
+        self.is_partial = is_partial
 
 
 class RebalanceStatus(TBase):
@@ -2230,6 +2257,12 @@ AbsentMember.thrift_spec = (
     (1, TType.STRUCT, 'node', [NodeId, None], None, ),  # 1
     (2, TType.I64, 'term', None, None, ),  # 2
 )
+all_structs.append(Branch)
+Branch.thrift_spec = (
+    None,  # 0
+    (1, TType.LIST, 'terms', (TType.STRUCT, [Term, None], False), None, ),  # 1
+    (2, TType.LIST, 'gaps', (TType.STRUCT, [Gap, None], False), None, ),  # 2
+)
 all_structs.append(Lineage)
 Lineage.thrift_spec = (
     None,  # 0
@@ -2238,6 +2271,7 @@ Lineage.thrift_spec = (
     (3, TType.LIST, 'gaps', (TType.STRUCT, [Gap, None], False), None, ),  # 3
     (4, TType.LIST, 'absent', (TType.STRUCT, [AbsentMember, None], False), None, ),  # 4
     (5, TType.LIST, 'processes', (TType.STRUCT, [NodeId, None], False), None, ),  # 5
+    (6, TType.LIST, 'branches', (TType.STRUCT, [Branch, None], False), None, ),  # 6
 )
 all_structs.append(LineageReport)
 LineageReport.thrift_spec = (
@@ -2247,6 +2281,7 @@ LineageReport.thrift_spec = (
     (3, TType.I64, 'revision', None, None, ),  # 3
     (4, TType.I64, 'seen_revision', None, None, ),  # 4
     (5, TType.STRUCT, 'lineage', [Lineage, None], None, ),  # 5
+    (6, TType.BOOL, 'is_partial', None, None, ),  # 6
 )
 all_structs.append(RebalanceStatus)
 RebalanceStatus.thrift_spec = (
