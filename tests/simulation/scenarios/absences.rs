@@ -4,7 +4,7 @@ use thrifty_p2p::rpc::dialer::Dialer;
 use thrifty_p2p::status::store::StoreStatus;
 
 use super::sides::{DETECTION, HOUR};
-use super::tombstones::mode;
+use super::tombstones::{holders, mode};
 use crate::churn::{CACHE, forget_deletions};
 use crate::cluster::{Cluster, client, location, stats};
 use crate::judge::Judge;
@@ -283,6 +283,120 @@ fn a_node_with_a_directory_keeps_serving_if_a_partition_heals_only_for_a_moment(
         scene.split(&[one], Link::Drops);
         sleep(DETECTION);
         assert!(scene.read(one).is_some() && scene.read(two).is_some());
+        scene.finish();
+    });
+}
+
+#[test]
+fn a_deleted_key_stays_deleted_if_members_without_it_change_sides() {
+    simulate(1, || {
+        let (scene, [lone, one, two, first, second]) = Scene::of(&format!("--replicas 2 {CACHE}"));
+        scene.split(&[lone], Link::Drops);
+        sleep(DETECTION);
+        scene.delete(lone);
+        scene.write_neighbor(one);
+        forget_deletions(&scene, &[&[lone]], HOUR);
+        sleep(ms(20_000));
+        for side in [&[lone, first][..], &[lone, first, second]] {
+            scene.heal();
+            scene.split(side, Link::Drops);
+            scene.settle_among(side);
+            sleep(DETECTION);
+        }
+        scene.settle_among(&[one, two]);
+        scene.finish();
+    });
+}
+
+#[test]
+fn a_cache_evicts_the_leftover_copies_that_a_gap_hides() {
+    simulate(1, || {
+        let (cluster, hosts) = (Cluster::of(3, CACHE), [1, 2, 3]);
+        cluster.split(&[1], Link::Drops);
+        forget_deletions(&cluster, &[&[1], &[2, 3]], HOUR);
+        // The lone node adopts the other side's placement list, and then loses all its members.
+        cluster.spoil(&hosts, &hosts, NO_PULLS);
+        sleep(ms(5_000));
+        cluster.heal();
+        cluster.split(&[1], Link::Drops);
+        sleep(DETECTION);
+        cluster.settle_among(&[1]);
+        let keys = ["cache:a", "cache:b", "cache:c"].map(str::as_bytes);
+        for key in keys {
+            client(1).put(key, &[0; 8_000]).unwrap();
+        }
+        sleep(ms(1_000));
+        for key in keys {
+            assert!(client(1).get(key).unwrap().is_some());
+        }
+    });
+}
+
+#[test]
+fn a_node_with_a_pending_write_rejoins_while_two_serving_sides_merge() {
+    simulate(1, || {
+        let (mut scene, [primary, hung, one, two]) = Scene::of("--data --replicas 4");
+        scene.judge.expect_partitions();
+        scene.spoil(&[primary], &[one, two], NO_REPLICATION);
+        scene.begin(&[primary], Judge::put);
+        next_call("replicate");
+        sleep(ms(100));
+        scene.stop(hung);
+        scene.cut_power(primary);
+        // After a restart, neither side has declared the other's process down, so neither gives up its placement list.
+        for host in [hung, one, two] {
+            scene.split(&[host], Link::Rejects);
+        }
+        for host in [one, two] {
+            scene.settle_among(&[host]);
+            scene.kill(host);
+            scene.start(host);
+            scene.settle_among(&[host]);
+        }
+        scene.spoil(&[one, two], &[one, two], NO_PULLS);
+        sleep(ms(5_000));
+        scene.heal();
+        scene.spoil(&[one, two], &[one, two], NO_PULLS);
+        scene.resume(hung);
+        sleep(ms(3_000));
+        scene.finish();
+    });
+}
+
+#[test]
+fn a_deleted_key_stays_deleted_if_a_partition_heals_too_briefly_for_vetting() {
+    simulate(1, || {
+        let (scene, hosts @ [lone, _, _]) = Scene::of(CACHE);
+        scene.split(&[lone], Link::Drops);
+        sleep(DETECTION);
+        scene.delete(lone);
+        forget_deletions(&scene, &[&[lone]], HOUR);
+        // The other side must serve again, so that the lone node adopts its placement list.
+        sleep(ms(3_000));
+        scene.spoil(&hosts, &hosts, Link::DelaysCalls("vet", HOUR));
+        next_call("vet");
+        sleep(ms(500));
+        scene.heal();
+        scene.split(&[lone], Link::Drops);
+        sleep(DETECTION);
+        scene.settle_among(&[lone]);
+        scene.finish();
+    });
+}
+
+#[test]
+fn the_last_write_of_a_dead_member_keeps_no_tombstones_alive() {
+    simulate(1, || {
+        let (mut scene, [joins, former, _]) = Scene::before_join("");
+        // Both writes stay pending at the third node, because neither primary sends another.
+        assert!(scene.put(former));
+        scene.start(joins);
+        scene.settle();
+        // A clearance in the first sweep would commit both.
+        sleep(ms(500));
+        scene.delete(joins);
+        scene.kill_with_proof(&[former]);
+        assert!(eventually(ms(90_000), || holders(&scene).is_empty()));
         scene.finish();
     });
 }

@@ -26,7 +26,7 @@ pub fn bytes(host: Host) -> i64 {
 }
 
 /// The running nodes that have any entry of the key.
-fn holders(scene: &Scene) -> Vec<Host> {
+pub fn holders(scene: &Scene) -> Vec<Host> {
     let held = |host| call(host, |node| node.held_copy(scene.key.clone().into())).unwrap();
     let mut hosts = scene.running();
     hosts.retain(|host| held(*host).version != Some(0));
