@@ -262,7 +262,7 @@ impl Sweeper {
     fn resolve_orphans(&self, routing: &Routing) {
         let mut coordinators = self.storage.pending.coordinators();
         coordinators.retain(|coordinator| routing.is_gone(coordinator));
-        self.resolve_pending_writes(coordinators, |_| true);
+        self.resolve_pending_writes(coordinators, |_| self.view.routing().is_settled());
     }
 
     /// Asks for the results of the selected pending writes, which a coordinator otherwise reports along with later

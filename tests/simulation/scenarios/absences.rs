@@ -396,7 +396,8 @@ fn the_last_write_of_a_dead_member_keeps_no_tombstones_alive() {
         sleep(ms(500));
         scene.delete(joins);
         scene.kill_with_proof(&[former]);
-        assert!(eventually(ms(90_000), || holders(&scene).is_empty()));
+        sleep(ms(70_000));
+        assert!(holders(&scene).is_empty());
         scene.finish();
     });
 }
