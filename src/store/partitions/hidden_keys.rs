@@ -3,7 +3,7 @@
 //! It cannot be trusted for a key in a [`Gap`](crate::store::rebalance::Gap), or for any missing key while the other
 //! side of a network partition is large enough to hold all its replicas. A read of such a key is refused. So is a
 //! write whose effect depends on the key's value, because its result would replace the real value when the members
-//! return.
+//! return. Expiries and evictions go on, because they rank just above the entry that they remove.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -8,6 +8,7 @@ use super::Primary;
 use super::batch::{LockedKey, WriteBatch};
 use super::selection::{Selection, Unmet};
 use crate::base::refusal::{RefusalKind, StoreError};
+use crate::protocol::placement::Key;
 use crate::protocol::request::{Condition, WriteOutcome, WriteRequest};
 use crate::protocol::updates::Update;
 use crate::protocol::versions::{Entry, Value, just_above};
@@ -153,7 +154,7 @@ impl Primary {
         // An eviction treats the value as if it had expired.
         let is_eviction = matches!(first.condition, Some(Condition::Evictable(_)));
         let mut existed = current.is_some() && !is_eviction;
-        let ranks_low = !existed && self.only_confirms_absence(first);
+        let ranks_low = !existed && self.only_confirms_absence(first, locked.key);
 
         let mut own_ttl = None;
         let mut next_write = |request: &WriteRequest, sums: Vec<Sum>| {
@@ -195,10 +196,12 @@ impl Primary {
     /// Returns true if the tombstone that `request` leaves in a key without a value must rank just above the key's
     /// entry. This is how values expire and are evicted. No client has asked to remove a value, so the tombstone
     /// must not beat what a client has written on the other side of a network partition.
-    fn only_confirms_absence(&self, request: &WriteRequest) -> bool {
+    fn only_confirms_absence(&self, request: &WriteRequest, key: Key<'_>) -> bool {
         // With `--on-split stop` there is no other side. A version from the clock is then better, because it
-        // also cancels a dead primary's renewal that only a hanging replica holds.
-        if self.view.routing().stops_on_split() {
+        // also cancels a dead primary's renewal that only a hanging replica holds. But a gap from before the
+        // consensus may hide a later write.
+        let routing = self.view.routing();
+        if routing.stops_on_split() && !routing.is_in_gap(key, None) {
             return false;
         }
         request.update == Some(Update::Touch)
