@@ -12,6 +12,7 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::SeqCst;
 
+use super::progress::Phase;
 use super::state::Rebalance;
 use crate::protocol::placement::ProcessId;
 
@@ -59,17 +60,21 @@ impl Rebalance {
         nodes
     }
 
-    /// Returns true if one admitted peer reads by a placement to which another does not write. Both sides keep their
+    /// Returns true if one admitted member reads by a placement to which another does not write. Both sides keep their
     /// lists if neither has declared the other's present processes down.
     pub(super) fn has_rival_lists(&self) -> bool {
-        let admitted = || {
-            self.statuses
-                .values()
-                .filter(|it| it.admitted && it.placement_id == self.current().id())
+        if self.stops_on_split() || self.phase >= Phase::Switched {
+            return false;
+        }
+        let statuses = || {
+            self.current()
+                .members()
+                .filter_map(|node| self.statuses.get(node))
         };
+        let admitted =
+            || statuses().filter(|it| it.admitted && it.placement_id == self.current().id());
         let reads: BTreeSet<u64> = admitted().filter_map(|it| it.read_placement_id).collect();
-        !self.stops_on_split()
-            && admitted().any(|it| reads.iter().any(|id| !it.placement_ids.contains(id)))
+        admitted().any(|it| reads.iter().any(|id| !it.placement_ids.contains(id)))
     }
 
     /// Returns the processes that may bring writes, which may include this node.

@@ -558,8 +558,8 @@ impl Routing {
 
     /// Returns true if this node may replay the pending writes of a process that is gone.
     pub fn may_replay(&self) -> bool {
-        // A node that cannot be admitted may replay anyway. Otherwise the writes that it holds would stay pending, and
-        // it could never send their keys to the other nodes.
+        // A node that is leaving or between two sides may replay without admission. Otherwise the writes that it holds
+        // would stay pending, and it could never send their keys to the other nodes.
         let is_leaving = !self.current().contains(&self.me);
         // A replay would pass an outdated entry to nodes that have nothing newer.
         self.reconfirmed_by.is_none()
