@@ -6,12 +6,12 @@
 
 use super::{Gap, Knowledge, Lineage, MAX_LISTED};
 
-/// Without its branch, a value only counts as unseen. So no key is lost beyond this limit.
+/// Further branches are dropped. That loses no value, but a deleted key may come back, with a warning.
 pub(crate) const MAX_BRANCHES: usize = 4;
 
 impl Lineage {
-    /// Keeps what `side` has seen as a branch, unless it has all of this lineage's gaps. `left_behind` has the keys
-    /// that the side has not brought.
+    /// Keeps what `side` has seen as a branch, if this lineage awaits members for a gap that the side does not have.
+    /// `left_behind` has the keys that the side has not brought.
     pub fn add_branch(&mut self, side: &Lineage, left_behind: Option<&Gap>) {
         if left_behind.is_some_and(|gap| gap.lost.len() == gap.placement.members().len()) {
             return;

@@ -8,8 +8,9 @@
 //! | term | meaning |
 //! |---|---|
 //! | term | The period in which one placement is current. Its number tells two periods of a placement apart. |
-//! | base | The last term in which all members were synced. The node holds its keys of that placement. |
+//! | base | The last term in which all members were synced. The node holds its keys by this placement. |
 //! | gap | The keys of a term of which no replica has taken part in a later term. |
+//! | branch | The terms and gaps of one side from before it took over a gap. |
 //! | witness | A node that can say whether it has a key of its base. |
 //! | vetting | Asking the witnesses about one's values, and removing those that they have seen and do not have. |
 //!
@@ -31,6 +32,7 @@
 //! A write commits only when every replica in the term has it. One replica of a key therefore has all writes that
 //! will ever commit in that term, even if other members stay in the term for longer. A rebalance passes those writes
 //! on, or leaves a gap. So outside its gaps, a witness has had every committed write of the terms that it has seen.
+//! The same holds for each [`branch`], which gets a gap for all keys that were not brought into a later base.
 //! By rule 1, a value that matches no unseen term of its holder is such a write, or was never acknowledged. Vetting
 //! removes only those values, and only if the witness lacks the key. It writes no tombstone that could spread.
 //!
@@ -89,7 +91,7 @@ pub(crate) struct Lineage {
     pub base: Option<Base>,
     pub terms: BTreeMap<TermId, Term>,
     pub gaps: Vec<Gap>,
-    /// Each [`branch`] has only terms and gaps.
+    /// Each branch has only terms and gaps.
     pub branches: Vec<Lineage>,
     /// The members that may be serving on another side, each with the number of the base in which it was lost.
     pub absent: BTreeMap<ProcessId, u64>,

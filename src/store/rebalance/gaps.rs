@@ -158,16 +158,24 @@ impl Rebalance {
         }
     }
 
-    /// Returns the keys of `base` that no witness brings from there. A member with a later base may have dropped them.
+    /// Returns the keys of `base` that no witness brings from there. A member with a later base may have dropped them,
+    /// and a partial witness or an old copy of a directory has only some.
     fn left_behind(&self, base: &Base) -> Option<Gap> {
         let mut lost = base.members.clone();
         for (node, witness) in self.witnesses() {
-            if let Some(theirs) = &witness.base
-                && theirs.term == base.term
-                && !self.is_partial_witness(node)
-                && !self.is_old_copy(node)
-            {
-                lost.remove(&theirs.holder);
+            match &witness.base {
+                // If this process is a member, it was synced, and its switch has been interrupted.
+                Some(theirs) if theirs.term.number < base.term.number => {
+                    lost.remove(node);
+                }
+                Some(theirs)
+                    if theirs.term == base.term
+                        && !self.is_partial_witness(node)
+                        && !self.is_old_copy(node) =>
+                {
+                    lost.remove(&theirs.holder);
+                }
+                _ => (),
             }
         }
         let gap = Gap::new(Arc::new(base.placement()), lost, self.now);
