@@ -8,9 +8,8 @@
 //! Every change to the rebalance publishes a new snapshot and wakes the threads that are waiting for one.
 //! Stopping the store wakes them too.
 
-use std::path::PathBuf;
-
 use std::ops::{Deref, DerefMut};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};

@@ -10,7 +10,6 @@ use super::configuration::Voter;
 use super::state::Promises;
 use super::wire::{from_promises, to_promises};
 use crate::base::error::Error;
-
 use crate::protocol::placement::ProcessId;
 use crate::store::state_file::StateFile;
 

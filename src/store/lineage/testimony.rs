@@ -33,7 +33,7 @@ struct Missed {
 }
 
 impl Testimony {
-    /// Compares the lineage of the values with that of a witness that has been a peer since the cluster time
+    /// Compares the lineages of this node and of a witness, which has been a peer since the cluster time
     /// `met_at`. Returns None if the witness has no base.
     pub fn new(own: &Lineage, witness: &Lineage, met_at: i64) -> Option<Testimony> {
         let base = witness.base.as_ref()?;

@@ -79,7 +79,7 @@ impl Rebalance {
         self.routing.gaps = gaps;
     }
 
-    /// Returns the gaps of the placement list together with those of the `lineages`.
+    /// Returns the gaps of the placement list and of the `lineages`.
     fn gaps_with<'a>(&self, lineages: impl Iterator<Item = &'a Lineage>) -> Vec<Gap> {
         let mut gaps = self.gaps.clone();
         for lineage in lineages {

@@ -9,7 +9,6 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, fence};
 
 use super::Phase;
-
 use super::sequence::WriteSequence;
 use super::ticket::{WriteCounter, WriteTicket};
 use crate::base::location::Location;

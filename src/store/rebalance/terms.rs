@@ -161,7 +161,7 @@ impl Rebalance {
             } else {
                 lineage.hear(&theirs.without_past());
             }
-            // The peer has yet to move on to the base, but its keys are a part of that already.
+            // The peer has yet to move on to the base, which already has its keys.
             if is_merged {
                 lineage.link_to_base();
             }

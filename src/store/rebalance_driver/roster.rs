@@ -111,7 +111,6 @@ impl Roster {
     /// Records that the directory `id` has a lineage. If that is news, this blocks while the file is saved.
     pub fn add_upgraded(&self, id: i64) {
         let mut list = self.list.lock();
-
         if list.by_id.remove(&id).is_some() {
             self.save(&mut list);
         }

@@ -98,7 +98,7 @@ impl Vetting {
         Ok(())
     }
 
-    /// Removes those of the `values` that the witness lacks, and returns their number.
+    /// Removes the `values` that the witness lacks, and returns their number.
     fn vet_page(
         &self,
         witness: &ProcessId,

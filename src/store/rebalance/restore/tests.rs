@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use super::*;
 use crate::base::location::Location;
-
 use crate::store::rebalance::{MemberSnapshot, Phase, Reload};
 
 fn node(port: u16, generation: i64) -> ProcessId {
