@@ -74,3 +74,26 @@ impl View {
         true
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_of_format_1_opens_with_its_writes_and_its_gap() {
+        let directory = tempfile::tempdir().unwrap();
+        std::fs::copy(
+            "tests/data/released/da2bb0f8.lineage",
+            directory.path().join(FILE.name),
+        )
+        .unwrap();
+        let found = FILE.read::<wire::Lineage, _>(directory.path(), Lineage::try_from);
+        let lineage = found.unwrap().unwrap();
+        assert_eq!(lineage.base_term().unwrap().number, 3);
+        let written = Vec::from_iter(lineage.terms.values().map(|term| term.writes.is_some()));
+        assert_eq!(written, [false, true, false]);
+        let awaited = lineage.gaps[0].awaited.first().unwrap();
+        assert_eq!(awaited.location.to_string(), "127.0.0.1:19901");
+        assert!(lineage.absent.contains_key(awaited));
+    }
+}
