@@ -137,10 +137,11 @@ fn expire_values(store: &Store) {
 /// is full.
 fn make_room(store: &Store) {
     let full_replicas = &store.coordinator.full_replicas;
+    let mut failing_since = None;
     let (mut memory_log, mut refreshed) = (MemoryLog::default(), Instant::now());
     while store.view.wait_until_in_service() {
         let changes = store.view.changes();
-        let pause = store.evictor.make_room();
+        let pause = store.evictor.make_room(&mut failing_since);
         memory_log.update(store.storage.full_memory());
         let interval = if full_replicas.is_any_making_room() {
             BUSY_ROOM_INTERVAL

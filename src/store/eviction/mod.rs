@@ -28,7 +28,6 @@ use super::dedup::deduplicator::Deduplicator;
 use super::dedup::result_cache::WriteStatus;
 use super::rebalance::Routing;
 use super::storage::Storage;
-use super::storage::memory::Relief;
 use super::writing::primary::Primary;
 use crate::base::parallel::parallel_map;
 use crate::diststore::TStoreSyncClient;
@@ -37,13 +36,12 @@ use crate::protocol::placement::{Key, ProcessId};
 use crate::protocol::request::{Condition, WriteIds, WriteRequest};
 use crate::protocol::stripes::{STRIPES, points_of};
 use crate::protocol::types::CALL_TIMEOUT;
-use crate::sys::Mutex;
+use crate::sys::{Instant, Mutex};
 
 /// One round evicts at most the memory limit divided by this number.
 const ROUND_DIVISOR: usize = 64;
 
-/// How long writes still wait for room after the last sign that there is something to evict. This outlasts a round in
-/// which a primary does not answer.
+/// How long writes still wait for room once the rounds find nothing to evict.
 const PATIENCE: Duration = Duration::from_secs(5);
 
 /// The pause after a round that has evicted nothing, while writes may be waiting.
@@ -108,15 +106,25 @@ impl Evictor {
     }
 
     /// Runs a round if this node's memory is tight. Returns the pause before the next round, if one is needed soon.
-    pub fn make_room(&self) -> Option<Duration> {
+    /// `failing_since` is the time of the first of the rounds in a row that have found nothing to evict.
+    pub fn make_room(&self, failing_since: &mut Option<Instant>) -> Option<Duration> {
         let memory = &self.storage.memory;
-        let limit = memory.limit()?;
-        if self.cache.is_empty() || self.view.require(Feature::Reclaiming).is_err() {
+        let limit = memory.limit().filter(|_| !self.cache.is_empty())?;
+        let mut report = |expects_room: bool| {
+            if expects_room {
+                *failing_since = None;
+                memory.set_can_evict(true);
+            } else if failing_since.get_or_insert_with(Instant::now).elapsed() >= PATIENCE {
+                memory.set_can_evict(false);
+            }
+        };
+        if self.view.require(Feature::Reclaiming).is_err() {
+            report(false);
             return None;
         }
         self.remove_ended(&mut self.stalled.lock());
         if !memory.is_tight(self.storage.table.usage()) {
-            memory.promise(Relief::Eviction, PATIENCE);
+            report(true);
             memory.set_alarm();
             return None;
         }
@@ -125,13 +133,11 @@ impl Evictor {
         let counts = parallel_map(&shares, PARALLEL, |(primary, bytes)| {
             self.ask(primary, routing.me(), *bytes)
         });
-        if counts.iter().any(Option::is_some) {
-            memory.promise(Relief::Eviction, PATIENCE);
-        }
+        report(counts.iter().any(Option::is_some));
         if counts.iter().any(|count| *count > Some(0)) {
             return Some(Duration::ZERO);
         }
-        memory.is_promised(Relief::Eviction).then_some(RETRY_PAUSE)
+        memory.can_evict().then_some(RETRY_PAUSE)
     }
 
     /// Divides up to `bytes` among the primaries of a sample of this node's cache keys.

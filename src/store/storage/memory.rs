@@ -5,9 +5,9 @@
 //! all, a client that creates and deletes keys could exhaust the host's memory. Tombstones therefore have an
 //! allowance of their own, and only the bytes beyond that allowance count towards the limit.
 //!
-//! Background threads free memory, and a fast writer can outrun them. While one of them promises [`Relief`], the
-//! node refuses nothing. It accepts the writes that take it over the limit, and then says that it is *making room*.
-//! The primaries hold further writes back until it is below the limit again.
+//! Background threads free memory, and a fast writer can outrun them. While one of them can evict or promises
+//! [`Relief`], the node refuses nothing. It accepts the writes that take it over the limit, and then says that it is
+//! *making room*. The primaries hold further writes back until it is below the limit again.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
@@ -35,10 +35,9 @@ const HEADROOM_DIVISOR: usize = 16;
 /// No write waits for the expiry of less than the memory divided by this number.
 pub(crate) const TRICKLE_DIVISOR: usize = 50;
 
-/// The ways in which memory becomes free without a client's help.
+/// The ways in which memory becomes free without a client's help, apart from eviction.
 #[derive(Clone, Copy)]
 pub(crate) enum Relief {
-    Eviction,
     Expiry,
     /// Tombstones are being dropped.
     Sweep,
@@ -51,7 +50,9 @@ pub(crate) struct MemoryBudget {
     /// The bytes that the last refused write needed, or 0 if a write has been given memory since then.
     refused: AtomicUsize,
     /// For each kind of relief, until when it is promised. The lock is held only to read or set a time.
-    reliefs: Mutex<[Option<Instant>; 3]>,
+    reliefs: Mutex<[Option<Instant>; 2]>,
+    /// True until the eviction thread finds nothing to evict. This does not lapse while the process is paused.
+    can_evict: AtomicBool,
     /// True if the eviction thread wants to be woken when the memory becomes tight.
     has_alarm: AtomicBool,
 }
@@ -79,6 +80,14 @@ impl MemoryBudget {
         self.reliefs.lock()[relief as usize] = Some(Instant::now() + time);
     }
 
+    pub fn can_evict(&self) -> bool {
+        self.can_evict.load(Relaxed)
+    }
+
+    pub fn set_can_evict(&self, can_evict: bool) {
+        self.can_evict.store(can_evict, Relaxed);
+    }
+
     /// Returns true if writes should wait for this many bytes to become free. If they waited for a trickle, a node that
     /// is full would stall its clients instead of telling them.
     pub fn is_worth_a_wait(&self, bytes: usize) -> bool {
@@ -95,9 +104,7 @@ impl MemoryBudget {
     }
 
     fn expects_room(&self, usage: Usage) -> bool {
-        self.is_promised(Relief::Eviction)
-            || self.is_promised(Relief::Expiry)
-            || self.awaits_sweep(usage)
+        self.can_evict() || self.is_promised(Relief::Expiry) || self.awaits_sweep(usage)
     }
 
     fn awaits_sweep(&self, usage: Usage) -> bool {
@@ -263,11 +270,11 @@ mod tests {
         );
         assert!(budget.is_making_room(usage(900, 2 * MIN_ALLOWANCE)));
         assert!(!budget.is_tight(usage(900, 2 * MIN_ALLOWANCE)));
-        budget.promise(Relief::Eviction, Duration::from_secs(3_600));
+        budget.set_can_evict(true);
         assert!(budget.admit(&mut held, NOTHING, usage(501, 0)).is_err());
         budget.admit(&mut held, NOTHING, usage(200, 0)).unwrap();
         assert!(budget.is_making_room(held) && budget.full(held).is_none());
-        budget.promise(Relief::Eviction, Duration::ZERO);
+        budget.set_can_evict(false);
         assert!(!budget.is_making_room(held) && budget.full(held).is_some());
     }
 

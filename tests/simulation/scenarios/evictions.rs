@@ -180,3 +180,22 @@ fn a_replica_that_hangs_does_not_empty_the_cache() {
         assert!((ROOM * 3 / 4..94).contains(&keys(1)), "{} keys", keys(1));
     });
 }
+
+#[test]
+fn a_cache_that_is_suspended_while_it_evicts_is_not_full_when_it_wakes() {
+    simulate_seeds(2, |seed| {
+        let cluster = Cluster::of(3, &format!("{CACHE} {}", mode(seed)));
+        fill(1, 0..90);
+        cluster.spoil(
+            &[1, 2, 3],
+            &[1, 2, 3],
+            Link::DelaysCalls("evict", ms(60_000)),
+        );
+        client(1).put(b"c:large", &[1; 45_000]).unwrap();
+        sleep(ms(100));
+        cluster.skip(ms(10_000));
+        cluster.heal();
+        assert_eq!(stats(1).unwrap().full_memory, None);
+        fill(1, 90..100);
+    });
+}
