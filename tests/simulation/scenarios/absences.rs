@@ -392,10 +392,12 @@ fn the_last_write_of_a_dead_member_keeps_no_tombstones_alive() {
         assert!(scene.put(former));
         scene.start(joins);
         scene.settle();
-        // A clearance in the first sweep would commit both.
-        sleep(ms(500));
+        // A clearance before the death would commit both.
+        let hosts = scene.running();
+        scene.spoil(&hosts, &hosts, Link::DelaysCalls("finish_writes", HOUR));
         scene.delete(joins);
         scene.kill_with_proof(&[former]);
+        scene.heal();
         sleep(ms(70_000));
         assert!(holders(&scene).is_empty());
         scene.finish();
