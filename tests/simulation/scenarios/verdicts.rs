@@ -80,9 +80,13 @@ fn a_brief_network_fault_and_a_hiccup_of_the_disk_do_not_add_up_to_a_verdict() {
 fn the_ends_of_a_cut_link_stay_in_contact_with_their_helpers() {
     long_test!();
     simulate_seeds(4, |seed| {
-        let cluster = Cluster::of(5, MODES[seed as usize % 2]);
-        // At this distance, an indirect probe is often under way when a helper's own probe is due.
-        cluster.spoil(&cluster.running(), &cluster.running(), Link::Delays(ms(20)));
+        let (mut cluster, hosts) = (Cluster::new(MODES[seed as usize % 2]), [1, 2, 3, 4, 5]);
+        // At this distance, an indirect probe is often under way when a helper's own probe is due. It applies from
+        // the start, because a node whose distance has been measured would seem to have slowed down.
+        cluster.spoil(&hosts, &hosts, Link::Delays(ms(20)));
+        cluster.start_with(1, "--bootstrap");
+        hosts[1..].iter().for_each(|host| cluster.start(*host));
+        cluster.settle();
         cluster.spoil(&[1], &[2], Link::Drops);
         cluster.spoil(&[2], &[1], Link::Drops);
         sleep(ms(120_000));
