@@ -4,6 +4,8 @@
 //! write survives and every deleted key stays deleted, in both modes.
 
 use log::info;
+use thrifty_p2p::client::StoreClient;
+use thrifty_p2p::error::Error;
 
 use super::sides::{DETECTION, HOUR};
 use super::tombstones::mode;
@@ -54,16 +56,27 @@ fn interrupt_rebalance() {
     sleep(up_to(any(&[1, 10, 100])));
 }
 
+/// Makes a write that must succeed at `host`. A node that has lost contact twice within seconds rightly goes out of
+/// service, and another node of its `side` must then take the write.
+fn write<T>(side: &[Host], host: Host, call: impl Fn(&StoreClient) -> Result<T, Error>) {
+    if let Err(e) = call(&client(host)) {
+        assert!(e.to_string().contains("keeps losing contact"), "{e}");
+        let other = side.iter().find(|other| **other != host).unwrap();
+        call(&client(*other)).unwrap();
+    }
+}
+
 impl Scenario {
     fn use_keys(&self) {
         for number in 0..KEYS {
-            let client = client(any(&self.sides[number % self.sides.len()]));
+            let side = &self.sides[number % self.sides.len()];
+            let host = any(side);
             let key = format!("key{number}");
             match below(4) {
-                0 => self.judge.put(&client, &key).unwrap(),
-                1 => _ = self.judge.delete(&client, &key).unwrap(),
+                0 => write(side, host, |client| self.judge.put(client, &key)),
+                1 => write(side, host, |client| self.judge.delete(client, &key)),
                 // A side refuses the keys that it lacks.
-                _ => _ = self.judge.read(&client, &key),
+                _ => _ = self.judge.read(&client(host), &key),
             }
         }
     }
