@@ -88,7 +88,12 @@ impl HiddenKeys {
         if out_of_reach.iter().any(|(_, time)| *time < PROOF_TIME) {
             return true;
         }
-        // A member that is not away any more has either returned or been given up, and the rebalance will follow.
+        // The proof may have arrived, but it passes through the published membership before it reaches the routing.
+        let is_published = self.view.node.wait_until_published(Duration::ZERO);
+        if !is_published || !self.view.knows_members() {
+            return true;
+        }
+        // A member that is not away any more has returned, and the rebalance will follow.
         let (away, routing) = (self.members_away(), self.view.routing());
         let is_decided = routing.gap_members().any(|member| !away.contains(member));
         is_decided || self.check_entry(key, entry).is_ok()

@@ -9,7 +9,7 @@ use thrifty_p2p::locator::TLocatorSyncClient;
 use super::sides::{DETECTION, HOUR, MODES};
 use crate::cluster::{call, client, location};
 use crate::judge::Judge;
-use crate::kernel::{Host, Link, eventually, ms, sleep, up_to};
+use crate::kernel::{self, Host, Link, eventually, ms, sleep, up_to};
 use crate::run::{simulate, simulate_seeds};
 use crate::scene::{NO_PULLS, Scene, owners};
 use crate::story::has_logged;
@@ -358,5 +358,28 @@ fn a_node_hides_the_keys_of_a_gap_while_it_joins() {
         scene.start(3);
         sleep(ms(2_000));
         assert_hidden(&scene, 3);
+    });
+}
+
+#[test]
+fn a_key_is_not_refused_once_the_exit_of_its_only_replica_is_proven() {
+    simulate(4, || {
+        let (mut scene, [replica, reader]) = Scene::of::<2>("--replicas 1");
+        for _ in 0..10 {
+            scene.kill(replica);
+            sleep(DETECTION);
+            let (client, key) = (client(reader), scene.key.as_bytes());
+            assert!(client.get(key).is_err());
+            // The thread that applies the proof may now be slower than the read.
+            scene.let_swap(Some(reader));
+            kernel::start(reader, || {
+                sleep(ms(200));
+                kernel::set_swapping(None);
+            });
+            scene.kill_with_proof(&[replica]);
+            assert_eq!(client.get(key).unwrap(), None);
+            scene.start(replica);
+            scene.settle();
+        }
     });
 }
