@@ -3,9 +3,10 @@
 //! A key in a gap may exist although a lookup finds no entry. It may also have changed although a lookup finds an
 //! entry, because a former replica keeps a *leftover copy* until its next sweep, and a rebalance passes that copy on.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use super::{Term, TermId};
 use crate::protocol::placement::{Key, Placement, ProcessId};
 use crate::protocol::versions::{Entry, writer_of, written_at};
 
@@ -56,11 +57,24 @@ impl Gap {
         !self.awaited.is_empty() && entry.is_none_or(is_leftover) && self.contains(key, replicas)
     }
 
-    /// Returns true if this write of `key` may have reached only the lost members.
-    pub(super) fn may_have_swallowed(&self, key: Key<'_>, version: i64, replicas: usize) -> bool {
+    /// Returns true if this write of `key` may have reached only the lost members. The clocks of two sides can differ,
+    /// so a write counts as later than the gap only if it also belongs to one of the later `terms`.
+    pub(super) fn may_have_swallowed(
+        &self,
+        key: Key<'_>,
+        version: i64,
+        replicas: usize,
+        terms: &BTreeMap<TermId, Term>,
+    ) -> bool {
+        if !self.contains(key, replicas) {
+            return false;
+        }
         let is_writer = |node: &ProcessId| writer_of(node.writer_id().into()) == writer_of(version);
-        self.contains(key, replicas)
-            && (written_at(version) <= self.noticed_at || self.lost.iter().any(is_writer))
+        let later = terms.iter().filter(|(id, _)| Some(id.number) > self.term);
+        let mut later_writes = later.filter_map(|(_, term)| term.writes.as_ref());
+        written_at(version) <= self.noticed_at
+            || self.lost.iter().any(is_writer)
+            || !later_writes.any(|writes| writes.include(version))
     }
 
     /// Adds this gap to `gaps`. If they have it already, a member stays lost or awaited only if both agree.

@@ -1,6 +1,8 @@
 //! `Testimony`: the values about which one witness can be asked.
 
-use super::{Gap, Lineage, TermId, Writes};
+use std::collections::BTreeMap;
+
+use super::{Gap, Lineage, Term, TermId, Writes};
 use crate::protocol::placement::{Key, Placement, ProcessId};
 use crate::protocol::versions::written_at;
 
@@ -22,6 +24,7 @@ pub(crate) struct Testimony {
     holder: ProcessId,
     replicas: usize,
     forgotten_before: i64,
+    terms: BTreeMap<TermId, Term>,
     /// One item for the lineage of the witness, and one for each of its branches.
     missed: Vec<Missed>,
 }
@@ -51,6 +54,7 @@ impl Testimony {
             replicas: base.replicas,
             // The clocks of two sides can differ, and a write that is under way must not look old.
             forgotten_before: witness.forgotten_before().min(met_at),
+            terms: witness.terms.clone(),
             missed: witness
                 .branches
                 .iter()
@@ -67,7 +71,8 @@ impl Testimony {
             return Absence::Irrelevant;
         }
         let is_new = |writes: &Writes| writes.include(version);
-        let is_in_gap = |gap: &Gap| gap.may_have_swallowed(key, version, self.replicas);
+        let is_in_gap =
+            |gap: &Gap| gap.may_have_swallowed(key, version, self.replicas, &self.terms);
         let is_missed = |it: &Missed| it.writes.iter().any(is_new) || it.gaps.iter().any(is_in_gap);
         if self.missed.iter().all(is_missed) {
             Absence::Unseen

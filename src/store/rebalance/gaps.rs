@@ -178,7 +178,8 @@ impl Rebalance {
                 _ => (),
             }
         }
-        let gap = Gap::new(Arc::new(base.placement()), lost, self.now);
+        let mut gap = Gap::new(Arc::new(base.placement()), lost, self.now);
+        gap.term = Some(base.term.number);
         gap.may_have_keys(base.replicas).then_some(gap)
     }
 
@@ -223,14 +224,14 @@ impl Rebalance {
     }
 
     /// Returns true if the node of a lost process is back, or if a new node has replaced it. A directory that has
-    /// moved to its address replaces nobody.
+    /// moved to its address since then replaces nobody.
     fn is_succeeded(&self, node: &ProcessId) -> bool {
         let has_moved_in = |(member, lineage): (&ProcessId, &Arc<Lineage>)| {
-            member.location == node.location
-                && lineage
-                    .processes
-                    .iter()
-                    .any(|it| it.location != node.location)
+            let was_there_before =
+                |it: &ProcessId| it.location == node.location && it.generation < node.generation;
+            let latest_first = lineage.processes.iter().rev();
+            let mut since = latest_first.take_while(|it| !was_there_before(it));
+            member.location == node.location && since.any(|it| it.location != node.location)
         };
         self.former_processes().any(|former| former == node)
             || (self.current().member_at(&node.location).is_some()
