@@ -617,6 +617,8 @@ struct Lineage {
     4: list<AbsentMember> absent,
     5: list<NodeId> processes,
     6: optional list<Branch> branches,
+    /** True from when the node copies the keys of a returning member until it has settled. */
+    7: optional bool has_foreign_keys,
 }
 
 /** The part of a status that describes the sender's lineage. */

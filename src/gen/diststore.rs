@@ -4888,10 +4888,12 @@ pub struct Lineage {
   pub absent: Option<Vec<AbsentMember>>,
   pub processes: Option<Vec<NodeId>>,
   pub branches: Option<Vec<Branch>>,
+  /// True from when the node copies the keys of a returning member until it has settled.
+  pub has_foreign_keys: Option<bool>,
 }
 
 impl Lineage {
-  pub fn new<F1, F2, F3, F4, F5, F6>(base: F1, terms: F2, gaps: F3, absent: F4, processes: F5, branches: F6) -> Lineage where F1: Into<Option<BaseTerm>>, F2: Into<Option<Vec<Term>>>, F3: Into<Option<Vec<Gap>>>, F4: Into<Option<Vec<AbsentMember>>>, F5: Into<Option<Vec<NodeId>>>, F6: Into<Option<Vec<Branch>>> {
+  pub fn new<F1, F2, F3, F4, F5, F6, F7>(base: F1, terms: F2, gaps: F3, absent: F4, processes: F5, branches: F6, has_foreign_keys: F7) -> Lineage where F1: Into<Option<BaseTerm>>, F2: Into<Option<Vec<Term>>>, F3: Into<Option<Vec<Gap>>>, F4: Into<Option<Vec<AbsentMember>>>, F5: Into<Option<Vec<NodeId>>>, F6: Into<Option<Vec<Branch>>>, F7: Into<Option<bool>> {
     Lineage {
       base: base.into(),
       terms: terms.into(),
@@ -4899,6 +4901,7 @@ impl Lineage {
       absent: absent.into(),
       processes: processes.into(),
       branches: branches.into(),
+      has_foreign_keys: has_foreign_keys.into(),
     }
   }
 }
@@ -4912,6 +4915,7 @@ impl TSerializable for Lineage {
     let mut f_4: Option<Vec<AbsentMember>> = Some(Vec::new());
     let mut f_5: Option<Vec<NodeId>> = Some(Vec::new());
     let mut f_6: Option<Vec<Branch>> = None;
+    let mut f_7: Option<bool> = None;
     loop {
       let field_ident = i_prot.read_field_begin()?;
       if field_ident.field_type == TType::Stop {
@@ -4973,6 +4977,10 @@ impl TSerializable for Lineage {
           i_prot.read_list_end()?;
           f_6 = Some(val);
         },
+        7 => {
+          let val = i_prot.read_bool()?;
+          f_7 = Some(val);
+        },
         _ => {
           i_prot.skip(field_ident.field_type)?;
         },
@@ -4987,6 +4995,7 @@ impl TSerializable for Lineage {
       absent: f_4,
       processes: f_5,
       branches: f_6,
+      has_foreign_keys: f_7,
     };
     Ok(ret)
   }
@@ -5043,6 +5052,11 @@ impl TSerializable for Lineage {
       o_prot.write_list_end()?;
       o_prot.write_field_end()?
     }
+    if let Some(fld_var) = self.has_foreign_keys {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 7))?;
+      o_prot.write_bool(fld_var)?;
+      o_prot.write_field_end()?
+    }
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
   }
@@ -5057,6 +5071,7 @@ impl Default for Lineage {
       absent: Some(Vec::new()),
       processes: Some(Vec::new()),
       branches: Some(Vec::new()),
+      has_foreign_keys: Some(false),
     }
   }
 }

@@ -85,11 +85,14 @@ fn move_keys(store: &Store) {
     let (mut last_sweep, mut reported_missing) = (LastSweep::default(), Vec::new());
     let mut was_outdated = false;
     store.clearance.roster.create_file();
-    // If this process crashes while it joins, the next one can then tell the members that it has exited.
-    view.save_lineage();
     while view.wait_until_in_service() {
         // The counter is read first, so that a change during this iteration ends the wait below at once.
         let changes = view.changes();
+        // If this process crashes while it joins or rejoins, the next one can tell the members that it has exited.
+        let is_new_process = view.rebalance().has_unsaved_process();
+        if is_new_process {
+            view.save_lineage();
+        }
         let outdated = store.guard.outdated_reason();
         if !was_outdated && let Some(reason) = &outdated {
             warn!("{reason}");
@@ -101,6 +104,7 @@ fn move_keys(store: &Store) {
         }
         let rebalance = view.rebalance();
         let (pulls, is_settled) = (rebalance.pulls(), rebalance.is_settled());
+        let has_foreign_keys = rebalance.lineage().has_foreign_keys;
         drop(rebalance);
         if is_settled {
             store.puller.log_received();
@@ -115,6 +119,10 @@ fn move_keys(store: &Store) {
         } else if pulls.is_empty() {
             view.wait_for_change(changes, POLL_INTERVAL);
         } else {
+            // After a restart, the directory offers such keys only if its lineage mentions them.
+            if has_foreign_keys && !view.save_lineage() {
+                return;
+            }
             let sources: Vec<ProcessId> = pulls.into_iter().map(|(source, _)| source).collect();
             store.puller.pull_from(&sources);
         }

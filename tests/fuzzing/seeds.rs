@@ -151,6 +151,7 @@ fn lineage() -> Lineage {
         vec![AbsentMember::new(process(9902), 1)],
         members(),
         vec![Branch::new(terms, gaps)],
+        true,
     )
 }
 

@@ -3,7 +3,7 @@
 //! | the directory | offers |
 //! |---|---|
 //! | is of the placement from which the cluster was [restored](super::restore) | all keys |
-//! | has writes that some member has not seen | all keys |
+//! | has writes that some member has not seen, or has stopped during a merge | all keys |
 //! | has keys of which the cluster has lost all replicas | those keys |
 //! | any other | nothing |
 //!
@@ -205,6 +205,7 @@ impl Rebalance {
             && !witnesses().any(|it| own.is_related_to(it))
     }
 
+    /// Returns true if the directory may have writes that some replica has never had.
     fn has_unseen_writes(&self) -> bool {
         let Some(own) = self.comparable_lineage() else {
             return false;
@@ -213,8 +214,10 @@ impl Rebalance {
             // Unless it was a side of a partition, the members have gone on with its keys or have given them up.
             return !self.stops_on_split() && !own.absent.is_empty();
         }
-        self.other_witnesses()
-            .any(|witness| self.has_news_for(own, witness))
+        own.has_foreign_keys
+            || self
+                .other_witnesses()
+                .any(|witness| self.has_news_for(own, witness))
     }
 
     /// Returns the reason why the directory has keys that may be either deleted or the only copies.

@@ -65,8 +65,8 @@ pub struct Rebalance {
     /// Whether this node has joined its cluster or has found that there is no cluster to join.
     pub(super) has_joined: bool,
     /// Whether this node sends a requesting peer every key that the peer should hold. Normally it sends only
-    /// its share of the keys that move. This is set after a rejoin, a new placement list, or a reload from
-    /// disk.
+    /// its share of the keys that move. This is set after a rejoin, a new placement list, a reload from
+    /// disk, or an interrupted merge.
     pub(super) offers_all: bool,
     /// The members that have confirmed that they treat this node as a peer and share its placement list.
     pub(super) confirmed_by: BTreeSet<ProcessId>,
@@ -122,6 +122,7 @@ impl Rebalance {
                 live,
                 leaving: BTreeSet::new(),
             },
+            now: me.generation,
             routing: Routing::new(me, replicas),
             authority: Authority::Gossip {
                 has_out_of_reach: false,
@@ -142,7 +143,6 @@ impl Rebalance {
             switch_number: 0,
             synced_as: Vec::new(),
             expected_members: BTreeSet::new(),
-            now: 0,
             record: Record {
                 term_number: 1,
                 ..Record::default()
@@ -228,6 +228,8 @@ impl Rebalance {
         self.is_published = false;
         self.changes += 1;
         self.routing.phase = Phase::Installed;
+        // The source of the foreign keys may be gone, and no other node would send them to their new replicas.
+        self.offers_all |= self.lineage().has_foreign_keys && self.read_placement.is_some();
         self.restart_transfer();
     }
 

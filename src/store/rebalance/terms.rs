@@ -111,11 +111,31 @@ impl Rebalance {
         true
     }
 
+    /// Records that this node is about to copy foreign keys, if some witness holds its keys by another placement than
+    /// the read placement, or has been away since.
+    pub(super) fn record_foreign_keys(&mut self) {
+        let (Some(read), Phase::Drained) = (&self.read_placement, self.phase) else {
+            return;
+        };
+        let is_foreign = |(node, lineage): (&ProcessId, &Arc<Lineage>)| {
+            let base = lineage.base.as_ref();
+            base.is_some_and(|base| base.holder != *node || base.term.placement != read.id())
+        };
+        if self.is_vetted && !self.lineage().has_foreign_keys && self.witnesses().any(is_foreign) {
+            self.record
+                .update(|lineage| lineage.has_foreign_keys = true);
+        }
+    }
+
     /// Records a process id of this node, so that the node is recognized if it returns at another address.
     pub(crate) fn record_process(&mut self, process: &ProcessId) {
         if !self.lineage().processes.contains(process) {
             self.record.update(|lineage| lineage.add_process(process));
         }
+    }
+
+    pub(crate) fn has_unsaved_process(&self) -> bool {
+        self.storage.is_some() && self.lineage().processes != self.record.saved.processes
     }
 
     /// Records the members that may be serving on another side.
