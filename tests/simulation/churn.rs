@@ -11,9 +11,8 @@ pub const CACHE: &str = "--max-memory 100000 --evict-prefix cache:";
 /// The limit, and the tombstones that a node keeps for another side.
 const BOUND: i64 = 100_000 + 100_000 / 8;
 
-/// Writes more than the cache can hold on each of the `sides`, lets `time` pass, and waits until the nodes have
-/// dropped their tombstones. Only a node that lacks keys may keep some.
-pub fn forget_deletions(cluster: &Cluster, sides: &[&[Host]], time: Duration) {
+/// Writes more than the cache can hold on each of the `sides`, so that the nodes soon drop some tombstones.
+pub fn overfill_caches(cluster: &Cluster, sides: &[&[Host]]) {
     for side in sides {
         cluster.settle_among(side);
         let client = client(side[0]);
@@ -22,6 +21,12 @@ pub fn forget_deletions(cluster: &Cluster, sides: &[&[Host]], time: Duration) {
             client.put(key.as_bytes(), b"").unwrap();
         }
     }
+}
+
+/// Overfills the caches, lets `time` pass, and waits until the nodes have dropped their tombstones. Only a node that
+/// lacks keys may keep some. The pause makes the nodes of a side rejoin, which also repairs their replicas.
+pub fn forget_deletions(cluster: &Cluster, sides: &[&[Host]], time: Duration) {
+    overfill_caches(cluster, sides);
     cluster.skip(time);
     for side in sides {
         cluster.settle_among(side);

@@ -12,7 +12,7 @@ use crate::kernel::{Host, Link, eventually, ms, sleep, up_to};
 use crate::run::{simulate, simulate_seeds};
 use crate::scene::{NO_PULLS, NO_REPLICATION, Scene, next_call};
 
-fn assert_safe(host: Host) {
+pub fn assert_safe(host: Host) {
     let status = || StoreStatus::ask(&Dialer::default(), &location(host)).unwrap();
     assert!(
         eventually(ms(10_000), || status().is_safe()),

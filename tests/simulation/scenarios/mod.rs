@@ -20,6 +20,7 @@ mod full_disks;
 mod gaps;
 mod half_alive;
 mod identity;
+mod interrupted_merges;
 mod leases;
 mod leavers;
 mod limits;

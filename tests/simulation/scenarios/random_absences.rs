@@ -3,14 +3,17 @@
 //! Each key belongs to one side during an outage, and clients use it only there. So the judge can demand that every
 //! write survives and every deleted key stays deleted, in both modes.
 
+use std::collections::BTreeSet;
+
 use log::info;
 use thrifty_p2p::client::StoreClient;
 use thrifty_p2p::error::Error;
 
+use super::interrupted_merges::NO_STATUS;
 use super::sides::{DETECTION, HOUR};
 use super::tombstones::mode;
-use crate::churn::{CACHE, forget_deletions};
-use crate::cluster::{Cluster, client};
+use crate::churn::{CACHE, forget_deletions, overfill_caches};
+use crate::cluster::{Cluster, client, stats};
 use crate::judge::Judge;
 use crate::kernel::{Host, Link, any, below, ms, one_in, sleep, up_to, wait_for_call};
 use crate::run::simulate_seeds;
@@ -67,6 +70,23 @@ fn write<T>(side: &[Host], host: Host, call: impl Fn(&StoreClient) -> Result<T, 
 }
 
 impl Scenario {
+    fn new(nodes: Host, mode: &str) -> Scenario {
+        let (replicas, data) = (any(&[2, 3, 3]), any(&["--data", "--data", ""]));
+        let cluster = Cluster::of(
+            nodes,
+            &format!("--replicas {replicas} {data} {CACHE} {mode}"),
+        );
+        let judge = Judge::default();
+        judge.expect_partitions();
+        Scenario {
+            sides: vec![cluster.running()],
+            idle: Vec::new(),
+            judge,
+            cluster,
+            replicas,
+        }
+    }
+
     fn use_keys(&self) {
         for number in 0..KEYS {
             let side = &self.sides[number % self.sides.len()];
@@ -84,6 +104,12 @@ impl Scenario {
     fn let_time_pass(&self) {
         let sides = Vec::from_iter(self.sides.iter().map(Vec::as_slice));
         forget_deletions(&self.cluster, &sides, HOUR * any(&[1, 5, 60, 400]));
+    }
+
+    fn drop_some_tombstones(&self) {
+        let sides = Vec::from_iter(self.sides.iter().map(Vec::as_slice));
+        overfill_caches(&self.cluster, &sides);
+        sleep(ms(3_000));
     }
 
     /// Lets each node reach only its own side.
@@ -156,7 +182,39 @@ impl Scenario {
             _ => return,
         }
         self.cut_links();
-        self.settle();
+    }
+
+    /// Heals the partition until a random step of the merge. Most often, only some of the nodes have switched.
+    fn merge_partly(&self) {
+        self.cluster.heal();
+        let mut hosts = self.cluster.running();
+        let pairs = hosts.len() * (hosts.len() - 1);
+        let wanted = if one_in(4) { 1 + below(pairs) } else { pairs };
+        let (mut copied, mut last) = (BTreeSet::new(), hosts[0]);
+        while copied.len() < wanted
+            && let Some((puller, source)) = wait_for_call("pull_writes", ms(6_000))
+        {
+            copied.insert((puller, source));
+            last = puller;
+        }
+        hosts.retain(|_| one_in(2));
+        self.cluster.spoil(&[last], &hosts, NO_STATUS);
+        self.cluster.spoil(&hosts, &[last], NO_STATUS);
+        sleep(up_to(any(&[20, 200])));
+        self.cut_links();
+    }
+
+    /// A side that restarts with the merged placement on its disks rightly waits for the other side.
+    fn set_waiting_sides_aside(&mut self) {
+        let is_waiting = |host: &Host| {
+            stats(*host)
+                .and_then(|it| it.missing)
+                .is_some_and(|missing| !missing.is_empty())
+        };
+        let waiting = self
+            .sides
+            .extract_if(.., |side| side.iter().any(is_waiting));
+        self.idle.extend(waiting.flatten());
     }
 
     fn move_node(&mut self, host: Host) -> Host {
@@ -208,20 +266,7 @@ impl Scenario {
 fn promises_hold_and_memory_is_bounded_however_long_members_are_away() {
     long_test!();
     simulate_seeds(8, |seed| {
-        let (replicas, data) = (any(&[2, 3, 3]), any(&["--data", "--data", ""]));
-        let mode = mode(u64::from(seed % 4 == 3));
-        let cluster = Cluster::of(
-            any(&[3, 3, 4, 5]),
-            &format!("--replicas {replicas} {data} {CACHE} {mode}"),
-        );
-        let mut scenario = Scenario {
-            sides: vec![cluster.running()],
-            idle: Vec::new(),
-            judge: Judge::default(),
-            cluster,
-            replicas,
-        };
-        scenario.judge.expect_partitions();
+        let mut scenario = Scenario::new(any(&[3, 3, 4, 5]), mode(u64::from(seed % 4 == 3)));
         for _ in 0..=below(2) {
             scenario.use_keys();
             scenario.use_keys();
@@ -241,8 +286,47 @@ fn promises_hold_and_memory_is_bounded_however_long_members_are_away() {
                     Incident::Defection,
                     Incident::Flap,
                 ]));
+                scenario.settle();
             }
             scenario.end();
         }
+    });
+}
+
+#[test]
+fn promises_hold_wherever_a_merge_is_cut_short() {
+    long_test!();
+    simulate_seeds(8, |_| {
+        let mut scenario = Scenario::new(any(&[3, 4, 4, 5]), mode(0));
+        scenario.use_keys();
+        scenario.begin(Outage::Partition);
+        if !one_in(4) {
+            scenario.use_keys();
+            scenario.use_keys();
+            scenario.drop_some_tombstones();
+        }
+        // After a pause the nodes are new processes, so a side may keep its placement list in the merge.
+        if !one_in(3) {
+            scenario.cluster.skip(HOUR);
+            sleep(ms(3_000));
+        }
+        scenario.merge_partly();
+        if scenario.cluster.has_disks() && !one_in(4) {
+            scenario.strike(any(&[
+                Incident::Restart,
+                Incident::Restart,
+                Incident::Move,
+                Incident::Blackout,
+                Incident::Defection,
+            ]));
+        }
+        sleep(DETECTION);
+        scenario.set_waiting_sides_aside();
+        if scenario.sides.len() == 2 && one_in(2) {
+            scenario.settle();
+            scenario.strike(Incident::Defection);
+        }
+        scenario.drop_some_tombstones();
+        scenario.end();
     });
 }

@@ -1,0 +1,142 @@
+//! Tests merges that end early, because the network splits again or a node loses power.
+
+use super::absences::assert_safe;
+use super::sides::{DETECTION, HOUR};
+use crate::churn::{CACHE, overfill_caches};
+use crate::kernel::{Health, Host, Link, ms, sleep};
+use crate::run::{simulate, simulate_seeds};
+use crate::scene::{Scene, next_call};
+
+pub const NO_STATUS: Link = Link::DelaysCalls("rebalance_status", HOUR);
+
+/// Cuts `lone` off, and creates the key on its side.
+fn write_apart(scene: &Scene, lone: Host) {
+    scene.delete(lone);
+    scene.split(&[lone], Link::Drops);
+    sleep(DETECTION);
+    assert!(scene.put(lone));
+    scene.write_neighbor(lone);
+}
+
+/// Merges the sides until only the `late` nodes have yet to hear that all are synced. Then cuts `lone` off again.
+fn merge_almost(scene: &Scene, lone: Host, late: &[Host]) {
+    // The others become new processes, which `lone` has not declared down, so they keep their placement list.
+    scene.skip(HOUR);
+    sleep(ms(3_000));
+    scene.heal();
+    scene.spoil(&[lone], late, Link::DelaysCalls("pull_writes", ms(800)));
+    while next_call("pull_writes") != (lone, late[0]) {}
+    sleep(ms(600));
+    scene.spoil(&[lone], late, NO_STATUS);
+    scene.spoil(late, &[lone], NO_STATUS);
+    sleep(ms(1_500));
+    scene.split(&[lone], Link::Drops);
+}
+
+#[test]
+fn a_node_passes_on_the_keys_that_it_has_got_from_another_side() {
+    simulate(2, || {
+        let (scene, [lone, replica, late]) = Scene::of(&format!("--replicas 2 {CACHE}"));
+        write_apart(&scene, lone);
+        merge_almost(&scene, lone, &[late]);
+        overfill_caches(&scene, &[&[replica, late]]);
+        sleep(ms(5_000));
+        scene.kill_with_proof(&[replica]);
+        scene.finish();
+    });
+}
+
+#[test]
+fn a_directory_passes_on_the_keys_that_it_has_got_from_another_side() {
+    simulate_seeds(2, |seed| {
+        let (mut scene, [lone, dead, replica, late, early]) =
+            Scene::of(&format!("--replicas 2 --data {CACHE}"));
+        // The key is either in a term that the others have not seen, or in their gap.
+        if seed % 2 == 0 {
+            scene.leave(dead);
+            write_apart(&scene, lone);
+        } else {
+            scene.kill(dead);
+            scene.split(&[lone], Link::Drops);
+            sleep(DETECTION);
+        }
+        merge_almost(&scene, lone, &[replica, late]);
+        scene.split(&[early], Link::Drops);
+        scene.cut_power(replica);
+        scene.start(replica);
+        scene.settle_among(&[replica, late]);
+        // The node that has switched counts on the keys of `replica`.
+        scene.heal();
+        scene.split(&[lone], Link::Drops);
+        overfill_caches(&scene, &[&[replica, late, early]]);
+        sleep(ms(5_000));
+        scene.finish();
+    });
+}
+
+#[test]
+fn a_gap_covers_the_writes_of_a_side_whose_clock_was_ahead() {
+    simulate(4, || {
+        let (mut scene, [lone, one, two]) = Scene::of(&format!("--replicas 1 --data {CACHE}"));
+        scene.split(&[lone], Link::Drops);
+        sleep(DETECTION);
+        scene.set_clock(lone, 600_000);
+        // The first restart advances the side's clock, and the second ends the process that has written.
+        for writes in [true, false] {
+            scene.kill(lone);
+            scene.start(lone);
+            scene.settle_among(&[lone]);
+            assert!(!writes || scene.put(lone));
+        }
+        scene.heal();
+        scene.settle();
+        scene.split(&[lone], Link::Drops);
+        sleep(DETECTION);
+        scene.skip(HOUR);
+        sleep(ms(3_000));
+        overfill_caches(&scene, &[&[one, two]]);
+        sleep(ms(5_000));
+        scene.finish();
+    });
+}
+
+#[test]
+fn a_node_that_dies_while_it_rejoins_is_the_same_member_at_a_new_address() {
+    simulate(1, || {
+        let (mut scene, hosts @ [lone, _, _]) = Scene::of("--data");
+        scene.split(&[lone], Link::Drops);
+        sleep(DETECTION);
+        scene.spoil(&hosts, &hosts, NO_STATUS);
+        sleep(ms(3_000));
+        scene.cut_power(lone);
+        scene.heal();
+        scene.move_disk(lone, 4);
+        scene.start(4);
+        scene.settle();
+        assert_safe(4);
+        scene.finish();
+    });
+}
+
+#[test]
+fn an_earlier_move_does_not_keep_a_node_from_replacing_its_own_unrecorded_process() {
+    simulate(4, || {
+        let (mut scene, _) = Scene::of::<2>("--data --replicas 1");
+        scene.cut_power(2);
+        scene.move_disk(2, 3);
+        scene.start(3);
+        scene.settle();
+        scene.split(&[3], Link::Drops);
+        sleep(DETECTION);
+        // Both nodes rejoin as new processes, and start a placement list.
+        scene.set_disk(3, Health::Slow(ms(500)));
+        scene.heal();
+        next_call("pull");
+        scene.cut_power(3);
+        scene.set_disk(3, Health::Good);
+        scene.start(3);
+        scene.settle();
+        assert_safe(3);
+        scene.finish();
+    });
+}
