@@ -302,7 +302,7 @@ impl Restart {
                     );
                 } else {
                     info!(
-                        "merging {keys} from the data directory, which has writes that the cluster has not seen"
+                        "merging {keys} from the data directory, which may have writes that the cluster has not seen"
                     );
                 }
                 self.view.rebalance().on_reloaded(false);

@@ -119,7 +119,7 @@ fn move_keys(store: &Store) {
         } else if pulls.is_empty() {
             view.wait_for_change(changes, POLL_INTERVAL);
         } else {
-            // After a restart, the directory offers such keys only if its lineage mentions them.
+            // After a restart, the directory offers foreign keys only if its lineage mentions them.
             if has_foreign_keys && !view.save_lineage() {
                 return;
             }

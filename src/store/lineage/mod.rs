@@ -21,14 +21,14 @@
 //!    it commits or acknowledges a client's write. That takes about one save for each term.
 //! 2. **Merge lineages when keys have merged.** Once all members are synced, each has seen what any witness among
 //!    them had seen, and the terms of its placement list. A base of which too few members are present leaves a gap.
-//!    Some members may do so just before the merge is cut short. A node therefore saves that it copies foreign keys,
-//!    and offers all its keys in each further placement until it has settled, also after a restart.
+//!    A merge can be cut short when only some members have merged their lineages. A node therefore saves that it copies
+//!    foreign keys, and offers all its keys in each further placement until it has settled.
 //! 3. **Record a clearance before using it.** Every member saves the time of a clearance. A node saves the time up
 //!    to which it forgets deletions before it drops their tombstones. It keeps them in a gap that awaits a member.
 //! 4. **Vet before sharing.** A node that has missed a clearance of some witness vets its values before it sends or
 //!    replays any, and before it is synced. Both sides of a partition do so.
-//! 5. **A directory offers what the cluster has not seen:** all its keys if it has recorded writes in an unseen term,
-//!    and otherwise its keys in the cluster's gaps. The rest gives way to the cluster's state.
+//! 5. **A directory offers what the cluster has not seen:** all its keys if it has recorded writes in an unseen term
+//!    or foreign keys, and otherwise its keys in the cluster's gaps. The rest gives way to the cluster's state.
 //!
 //! # Why no acknowledged write is lost
 //!

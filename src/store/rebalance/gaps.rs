@@ -224,28 +224,34 @@ impl Rebalance {
     }
 
     /// Returns true if the node of a lost process is back, or if a new node has replaced it. A directory that has
-    /// moved to its address since then replaces nobody.
+    /// moved to its address replaces nobody, unless it held keys there before that process started.
     fn is_succeeded(&self, node: &ProcessId) -> bool {
-        let has_moved_in = |(member, lineage): (&ProcessId, &Arc<Lineage>)| {
-            let was_there_before =
-                |it: &ProcessId| it.location == node.location && it.generation < node.generation;
-            let latest_first = lineage.processes.iter().rev();
-            let mut since = latest_first.take_while(|it| !was_there_before(it));
-            member.location == node.location && since.any(|it| it.location != node.location)
+        if self.former_processes().any(|former| former == node) {
+            return true;
+        }
+        let Some(member) = self.current().member_at(&node.location) else {
+            return false;
         };
-        self.former_processes().any(|former| former == node)
-            || (self.current().member_at(&node.location).is_some()
-                && !self.lineages().any(has_moved_in))
+        let is_elsewhere = |it: &ProcessId| it.location != node.location;
+        let has_moved = self
+            .lineages()
+            .any(|(it, lineage)| it == member && lineage.processes.iter().any(is_elsewhere));
+        let is_predecessor = |it: &ProcessId| !is_elsewhere(it) && it.generation < node.generation;
+        !has_moved || self.synced_processes(member).iter().any(is_predecessor)
     }
 
     /// Returns true if a present member holds the keys that the process `node` held.
-    fn is_inherited(&self, node: &ProcessId) -> bool {
-        let peers = self
-            .active_peers
-            .iter()
-            .filter_map(|peer| Some((peer, &self.statuses.get(peer)?.synced_as)));
-        let mut all = peers.chain([(&self.me, &self.synced_as)]);
-        all.any(|(heir, processes)| processes.contains(node) && !self.is_old_copy(heir))
+    pub(super) fn is_inherited(&self, node: &ProcessId) -> bool {
+        let mut all = self.active_peers.iter().chain([&self.me]);
+        all.any(|heir| self.synced_processes(heir).contains(node) && !self.is_old_copy(heir))
+    }
+
+    /// Returns the processes whose keys `member` holds.
+    fn synced_processes(&self, member: &ProcessId) -> &[ProcessId] {
+        if *member == self.me {
+            return &self.synced_as;
+        }
+        self.statuses.get(member).map_or(&[], |it| &it.synced_as)
     }
 
     /// Returns true if the directory of `node` lacks a clearance in which the node has taken part.

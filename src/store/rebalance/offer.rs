@@ -3,7 +3,7 @@
 //! | the directory | offers |
 //! |---|---|
 //! | is of the placement from which the cluster was [restored](super::restore) | all keys |
-//! | has writes that some member has not seen, or has stopped during a merge | all keys |
+//! | has writes that some member has not seen, or has stopped during a merge of two sides | all keys |
 //! | has keys of which the cluster has lost all replicas | those keys |
 //! | any other | nothing |
 //!
@@ -214,7 +214,7 @@ impl Rebalance {
             // Unless it was a side of a partition, the members have gone on with its keys or have given them up.
             return !self.stops_on_split() && !own.absent.is_empty();
         }
-        own.has_foreign_keys
+        (own.has_foreign_keys && !self.stops_on_split())
             || self
                 .other_witnesses()
                 .any(|witness| self.has_news_for(own, witness))

@@ -122,6 +122,7 @@ impl Rebalance {
                 live,
                 leaving: BTreeSet::new(),
             },
+            // A generation is a cluster time. A restore can open a gap before the caller has reported the time.
             now: me.generation,
             routing: Routing::new(me, replicas),
             authority: Authority::Gossip {
@@ -229,6 +230,7 @@ impl Rebalance {
         self.changes += 1;
         self.routing.phase = Phase::Installed;
         // The source of the foreign keys may be gone, and no other node would send them to their new replicas.
+        // Without a placement list, the keys are still in the data directory, and `offer` decides about them.
         self.offers_all |= self.lineage().has_foreign_keys && self.read_placement.is_some();
         self.restart_transfer();
     }

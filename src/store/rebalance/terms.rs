@@ -111,17 +111,21 @@ impl Rebalance {
         true
     }
 
-    /// Records that this node is about to copy foreign keys, if some witness holds its keys by another placement than
-    /// the read placement, or has been away since.
+    /// Records that this node is about to copy foreign keys, if some member may bring any.
     pub(super) fn record_foreign_keys(&mut self) {
         let (Some(read), Phase::Drained) = (&self.read_placement, self.phase) else {
             return;
         };
-        let is_foreign = |(node, lineage): (&ProcessId, &Arc<Lineage>)| {
+        if !self.is_vetted || self.lineage().has_foreign_keys {
+            return;
+        }
+        let has_returned = |(node, lineage): (&ProcessId, &Arc<Lineage>)| {
             let base = lineage.base.as_ref();
             base.is_some_and(|base| base.holder != *node || base.term.placement != read.id())
         };
-        if self.is_vetted && !self.lineage().has_foreign_keys && self.witnesses().any(is_foreign) {
+        // A node that has stopped during its first join is no witness, but it can fill a gap.
+        let mut awaited = self.gaps.iter().flat_map(|gap| &gap.awaited);
+        if self.witnesses().any(has_returned) || awaited.any(|node| self.is_inherited(node)) {
             self.record
                 .update(|lineage| lineage.has_foreign_keys = true);
         }

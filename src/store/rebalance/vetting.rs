@@ -68,7 +68,17 @@ impl Rebalance {
             .terms
             .keys()
             .any(|id| own.has_missed_clearance(witness, *id))
-            || (may_have_leftovers && witness.forgotten_before() > 0)
+            || ((may_have_leftovers || self.has_unsaved_switch()) && witness.forgotten_before() > 0)
+    }
+
+    /// Returns true if an earlier process moved on to the base, but did not save its switch. The lineage then has the
+    /// cluster's clearances, whereas the directory may still have the entries that were giving way.
+    fn has_unsaved_switch(&self) -> bool {
+        let (Some(base), Some(storage)) = (&self.lineage().base, &self.storage) else {
+            return false;
+        };
+        let saved = storage.saved.placement.as_ref();
+        base.holder != self.me && saved.is_some_and(|it| it.id() != base.term.placement)
     }
 
     /// Returns true if no peer can know of a deletion that this node's values have yet to undergo.

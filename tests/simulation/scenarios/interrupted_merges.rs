@@ -1,11 +1,14 @@
 //! Tests merges that end early, because the network splits again or a node loses power.
 
+use thrifty_p2p::diststore::Phase;
+
 use super::absences::assert_safe;
 use super::sides::{DETECTION, HOUR};
-use crate::churn::{CACHE, overfill_caches};
+use crate::churn::{CACHE, forget_deletions, overfill_caches};
+use crate::cluster::stats;
 use crate::kernel::{Health, Host, Link, ms, sleep};
 use crate::run::{simulate, simulate_seeds};
-use crate::scene::{Scene, next_call};
+use crate::scene::{NO_PULLS, Scene, next_call};
 
 pub const NO_STATUS: Link = Link::DelaysCalls("rebalance_status", HOUR);
 
@@ -18,12 +21,16 @@ fn write_apart(scene: &Scene, lone: Host) {
     scene.write_neighbor(lone);
 }
 
-/// Merges the sides until only the `late` nodes have yet to hear that all are synced. Then cuts `lone` off again.
-fn merge_almost(scene: &Scene, lone: Host, late: &[Host]) {
-    // The others become new processes, which `lone` has not declared down, so they keep their placement list.
+/// Heals the partition after a pause. The nodes of the larger side have then become new processes, which the lone node
+/// has not declared down, so they keep their placement list.
+fn heal_after_pause(scene: &Scene) {
     scene.skip(HOUR);
     sleep(ms(3_000));
     scene.heal();
+}
+
+/// Lets the merge run until only the `late` nodes have yet to hear that all are synced. Then cuts `lone` off again.
+fn merge_almost(scene: &Scene, lone: Host, late: &[Host]) {
     scene.spoil(&[lone], late, Link::DelaysCalls("pull_writes", ms(800)));
     while next_call("pull_writes") != (lone, late[0]) {}
     sleep(ms(600));
@@ -38,6 +45,7 @@ fn a_node_passes_on_the_keys_that_it_has_got_from_another_side() {
     simulate(2, || {
         let (scene, [lone, replica, late]) = Scene::of(&format!("--replicas 2 {CACHE}"));
         write_apart(&scene, lone);
+        heal_after_pause(&scene);
         merge_almost(&scene, lone, &[late]);
         overfill_caches(&scene, &[&[replica, late]]);
         sleep(ms(5_000));
@@ -60,6 +68,7 @@ fn a_directory_passes_on_the_keys_that_it_has_got_from_another_side() {
             scene.split(&[lone], Link::Drops);
             sleep(DETECTION);
         }
+        heal_after_pause(&scene);
         merge_almost(&scene, lone, &[replica, late]);
         scene.split(&[early], Link::Drops);
         scene.cut_power(replica);
@@ -70,6 +79,55 @@ fn a_directory_passes_on_the_keys_that_it_has_got_from_another_side() {
         scene.split(&[lone], Link::Drops);
         overfill_caches(&scene, &[&[replica, late, early]]);
         sleep(ms(5_000));
+        scene.finish();
+    });
+}
+
+#[test]
+fn a_node_passes_on_what_a_member_that_stopped_during_its_first_join_has_brought() {
+    simulate(2, || {
+        let (mut scene, [joins, lone, replica, late]) =
+            Scene::before_join(&format!("--replicas 2 --data {CACHE}"));
+        write_apart(&scene, lone);
+        heal_after_pause(&scene);
+        // The join becomes a part of the merge.
+        scene.spoil(&[replica], &[lone], NO_PULLS);
+        while next_call("pull") != (replica, lone) {}
+        scene.start(joins);
+        scene.spoil(&[lone], &[joins], NO_PULLS);
+        sleep(ms(1_000));
+        scene.heal();
+        merge_almost(&scene, lone, &[joins]);
+        scene.cut_power(joins);
+        scene.cut_power(lone);
+        scene.settle();
+        scene.start(joins);
+        merge_almost(&scene, joins, &[late]);
+        scene.cut_power(joins);
+        scene.finish();
+    });
+}
+
+#[test]
+fn a_directory_that_gives_way_revives_no_key_if_the_power_fails_during_its_switch() {
+    simulate_seeds(4, |seed| {
+        let (mut scene, [joins, stays, former]) =
+            Scene::before_join(&format!("--replicas 2 --data {CACHE}"));
+        scene.cut_power(former);
+        scene.delete(stays);
+        scene.start(joins);
+        forget_deletions(&scene, &[&[joins, stays]], HOUR);
+        sleep(ms(3_000));
+        scene.set_disk(former, Health::Slow(ms(100)));
+        scene.start(former);
+        let has_switched = || stats(stays).is_some_and(|it| it.phase == Some(Phase::SWITCHED));
+        assert!((0..2_000).any(|_| {
+            sleep(ms(10));
+            has_switched()
+        }));
+        sleep(ms(150 + 100 * (seed % 4)));
+        scene.black_out();
+        scene.set_disk(former, Health::Good);
         scene.finish();
     });
 }
