@@ -618,7 +618,7 @@ struct Lineage {
     5: list<NodeId> processes,
     6: optional list<Branch> branches,
     /** True from when the node copies the keys of a returning member until it has settled. */
-    7: optional bool has_foreign_keys,
+    7: optional bool has_imported_keys,
 }
 
 /** The part of a status that describes the sender's lineage. */

@@ -4889,11 +4889,11 @@ pub struct Lineage {
   pub processes: Option<Vec<NodeId>>,
   pub branches: Option<Vec<Branch>>,
   /// True from when the node copies the keys of a returning member until it has settled.
-  pub has_foreign_keys: Option<bool>,
+  pub has_imported_keys: Option<bool>,
 }
 
 impl Lineage {
-  pub fn new<F1, F2, F3, F4, F5, F6, F7>(base: F1, terms: F2, gaps: F3, absent: F4, processes: F5, branches: F6, has_foreign_keys: F7) -> Lineage where F1: Into<Option<BaseTerm>>, F2: Into<Option<Vec<Term>>>, F3: Into<Option<Vec<Gap>>>, F4: Into<Option<Vec<AbsentMember>>>, F5: Into<Option<Vec<NodeId>>>, F6: Into<Option<Vec<Branch>>>, F7: Into<Option<bool>> {
+  pub fn new<F1, F2, F3, F4, F5, F6, F7>(base: F1, terms: F2, gaps: F3, absent: F4, processes: F5, branches: F6, has_imported_keys: F7) -> Lineage where F1: Into<Option<BaseTerm>>, F2: Into<Option<Vec<Term>>>, F3: Into<Option<Vec<Gap>>>, F4: Into<Option<Vec<AbsentMember>>>, F5: Into<Option<Vec<NodeId>>>, F6: Into<Option<Vec<Branch>>>, F7: Into<Option<bool>> {
     Lineage {
       base: base.into(),
       terms: terms.into(),
@@ -4901,7 +4901,7 @@ impl Lineage {
       absent: absent.into(),
       processes: processes.into(),
       branches: branches.into(),
-      has_foreign_keys: has_foreign_keys.into(),
+      has_imported_keys: has_imported_keys.into(),
     }
   }
 }
@@ -4995,7 +4995,7 @@ impl TSerializable for Lineage {
       absent: f_4,
       processes: f_5,
       branches: f_6,
-      has_foreign_keys: f_7,
+      has_imported_keys: f_7,
     };
     Ok(ret)
   }
@@ -5052,7 +5052,7 @@ impl TSerializable for Lineage {
       o_prot.write_list_end()?;
       o_prot.write_field_end()?
     }
-    if let Some(fld_var) = self.has_foreign_keys {
+    if let Some(fld_var) = self.has_imported_keys {
       o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 7))?;
       o_prot.write_bool(fld_var)?;
       o_prot.write_field_end()?
@@ -5071,7 +5071,7 @@ impl Default for Lineage {
       absent: Some(Vec::new()),
       processes: Some(Vec::new()),
       branches: Some(Vec::new()),
-      has_foreign_keys: Some(false),
+      has_imported_keys: Some(false),
     }
   }
 }

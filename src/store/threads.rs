@@ -104,7 +104,7 @@ fn move_keys(store: &Store) {
         }
         let rebalance = view.rebalance();
         let (pulls, is_settled) = (rebalance.pulls(), rebalance.is_settled());
-        let has_foreign_keys = rebalance.lineage().has_foreign_keys;
+        let has_imported_keys = rebalance.lineage().has_imported_keys;
         drop(rebalance);
         if is_settled {
             store.puller.log_received();
@@ -119,8 +119,8 @@ fn move_keys(store: &Store) {
         } else if pulls.is_empty() {
             view.wait_for_change(changes, POLL_INTERVAL);
         } else {
-            // After a restart, the directory offers foreign keys only if its lineage mentions them.
-            if has_foreign_keys && !view.save_lineage() {
+            // After a restart, the directory offers imported keys only if its lineage mentions them.
+            if has_imported_keys && !view.save_lineage() {
                 return;
             }
             let sources: Vec<ProcessId> = pulls.into_iter().map(|(source, _)| source).collect();

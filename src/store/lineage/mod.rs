@@ -11,7 +11,7 @@
 //! | base | The last term in which all members were synced. The node holds its keys by this placement. |
 //! | gap | The keys of a term of which no replica has taken part in a later term. |
 //! | branch | The terms and gaps of one side from before it took over a gap. |
-//! | foreign key | A key that a returning node brings, and that its replicas in the read placement may lack. |
+//! | imported key | A key that was copied from a returning node. Its replicas in the read placement may lack it. |
 //! | witness | A node that can say whether it has a key of its base. |
 //! | vetting | Asking the witnesses about one's values, and removing those that they have seen and do not have. |
 //!
@@ -21,14 +21,14 @@
 //!    it commits or acknowledges a client's write. That takes about one save for each term.
 //! 2. **Merge lineages when keys have merged.** Once all members are synced, each has seen what any witness among
 //!    them had seen, and the terms of its placement list. A base of which too few members are present leaves a gap.
-//!    A merge can be cut short when only some members have merged their lineages. A node therefore saves that it copies
-//!    foreign keys, and offers all its keys in each further placement until it has settled.
+//!    A merge can be cut short when only some members have merged their lineages. A node therefore saves that it
+//!    imports keys, and offers all its keys in each further placement until it has settled.
 //! 3. **Record a clearance before using it.** Every member saves the time of a clearance. A node saves the time up
 //!    to which it forgets deletions before it drops their tombstones. It keeps them in a gap that awaits a member.
 //! 4. **Vet before sharing.** A node that has missed a clearance of some witness vets its values before it sends or
 //!    replays any, and before it is synced. Both sides of a partition do so.
 //! 5. **A directory offers what the cluster has not seen:** all its keys if it has recorded writes in an unseen term
-//!    or foreign keys, and otherwise its keys in the cluster's gaps. The rest gives way to the cluster's state.
+//!    or imported keys, and otherwise its keys in the cluster's gaps. The rest gives way to the cluster's state.
 //!
 //! # Why no acknowledged write is lost
 //!
@@ -100,8 +100,8 @@ pub(crate) struct Lineage {
     pub absent: BTreeMap<ProcessId, u64>,
     /// The latest processes of this node at all its addresses, oldest first.
     pub processes: Vec<ProcessId>,
-    /// Whether this node may have copied foreign keys since it was last settled.
-    pub has_foreign_keys: bool,
+    /// Whether this node may have imported keys since it was last settled.
+    pub has_imported_keys: bool,
 }
 
 impl Base {

@@ -118,7 +118,7 @@ impl From<&Lineage> for wire::Lineage {
             gaps: Some(lineage.gaps.iter().map(Into::into).collect()),
             branches: Some(lineage.branches.iter().map(to_branch).collect()),
             absent: Some(absent.collect()),
-            has_foreign_keys: Some(lineage.has_foreign_keys),
+            has_imported_keys: Some(lineage.has_imported_keys),
             processes: Some(lineage.processes.iter().map(Into::into).collect()),
         }
     }
@@ -153,7 +153,7 @@ impl TryFrom<wire::Lineage> for Lineage {
                 .map(from_absent)
                 .collect::<Result<_, DecodeError>>()?,
             processes: nodes(processes)?,
-            has_foreign_keys: lineage.has_foreign_keys.unwrap_or(false),
+            has_imported_keys: lineage.has_imported_keys.unwrap_or(false),
         })
     }
 }

@@ -20,7 +20,7 @@ impl Rebalance {
     /// Records that this node has settled, and has therefore merged its keys with all members that are not silent.
     pub(super) fn end_merge(&mut self) {
         self.record
-            .update(|lineage| lineage.has_foreign_keys = false);
+            .update(|lineage| lineage.has_imported_keys = false);
         self.served_without.clone_from(&self.silent_members);
         if self.silent_members.is_empty() {
             self.has_written_apart.store(false, SeqCst);

@@ -214,7 +214,7 @@ impl Rebalance {
             // Unless it was a side of a partition, the members have gone on with its keys or have given them up.
             return !self.stops_on_split() && !own.absent.is_empty();
         }
-        (own.has_foreign_keys && !self.stops_on_split())
+        (own.has_imported_keys && !self.stops_on_split())
             || self
                 .other_witnesses()
                 .any(|witness| self.has_news_for(own, witness))

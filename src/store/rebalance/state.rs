@@ -229,9 +229,9 @@ impl Rebalance {
         self.is_published = false;
         self.changes += 1;
         self.routing.phase = Phase::Installed;
-        // The source of the foreign keys may be gone, and no other node would send them to their new replicas.
+        // The source of the imported keys may be gone, and no other node would send them to their new replicas.
         // Without a placement list, the keys are still in the data directory, and `offer` decides about them.
-        self.offers_all |= self.lineage().has_foreign_keys && self.read_placement.is_some();
+        self.offers_all |= self.lineage().has_imported_keys && self.read_placement.is_some();
         self.restart_transfer();
     }
 

@@ -303,7 +303,7 @@ impl Rebalance {
         if self.phase == Phase::Installed && self.is_drained() && self.must_reload().is_none() {
             self.routing.phase = Phase::Drained;
         }
-        self.record_foreign_keys();
+        self.record_imported_keys();
         if self.is_ready_for(Phase::Synced) && self.may_be_synced() {
             self.routing.phase = Phase::Synced;
             let current = self.current().id();

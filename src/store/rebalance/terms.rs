@@ -111,12 +111,12 @@ impl Rebalance {
         true
     }
 
-    /// Records that this node is about to copy foreign keys, if some member may bring any.
-    pub(super) fn record_foreign_keys(&mut self) {
+    /// Records that this node is about to import keys, if some member may bring any.
+    pub(super) fn record_imported_keys(&mut self) {
         let (Some(read), Phase::Drained) = (&self.read_placement, self.phase) else {
             return;
         };
-        if !self.is_vetted || self.lineage().has_foreign_keys {
+        if !self.is_vetted || self.lineage().has_imported_keys {
             return;
         }
         let has_returned = |(node, lineage): (&ProcessId, &Arc<Lineage>)| {
@@ -127,7 +127,7 @@ impl Rebalance {
         let mut awaited = self.gaps.iter().flat_map(|gap| &gap.awaited);
         if self.witnesses().any(has_returned) || awaited.any(|node| self.is_inherited(node)) {
             self.record
-                .update(|lineage| lineage.has_foreign_keys = true);
+                .update(|lineage| lineage.has_imported_keys = true);
         }
     }
 

@@ -1255,7 +1255,7 @@ class Lineage(TBase):
      - absent
      - processes
      - branches
-     - has_foreign_keys: True from when the node copies the keys of a returning member until it has settled.
+     - has_imported_keys: True from when the node copies the keys of a returning member until it has settled.
 
     """
 
@@ -1266,18 +1266,18 @@ class Lineage(TBase):
         'absent',
         'processes',
         'branches',
-        'has_foreign_keys',
+        'has_imported_keys',
     )
 
 
-    def __init__(self, base=None, terms=None, gaps=None, absent=None, processes=None, branches=None, has_foreign_keys=None,):
+    def __init__(self, base=None, terms=None, gaps=None, absent=None, processes=None, branches=None, has_imported_keys=None,):
         self.base = base
         self.terms = terms
         self.gaps = gaps
         self.absent = absent
         self.processes = processes
         self.branches = branches
-        self.has_foreign_keys = has_foreign_keys
+        self.has_imported_keys = has_imported_keys
 
 
 class LineageReport(TBase):
@@ -2275,7 +2275,7 @@ Lineage.thrift_spec = (
     (4, TType.LIST, 'absent', (TType.STRUCT, [AbsentMember, None], False), None, ),  # 4
     (5, TType.LIST, 'processes', (TType.STRUCT, [NodeId, None], False), None, ),  # 5
     (6, TType.LIST, 'branches', (TType.STRUCT, [Branch, None], False), None, ),  # 6
-    (7, TType.BOOL, 'has_foreign_keys', None, None, ),  # 7
+    (7, TType.BOOL, 'has_imported_keys', None, None, ),  # 7
 )
 all_structs.append(LineageReport)
 LineageReport.thrift_spec = (
