@@ -85,7 +85,18 @@ impl Node {
     /// Asks the examiners to examine `member`, and counts their findings. Blocks for some seconds. If the
     /// member has `admitted` a fault, the examiners only vote.
     pub(super) fn poll_examiners(&self, member: &Location, admitted: Option<&str>) -> Tally {
-        let panel = self.panel_for(member);
+        self.poll_panel(&self.panel_for(member), member, admitted)
+    }
+
+    /// Makes the first round of this node's own review, without the examiners behind a cut link. They would find a
+    /// fault even if there is none, and their votes would then be missing for a faulty member.
+    pub(super) fn poll_reachable_examiners(&self) -> Tally {
+        let (mut panel, cut_links) = (self.panel_for(self.location()), self.cut_links());
+        panel.retain(|examiner| !cut_links.contains(examiner));
+        self.poll_panel(&panel, self.location(), None)
+    }
+
+    fn poll_panel(&self, panel: &[Location], member: &Location, admitted: Option<&str>) -> Tally {
         let examiners: Vec<&Location> = panel.iter().filter(|other| *other != member).collect();
         let cluster = self.network();
         let timeouts = Timeouts {

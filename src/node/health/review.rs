@@ -124,7 +124,12 @@ impl Node {
                 return;
             }
             polled_at = Instant::now();
-            let previous = mem::replace(&mut tally, self.poll_examiners(member, None));
+            let findings = if examination == 0 {
+                self.poll_reachable_examiners()
+            } else {
+                self.poll_examiners(member, None)
+            };
+            let previous = mem::replace(&mut tally, findings);
             if tally.agreed_fault().is_none() {
                 return;
             }

@@ -62,6 +62,25 @@ fn the_ends_of_a_cut_link_keep_their_votes_for_a_node_that_is_faulty() {
 }
 
 #[test]
+fn a_suspected_node_does_not_tie_up_the_vote_from_across_its_cut_link() {
+    long_test!();
+    simulate_seeds(2, |seed| {
+        let cluster = Cluster::of(4, MODES[seed as usize % 2]);
+        cut_link(&cluster, 1, 2);
+        sleep(ms(10_000));
+        // A node that cannot call out suspects the others, which then ask for their own reviews.
+        let defect = Defect::Network(NoOutgoing(Firewall::Rejects));
+        defect.inflict(&cluster, 4);
+        while next_call("health_examine").0 > 2 {}
+        Defect::repair(&cluster, 4);
+        sleep(ms(1_000));
+        defect.inflict(&cluster, 4);
+        // A vote that had to expire first would take longer.
+        assert!(eventually(ms(10_000), || has_logged(4, WITHDRAWAL)));
+    });
+}
+
+#[test]
 fn the_only_accuser_collects_a_vote_from_across_a_cut_link() {
     long_test!();
     simulate_seeds(2, |seed| {
