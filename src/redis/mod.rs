@@ -4,74 +4,16 @@
 //! nothing about replication. Most commands, and all scripts and transactions, are a function from a key's entry to a
 //! new entry and a reply. The `updater` runs them by a read and a conditional write. Plain reads, writes and increments
 //! go to the store directly.
-//!
-//! A file uses only the files in the rows below its own.
-//!
-//! | file | job |
-//! |---|---|
-//! | `event_loop` | Gives many connections their turns, and starts their reads and writes together. |
-//! | `connection` | Reads and writes a socket, and decides when to close it. |
-//! | `session` | Routes each command of a connection. |
-//! | `pipeline`, `transaction` | Collect consecutive commands, and the commands between `MULTI` and `EXEC`. |
-//! | `batch`, `exec` | Run a connection's tasks in the order of each key, and split a transaction by its keys. |
-//! | `updater` | Runs the tasks of all connections that must read a key before they write it. |
-//! | `group` | Combines the tasks that wait for one key into one write. |
-//! | `evaluation` | Applies a task to a key's entry. |
-//! | `script_host` | Runs the commands that a script calls. |
-//! | `rights` | Says which rights a command needs. |
-//! | `commands` | Lists the commands with their arguments and handlers. |
-//! | `info`, `keyspace`, `pubsub`, `scripting` | Answer commands about the server, all keys, channels and scripts. |
-//! | `client`, `service` | Hold the settings of a connection, and what all connections share. |
-//! | `need`, `task` | Define what a connection waits for, and what can happen to a key at one instant. |
-//! | `hub`, `cursors`, `script_cache`, `interpreters` | Hold subscriptions, `SCAN` positions, scripts and Lua states. |
-//! | `logins` | Makes a login wait for its slow hash, or for the penalty of a failure. |
-//! | `syntax`, `writes` | Turn the arguments of a command into operations, and operations into writes. |
-//! | `operation`, `lua` | Apply an operation to a key's entry, and run a script in a sandbox. |
-//! | `input`, `output`, `room` | Buffer requests and replies, and reserve memory for the values of a batch. |
-//! | `mailbox`, `workers`, `recent` | Bring messages to an event loop, run jobs that may block, and cache. |
-//! | `request`, `reply`, `float`, `glob`, `password` | Parse and encode, without any I/O. |
 
-mod batch;
-mod client;
 mod commands;
-mod connection;
-mod cursors;
-mod evaluation;
-mod event_loop;
-mod exec;
-mod float;
-mod glob;
-mod group;
-mod hub;
-mod info;
-mod input;
-mod interpreters;
-mod keyspace;
-mod logins;
-mod lua;
-mod mailbox;
-mod need;
-mod operation;
-mod output;
-mod password;
-mod pipeline;
+mod connections;
+mod execution;
 mod pubsub;
 mod recent;
-mod reply;
-pub mod request;
-mod rights;
-mod room;
-mod script_cache;
-mod script_host;
-mod scripting;
-mod service;
-mod session;
-mod syntax;
-mod task;
-mod transaction;
-mod updater;
+mod scripts;
+mod state;
+mod wire;
 mod workers;
-mod writes;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -80,16 +22,22 @@ use std::time::Duration;
 
 use log::info;
 
-use self::connection::{Connection, NO_TIMEOUT};
-pub(crate) use self::password::Password;
-pub(crate) use self::service::{Settings, Transactions};
-use self::{event_loop::Message, mailbox::Mailbox, service::Service, updater::Updater};
+use self::connections::connection::{Connection, NO_TIMEOUT};
+use self::connections::event_loop::{self, Message};
+use self::connections::mailbox::Mailbox;
+use self::execution::updater::Updater;
+use self::state::service::Service;
+use self::wire::reply;
 use crate::base::error::Error;
 use crate::rpc::limits::ServerLimits;
 use crate::rpc::server::Server;
 use crate::rpc::tls::identity::Identity;
 use crate::store::thrift_port::StoreHandler;
 use crate::sys::{processors, thread};
+
+pub(crate) use self::state::password::Password;
+pub(crate) use self::state::service::{Settings, Transactions};
+pub use self::wire::request;
 
 /// The most event loops of a port.
 const MAX_LOOPS: usize = 8;

@@ -1,0 +1,260 @@
+//! The commands about all keys of the cluster. None of them is a snapshot: a key that is written or deleted
+//! meanwhile may or may not be included.
+
+use super::syntax::{integer, is, is_flush_mode};
+use crate::base::budget::{Reservation, Use};
+use crate::diststore::{BusTopic, ListedKey};
+use crate::protocol::databases::{DATABASES, Database};
+use crate::protocol::placement::Key;
+use crate::protocol::request::{Terms, WriteId};
+use crate::protocol::stripes::stripe_at;
+use crate::redis::state::client::Client;
+use crate::redis::state::cursors;
+use crate::redis::state::service::Service;
+use crate::redis::wire::glob;
+use crate::redis::wire::reply::{
+    MAX_WORKING_BYTES, OK, Outcome, Reply, SYNTAX_ERROR, TOO_MUCH_DATA, quoted,
+};
+use crate::store::access::{ClientWrite, Count, OPERATION_TIMEOUT};
+use crate::store::store::Store;
+use crate::sys::{Instant, random_bits};
+
+/// The number of keys in a page of `SCAN` without `COUNT`. Each page takes a call to every member.
+const DEFAULT_COUNT: usize = 100;
+
+/// The types of Redis that no key here has.
+const OTHER_TYPES: [&str; 5] = ["list", "set", "zset", "hash", "stream"];
+
+/// The number of keys in a page of a listing by prefix. A larger page would wait for other listings.
+const SORTED_PAGE: usize = 1_000;
+
+/// About the most memory that a page of a listing takes, and the memory for each key in a short page.
+const PAGE_BYTES: usize = 4 * 1024 * 1024;
+const KEY_BYTES: usize = 256;
+
+/// Waits for the memory to list up to this many keys at a time.
+fn reserve_page(client: &Client, keys: usize) -> Result<Reservation, Reply> {
+    let mut memory = client.memory.sibling();
+    memory.cover(keys.saturating_mul(KEY_BYTES).min(PAGE_BYTES), Use::Buffer)?;
+    Ok(memory)
+}
+
+pub(crate) fn scan(client: &Client, arguments: &[&[u8]]) -> Outcome {
+    let cursor = str::from_utf8(arguments[0]).ok();
+    let cursor: Option<u64> = cursor.and_then(|cursor| cursor.parse().ok());
+    let cursor = cursor.ok_or(Reply::error("ERR invalid cursor"))?;
+    let (mut pattern, mut count, mut wants_strings): (&[u8], _, _) = (b"*", None, true);
+    for option in arguments[1..].chunks(2) {
+        match *option {
+            [name, given] if is(name, "match") => pattern = glob::checked(given)?,
+            [name, given] if is(name, "count") && integer(given)? > 0 => {
+                count = usize::try_from(integer(given)?).ok()
+            }
+            [name, kind] if is(name, "type") => {
+                wants_strings = is(kind, "string");
+                if !wants_strings && !OTHER_TYPES.iter().any(|other| is(kind, other)) {
+                    let kind = quoted(kind);
+                    return Err(Reply::failure(format!("unknown type name '{kind}'")));
+                }
+            }
+            _ => return Err(SYNTAX_ERROR),
+        }
+    }
+    let _page = reserve_page(client, count.unwrap_or(0))?;
+    let (mut keys, mut next) = (Vec::new(), 0);
+    if wants_strings && let Some(prefix) = client.database.stored(glob::prefix(pattern)) {
+        (keys, next) = scan_page(&client.service, &prefix, cursor, count)?;
+    }
+    let names = keys
+        .iter()
+        .filter_map(|key| matching_name(client.database, pattern, key));
+    Ok(Reply::Array(vec![
+        Reply::string(&next.to_string()),
+        Reply::Array(names.collect()),
+    ]))
+}
+
+/// Returns the stored keys with a prefix at the position `cursor` of a `SCAN`, and the next cursor.
+fn scan_page(
+    service: &Service,
+    prefix: &[u8],
+    cursor: u64,
+    count: Option<usize>,
+) -> Result<(Vec<Vec<u8>>, u64), Reply> {
+    let store = &service.store;
+    let keys_of = |listed: Vec<ListedKey>| listed.into_iter().map(|listed| listed.key).collect();
+    // A walk around the ring visits all keys. If few keys have the prefix, one sorted page replaces the walk.
+    if cursor == 0 && store.has_index_for(prefix) {
+        let page = store.list_sorted(
+            prefix,
+            b"",
+            count.unwrap_or(SORTED_PAGE).min(SORTED_PAGE) as i32,
+        )?;
+        if page.cursor.is_none() {
+            return Ok((keys_of(page.keys), 0));
+        }
+    }
+    let Some(point) = cursors::point_of(cursor) else {
+        return Ok((Vec::new(), 0));
+    };
+    // An older member lists only whole stripes, and would not understand any other cursor.
+    if store.require_databases().is_err() {
+        let (keys, next) = store.list_part(prefix, stripe_at(point))?;
+        return Ok((keys_of(keys), next.unwrap_or(0) as u64));
+    }
+    let mut key = service.cursors.key_of(cursor);
+    if key.is_none() && cursors::stands_for_key(cursor) {
+        key = service.find(BusTopic::FIND_CURSOR, &cursor.to_be_bytes());
+    }
+    // If no member remembers the key, the scan goes back, and so repeats keys instead of missing some.
+    let first = key.as_deref().map_or(Key { point, bytes: b"" }, Key::new);
+    let page = store.list_from(first, prefix, count.unwrap_or(DEFAULT_COUNT))?;
+    let passed = page
+        .keys
+        .last()
+        .map_or(first.point, |last| Key::new(last).point);
+    let next = page
+        .next_key
+        .map_or(0, |next| service.cursors.before(Key::new(&next), passed));
+    Ok((page.keys, next))
+}
+
+/// Returns the name of a stored key, if the key is in the database and its name matches the pattern.
+fn matching_name(database: Database, pattern: &[u8], key: &[u8]) -> Option<Reply> {
+    if Database::of(key) != Some(database) || !glob::matches(pattern, database.name(key)) {
+        return None;
+    }
+    Some(Reply::Bytes(database.name(key).into()))
+}
+
+pub(crate) fn keys(client: &Client, arguments: &[&[u8]]) -> Outcome {
+    let (pattern, mut names, mut bytes) = (glob::checked(arguments[0])?, Vec::new(), 0);
+    let Some(prefix) = client.database.stored(glob::prefix(pattern)) else {
+        return Ok(Reply::Array(names));
+    };
+    let mut memory = reserve_page(client, usize::MAX)?;
+    walk(&client.service.store, &prefix, &mut |part| {
+        for name in part
+            .iter()
+            .filter_map(|listed| matching_name(client.database, pattern, &listed.key))
+        {
+            bytes += name.stored_bytes() + size_of::<Reply>();
+            names.push(name);
+        }
+        if bytes > MAX_WORKING_BYTES {
+            return Err(TOO_MUCH_DATA);
+        }
+        // The names are copied once more when the reply is encoded.
+        Ok(memory.cover(PAGE_BYTES + 2 * bytes, Use::Buffer)?)
+    })?;
+    Ok(Reply::Array(names))
+}
+
+/// Runs `RANDOMKEY`, which picks among the keys that follow a random point.
+pub(crate) fn random_key(client: &Client, _: &[&[u8]]) -> Outcome {
+    let (prefix, random) = (client.database.prefix(), random_bits());
+    for mut cursor in [cursors::at(random as u32), 0] {
+        loop {
+            let keys;
+            (keys, cursor) = scan_page(&client.service, &prefix, cursor, None)?;
+            let mut names: Vec<Reply> = keys
+                .iter()
+                .filter_map(|key| matching_name(client.database, b"*", key))
+                .collect();
+            if !names.is_empty() {
+                return Ok(names.swap_remove((random >> 32) as usize % names.len()));
+            }
+            if cursor == 0 {
+                break;
+            }
+        }
+    }
+    Ok(Reply::Nil)
+}
+
+pub(crate) fn size(client: &Client, _: &[&[u8]]) -> Outcome {
+    Ok(Reply::Integer(
+        count(&client.service.store)?[client.database.number()].keys,
+    ))
+}
+
+/// Counts the keys of each database. That takes a scan only while the cluster has an older member.
+pub(crate) fn count(store: &Store) -> Result<[Count; DATABASES], Reply> {
+    if store.require_databases().is_ok() {
+        return Ok(store.count_keys(Instant::now() + OPERATION_TIMEOUT)?);
+    }
+    let mut counts = [Count::default(); DATABASES];
+    walk(store, b"", &mut |part| {
+        for listed in part {
+            if let Some(database) = Database::of(&listed.key) {
+                counts[database.number()].add(Count::of_value(listed.expires_at, 1));
+            }
+        }
+        Ok(())
+    })?;
+    Ok(counts)
+}
+
+pub(crate) fn flush_database(client: &Client, arguments: &[&[u8]]) -> Outcome {
+    flush(&client.service.store, Some(client.database), arguments)
+}
+
+pub(crate) fn flush_all(client: &Client, arguments: &[&[u8]]) -> Outcome {
+    flush(&client.service.store, None, arguments)
+}
+
+/// Empties one database, or all. The keys are gone when the reply arrives, even with `ASYNC`.
+fn flush(store: &Store, database: Option<Database>, arguments: &[&[u8]]) -> Outcome {
+    if !is_flush_mode(arguments) {
+        return Err(SYNTAX_ERROR);
+    }
+    let deletion = |listed: ListedKey| ClientWrite {
+        key: listed.key,
+        value: None,
+        terms: Terms::write(None),
+        id: WriteId::UNASSIGNED,
+    };
+    let mut has_begun = false;
+    let flushed = walk(
+        store,
+        &database.unwrap_or_default().prefix(),
+        &mut |mut part| {
+            part.retain(|listed| database.is_none() || Database::of(&listed.key) == database);
+            has_begun |= !part.is_empty();
+            for result in store.write_all(part.into_iter().map(deletion).collect()) {
+                result?;
+            }
+            Ok(())
+        },
+    );
+    match flushed {
+        Err(Reply::Error(why)) if has_begun => Err(Reply::Error(
+            format!("PARTIAL some keys may not have been deleted: {why}").into(),
+        )),
+        flushed => flushed.map(|()| OK),
+    }
+}
+
+/// Passes all keys that start with `prefix` to `visit`, a part at a time. An empty prefix covers all databases.
+fn walk(
+    store: &Store,
+    prefix: &[u8],
+    visit: &mut dyn FnMut(Vec<ListedKey>) -> Result<(), Reply>,
+) -> Result<(), Reply> {
+    if store.has_index_for(prefix) {
+        let mut next = Some(Vec::new());
+        while let Some(cursor) = next {
+            let page = store.list_sorted(prefix, &cursor, SORTED_PAGE as i32)?;
+            next = page.cursor;
+            visit(page.keys)?;
+        }
+        return Ok(());
+    }
+    let mut next = Some(0);
+    while let Some(position) = next {
+        let part;
+        (part, next) = store.list_part(prefix, position)?;
+        visit(part)?;
+    }
+    Ok(())
+}

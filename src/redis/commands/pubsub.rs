@@ -1,0 +1,211 @@
+//! The commands of pub/sub.
+//!
+//! A subscription exists only at its own node, and every message goes to all members over the store's bus. A
+//! subscription is therefore in force everywhere as soon as it is made.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use crate::diststore::{BusAnswer, BusMessage, BusTopic};
+use crate::protocol::limits::MAX_KEY;
+use crate::redis::pubsub::hub::{self, Kind};
+use crate::redis::state::client::Client;
+use crate::redis::state::service::Service;
+use crate::redis::wire::glob;
+use crate::redis::wire::output::Output;
+use crate::redis::wire::reply::{Outcome, Reply};
+use crate::store::bus::Bus;
+
+/// The bytes that a publication takes in addition to its channel and its payload.
+pub(crate) const MESSAGE_OVERHEAD: usize = 128;
+
+/// Runs `SUBSCRIBE` or a relative with this name. Each confirmation is a reply of its own.
+pub(crate) fn subscribe(
+    client: &mut Client,
+    output: &mut Output,
+    (name, kind): (&'static str, Kind),
+    texts: &[&[u8]],
+) -> Result<(), Reply> {
+    for text in texts {
+        check(kind, text)?;
+    }
+    let resp = client.resp;
+    client.with_subscriber(|subscriber| {
+        subscriber.check_room(texts)?;
+        for text in texts {
+            subscriber.add(kind, text);
+            output.push(
+                &confirmation(name, Some(text), subscriber.count(kind)),
+                resp,
+            );
+        }
+        output.count(name);
+        Ok(())
+    })
+}
+
+/// Runs `UNSUBSCRIBE` or a relative in the same way.
+pub(crate) fn unsubscribe(
+    client: &mut Client,
+    output: &mut Output,
+    (name, kind): (&'static str, Kind),
+    texts: &[&[u8]],
+) {
+    let resp = client.resp;
+    client.with_subscriber(|subscriber| {
+        let mut texts: Vec<Vec<u8>> = texts.iter().map(|text| text.to_vec()).collect();
+        if texts.is_empty() {
+            texts = subscriber.all(kind);
+        }
+        let mut confirmations = Vec::new();
+        for text in &texts {
+            subscriber.remove(kind, text);
+            confirmations.push(confirmation(name, Some(text), subscriber.count(kind)));
+        }
+        if texts.is_empty() {
+            confirmations.push(confirmation(name, None, subscriber.count(kind)));
+        }
+        // After the last confirmation, a client would take a message for the reply to its next command.
+        for message in subscriber.take(usize::MAX) {
+            output.push(&message.items, resp);
+        }
+        for confirmation in confirmations {
+            output.push(&confirmation, resp);
+        }
+    });
+    output.count(name);
+}
+
+/// Runs `PING` for a client that [only listens](Client::only_listens).
+pub(crate) fn ping(arguments: &[&[u8]]) -> Outcome {
+    if arguments.len() > 1 {
+        return Err(Reply::wrong_arity("ping"));
+    }
+    Ok(Reply::Array(vec![
+        Reply::string("pong"),
+        Reply::Bytes(arguments.concat()),
+    ]))
+}
+
+fn confirmation(name: &str, text: Option<&[u8]>, count: usize) -> [Reply; 3] {
+    let text = text.map_or(Reply::Nil, |text| Reply::Bytes(text.into()));
+    [Reply::string(name), text, Reply::Integer(count as i64)]
+}
+
+/// Returns the message that carries out `PUBLISH` or `SPUBLISH`. Blocks until the bus can send.
+pub(crate) fn publication(
+    service: &Service,
+    kind: Kind,
+    arguments: &[&[u8]],
+) -> Result<BusMessage, Reply> {
+    let (channel, payload, max) = (arguments[0], arguments[1], service.store.bus.max_body());
+    check(kind, channel)?;
+    if payload.len() > max {
+        return Err(Reply::failure(format!(
+            "a message may have at most {max} bytes"
+        )));
+    }
+    service.store.bus.wait_until(Bus::can_send)?;
+    Ok(BusMessage::new(
+        BusTopic::PUBLISH,
+        kind.name(channel),
+        payload.into(),
+    ))
+}
+
+/// Adds up what the members have counted for each of this many messages.
+pub(crate) fn totals(answers: Vec<Option<(usize, BusAnswer)>>, messages: usize) -> Vec<Reply> {
+    let mut totals = vec![0; messages];
+    for (index, answer) in answers.into_iter().flatten() {
+        totals[index] += answer.count.unwrap_or(0);
+    }
+    totals.into_iter().map(Reply::Integer).collect()
+}
+
+/// Sends messages to all members, and waits for their [`totals`].
+pub(crate) fn count(service: &Service, messages: Vec<BusMessage>) -> Vec<Reply> {
+    let count = messages.len();
+    totals(service.store.bus.send(messages).wait(), count)
+}
+
+/// Sends the messages of a script without waiting. They stay charged until all members have them, which keeps
+/// scripts from outrunning a slow member.
+pub(crate) fn send(client: &Client, messages: Vec<BusMessage>) {
+    if messages.is_empty() {
+        return;
+    }
+    let mut memory = client.memory.budget().open(Duration::ZERO);
+    let size = |message: &BusMessage| MESSAGE_OVERHEAD + message.name.len() + message.body.len();
+    memory.set(messages.iter().map(size).sum());
+    let answers = client.service.store.bus.send(messages);
+    answers.then(move |_| drop(memory));
+}
+
+/// Runs `PUBSUB`.
+pub(crate) fn inspect(service: &Service, arguments: &[&[u8]]) -> Outcome {
+    service.store.bus.wait_until(Bus::can_send)?;
+    let (subcommand, rest) = (arguments[0].to_ascii_lowercase(), &arguments[1..]);
+    let (kind, question) = match subcommand.strip_prefix(b"shard") {
+        Some(question) => (Kind::Shard, question),
+        None => (Kind::Channel, &subcommand[..]),
+    };
+    match question {
+        b"numpat" => Ok(Reply::Integer(
+            list(service, Kind::Pattern, b"*")?.len() as i64
+        )),
+        b"numsub" => count_subscribers(service, kind, rest),
+        _ => {
+            let channels = list(
+                service,
+                kind,
+                glob::checked(rest.first().unwrap_or(&&b"*"[..]))?,
+            )?;
+            Ok(Reply::Array(
+                channels.into_iter().map(Reply::Bytes).collect(),
+            ))
+        }
+    }
+}
+
+fn count_subscribers(service: &Service, kind: Kind, channels: &[&[u8]]) -> Outcome {
+    let mut questions = Vec::new();
+    for channel in channels {
+        check(kind, channel)?;
+        questions.push(BusMessage::new(
+            BusTopic::COUNT_SUBSCRIBERS,
+            kind.name(channel),
+            Vec::new(),
+        ));
+    }
+    let counts = channels.iter().zip(count(service, questions));
+    Ok(Reply::Array(
+        counts
+            .flat_map(|(channel, count)| [Reply::Bytes(channel.to_vec()), count])
+            .collect(),
+    ))
+}
+
+fn list(service: &Service, kind: Kind, pattern: &[u8]) -> Result<BTreeSet<Vec<u8>>, Reply> {
+    let mut all = BTreeSet::new();
+    for answer in service.ask_all(BusTopic::LIST_SUBSCRIPTIONS, &kind.name(pattern), b"") {
+        let packed = answer.data.unwrap_or_default();
+        if (hub::unpack(&packed).count() as i64) < answer.count.unwrap_or(0) {
+            return Err(Reply::error(
+                "ERR a node has too many such subscriptions to list them",
+            ));
+        }
+        all.extend(hub::unpack(&packed).map(Vec::from));
+    }
+    Ok(all)
+}
+
+fn check(kind: Kind, text: &[u8]) -> Result<(), Reply> {
+    if kind == Kind::Pattern {
+        glob::checked(text)?;
+    } else if text.len() > MAX_KEY {
+        return Err(Reply::failure(format!(
+            "a channel may have at most {MAX_KEY} bytes"
+        )));
+    }
+    Ok(())
+}

@@ -1,0 +1,143 @@
+//! `EVAL`, its relatives and `SCRIPT`.
+//!
+//! `SCRIPT LOAD` sends a script to all members, and a node that lacks a script asks the others for it. It therefore
+//! does not matter at which node a client loads a script after `NOSCRIPT`.
+
+use std::mem;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use log::log;
+
+use super::operation::flag;
+use super::syntax::{integer, is_flush_mode, stored_key};
+use crate::diststore::{BusMessage, BusTopic};
+use crate::protocol::databases::Database;
+use crate::protocol::placement::KeyBytes;
+use crate::redis::execution::need::Effort;
+use crate::redis::execution::task::{Invocation, NO_KEY};
+use crate::redis::scripts::cache::{Cached, Origin};
+use crate::redis::scripts::lua::{Script, Sha};
+use crate::redis::state::client::Client;
+use crate::redis::state::service::Service;
+use crate::redis::wire::reply::{OK, Outcome, Reply};
+use crate::store::bus::Bus;
+
+pub(crate) const NO_SCRIPT: Reply = Reply::error("NOSCRIPT No matching script. Please use EVAL.");
+
+/// A script of up to this many bytes compiles in about the time of a brief run.
+const SHORT_SCRIPT: usize = 8 * 1024;
+
+/// One of `EVAL`, `EVALSHA`, `EVAL_RO` and `EVALSHA_RO`.
+#[derive(Clone, Copy)]
+pub(crate) struct Eval {
+    pub by_sha: bool,
+    pub is_read_only: bool,
+}
+
+impl Eval {
+    /// Returns the call that the arguments describe, with the stored key that it will probably touch. Only with
+    /// unlimited effort does it ask the other members for the script.
+    pub fn prepare(
+        self,
+        client: &Client,
+        database: Database,
+        arguments: &[&[u8]],
+        effort: Effort,
+    ) -> Result<(KeyBytes, Arc<Invocation>), Reply> {
+        let (service, keys) = (&client.service, declared_keys(arguments)?);
+        let key = match keys.first() {
+            Some(first) => stored_key(database, first)?,
+            None => KeyBytes::from_slice(NO_KEY),
+        };
+        let cached = if self.by_sha {
+            find(service, arguments[0], effort).ok_or(NO_SCRIPT)?
+        } else {
+            service.scripts.add(arguments[0], Origin::Eval)?
+        };
+        let copy = |words: &[&[u8]]| words.iter().map(|word| word.to_vec()).collect();
+        let invocation = Invocation {
+            keys: copy(keys),
+            values: copy(&arguments[2 + keys.len()..]),
+            is_read_only: self.is_read_only || cached.script.is_read_only,
+            cached,
+            database,
+            principal: client.principal()?.clone(),
+            resp: client.resp,
+            seed: service.next_seed.fetch_add(1, Relaxed),
+            effects: Default::default(),
+            is_committed: Default::default(),
+        };
+        Ok((key, Arc::new(invocation)))
+    }
+}
+
+pub(crate) fn declared_keys<'a, 'b>(arguments: &'a [&'b [u8]]) -> Result<&'a [&'b [u8]], Reply> {
+    let count = usize::try_from(integer(arguments[1])?);
+    let count = count.map_err(|_| Reply::error("ERR Number of keys can't be negative"))?;
+    arguments[2..].get(..count).ok_or(Reply::error(
+        "ERR Number of keys can't be greater than number of args",
+    ))
+}
+
+/// Writes the log lines of a script that has taken effect, and returns the messages that it has published.
+pub(crate) fn take_effects(invocation: &Invocation) -> Vec<BusMessage> {
+    if !invocation.is_committed.load(Relaxed) {
+        return Vec::new();
+    }
+    let effects = mem::take(&mut *invocation.effects.lock());
+    for (level, line) in effects.log {
+        log!(level, "a script logs: {line:?}");
+    }
+    effects.publications
+}
+
+fn find(service: &Service, sha: &[u8], effort: Effort) -> Option<Arc<Cached>> {
+    let cached = service.scripts.get(sha);
+    if cached.is_some() || effort == Effort::Brief || sha.len() != size_of::<Sha>() {
+        return cached;
+    }
+    service.store.bus.wait_until(Bus::can_send).ok()?;
+    service
+        .scripts
+        .add(&service.find(BusTopic::FIND_SCRIPT, sha)?, Origin::Load)
+        .ok()
+}
+
+/// Runs `SCRIPT`.
+pub(crate) fn script(service: &Service, arguments: &[&[u8]]) -> Outcome {
+    let rest = &arguments[1..];
+    let find = |sha| find(service, sha, Effort::Unlimited);
+    match arguments[0].to_ascii_lowercase().as_slice() {
+        b"load" => load(service, rest[0]),
+        b"exists" => Ok(Reply::Array(
+            rest.iter().map(|sha| flag(find(sha).is_some())).collect(),
+        )),
+        b"show" => Ok(Reply::Bytes(
+            find(rest[0]).ok_or(NO_SCRIPT)?.script.source.to_vec(),
+        )),
+        b"kill" => Err(Reply::error(
+            "NOTBUSY No script blocks this server. Scripts end at their time limit.",
+        )),
+        _ if is_flush_mode(rest) => {
+            service.ask_all(BusTopic::FLUSH_SCRIPTS, b"", b"");
+            Ok(OK)
+        }
+        _ => Err(Reply::error(
+            "ERR SCRIPT FLUSH only support SYNC|ASYNC option",
+        )),
+    }
+}
+
+fn load(service: &Service, source: &[u8]) -> Outcome {
+    let (script, mut permit) = (Script::new(source)?, None);
+    if source.len() > SHORT_SCRIPT {
+        permit = Some(service.interpreters.permit()?);
+    }
+    service
+        .interpreters
+        .with(|interpreter| interpreter.compile(&script))??;
+    drop(permit);
+    service.ask_all(BusTopic::LOAD_SCRIPT, b"", source);
+    Ok(Reply::Bytes(script.sha.into()))
+}

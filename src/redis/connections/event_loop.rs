@@ -1,0 +1,391 @@
+//! `EventLoop`: serves many connections in one thread, and hands their reads and writes to the store together.
+//!
+//! In each *pass*, the loop collects its events and messages, and lets every connection that is ready handle requests.
+//! It then starts all the calls that those connections need, and sends the replies of the others. The busier the node
+//! is, the more calls share a message to another node or a sync of the disk.
+//!
+//! The loop never waits for anything but events. A connection that needs the store travels with its call, and returns
+//! in a message. A connection that needs to block or to compute for long travels to a worker in the same way.
+//!
+//! Those hand-overs take longer than a command does, and a few connections make no batches that would pay for them.
+//! Unless many connections are busy, the loop therefore *lends* some to workers. Such a worker takes the same turns,
+//! but waits for the store and the socket itself.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
+use std::{io, mem};
+
+use log::debug;
+
+use super::connection::{Connection, Next};
+use super::mailbox::Mailbox;
+use crate::redis::execution::need::{Answer, Need, TURN_BYTES};
+use crate::redis::execution::updater::Updater;
+use crate::redis::workers::Workers;
+use crate::rpc::server_state::Closing;
+use crate::rpc::stats::CloseReason;
+use crate::store::access::Calls;
+use crate::sys::{Event, Instant, thread};
+
+/// How often the deadlines of all connections are checked.
+const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
+
+/// A connection is *busy* once it has had this many turns between two sweeps, and while it is lent.
+const BUSY_TURNS: usize = 32;
+
+/// With more busy connections than this, the loop is *crowded* and lends none.
+const MAX_BUSY: usize = 8;
+
+/// While fewer connections than this are lent, the loop also lends connections that are not busy.
+const SPARE_WORKERS: usize = 4;
+
+/// A connection that belongs to a loop.
+pub(crate) struct Served {
+    connection: Box<Connection>,
+    /// The position of its slot.
+    token: usize,
+    /// The number of its turns in the interval that ends with the sweep at `counted_until`.
+    turns: usize,
+    counted_until: Instant,
+}
+
+pub(crate) enum Message {
+    Accepted(Box<Connection>),
+    Answered(Served, Answer),
+    /// The store cannot meet the need without blocking.
+    Unanswered(Served, Need),
+    Worked(Served),
+    /// A lent connection comes back.
+    Returned(Served),
+    /// A message or memory has arrived for the connection with this token.
+    Wake(usize),
+    Stop,
+}
+
+/// What a worker does.
+enum Job {
+    Meet(Served, Need),
+    Borrow(Served),
+}
+
+enum Slot {
+    Free,
+    /// The connection waits for an event, or for this deadline.
+    Waiting(Served, Instant),
+    /// The connection is ready, or is with the store or a worker. This event has arrived since its last turn.
+    Taken(Option<Event>),
+}
+
+struct EventLoop {
+    updater: Arc<Updater>,
+    mailbox: Arc<Mailbox<Message>>,
+    workers: Arc<Workers<Job>>,
+    slots: Vec<Slot>,
+    free_tokens: Vec<usize>,
+    ready: Vec<Served>,
+    next_sweep: Instant,
+    /// The number of connections that have been busy since the last sweep.
+    busy: usize,
+    lent: usize,
+    /// Tells the workers to return their connections.
+    is_crowded: Arc<AtomicBool>,
+    is_stopped: bool,
+}
+
+/// Starts an event loop, which runs until it gets [`Message::Stop`].
+pub(crate) fn start(
+    updater: &Arc<Updater>,
+    max_workers: usize,
+) -> io::Result<Arc<Mailbox<Message>>> {
+    let (mailbox, is_crowded) = (Arc::new(Mailbox::new()?), Arc::new(AtomicBool::new(false)));
+    let home = mailbox.clone();
+    let event_loop = EventLoop {
+        updater: updater.clone(),
+        mailbox: mailbox.clone(),
+        is_crowded: is_crowded.clone(),
+        workers: Workers::new(max_workers, move |job: Job| home.post(job.run(&is_crowded))),
+        slots: Vec::new(),
+        free_tokens: Vec::new(),
+        ready: Vec::new(),
+        next_sweep: Instant::now(),
+        busy: 0,
+        lent: 0,
+        is_stopped: false,
+    };
+    thread::Builder::new()
+        .name("redis loop".into())
+        .spawn(move || event_loop.run())?;
+    Ok(mailbox)
+}
+
+impl Job {
+    /// Does the job, and returns the message that brings the connection back. Blocks.
+    fn run(self, is_crowded: &AtomicBool) -> Message {
+        match self {
+            Job::Meet(mut served, need) => {
+                served.guarded(|connection| connection.work(need));
+                Message::Worked(served)
+            }
+            Job::Borrow(mut served) => {
+                served.guarded(|connection| connection.take_turns(|| !is_crowded.load(Relaxed)));
+                Message::Returned(served)
+            }
+        }
+    }
+}
+
+impl Served {
+    /// Runs `step`. If that panics, only this connection fails.
+    fn guarded<T>(&mut self, step: impl FnOnce(&mut Connection) -> T) -> Option<T> {
+        let result = catch_unwind(AssertUnwindSafe(|| step(&mut self.connection)));
+        if result.is_err() {
+            self.connection
+                .fail(&Closing::new(None, "a command has panicked"));
+        }
+        result.ok()
+    }
+}
+
+impl EventLoop {
+    fn run(mut self) {
+        // All connections read into this buffer, so that an idle connection needs none.
+        let mut scratch = vec![0; TURN_BYTES];
+        while !self.is_stopped {
+            let (mut needs, mut answered) = (Vec::new(), Vec::new());
+            for mut served in mem::take(&mut self.ready) {
+                match self.begin_turn(&mut served, &mut scratch) {
+                    Some(need) => needs.push((served, need)),
+                    None => answered.push(served),
+                }
+            }
+            if !needs.is_empty() {
+                self.start_calls(needs);
+            }
+            for served in answered {
+                self.end_turn(served);
+            }
+            self.wait();
+        }
+    }
+
+    fn begin_turn(&mut self, served: &mut Served, scratch: &mut [u8]) -> Option<Need> {
+        if served.counted_until != self.next_sweep {
+            (served.turns, served.counted_until) = (0, self.next_sweep);
+        }
+        served.turns += 1;
+        if served.turns == BUSY_TURNS {
+            self.count_as_busy();
+        }
+        if let Slot::Taken(event) = &mut self.slots[served.token]
+            && let Some(event) = event.take()
+        {
+            served.connection.stream.on_event(event);
+        }
+        served.guarded(|connection| connection.begin_turn(scratch))?
+    }
+
+    fn start_calls(&mut self, needs: Vec<(Served, Need)>) {
+        let service = self.updater.service.clone();
+        let writes = |(_, need): &(Served, Need)| match need {
+            Need::Write(writes) => writes.len(),
+            _ => 0,
+        };
+        let mut calls = Calls::new(&service.store, needs.iter().map(writes).sum());
+        let (mut updating, mut jobs) = (Vec::new(), Vec::new());
+        for (served, need) in needs {
+            let mailbox = self.mailbox.clone();
+            match need {
+                Need::Read(keys, deadline) => {
+                    let has_room = served.connection.session.begin_read();
+                    calls.read(keys, has_room, move |entries| {
+                        mailbox.post(match entries {
+                            Ok(entries) => Message::Answered(served, Answer::Read(Ok(entries))),
+                            Err(keys) => Message::Unanswered(served, Need::Read(keys, deadline)),
+                        });
+                    });
+                }
+                Need::Write(writes) if service.store.accepts_at_once(&writes) => {
+                    calls.write(writes, move |results| {
+                        mailbox.post(Message::Answered(served, Answer::Written(results)));
+                    });
+                }
+                Need::Update(of_connection) => {
+                    updating.push((served, mailbox));
+                    jobs.push(of_connection);
+                }
+                Need::Publish(messages) => service.store.bus.send(messages).then(move |answers| {
+                    mailbox.post(Message::Answered(served, Answer::Published(answers)));
+                }),
+                Need::Memory | Need::Login => self.end_turn(served),
+                Need::Write(_) | Need::Worker => self.hand_to_worker(Job::Meet(served, need)),
+            }
+        }
+        calls.start();
+        if !jobs.is_empty() {
+            for ((served, mailbox), progress) in updating.into_iter().zip(self.updater.submit(jobs))
+            {
+                progress.then(move |progress| {
+                    mailbox.post(Message::Answered(served, Answer::Updated(progress)))
+                });
+            }
+        }
+    }
+
+    fn end_turn(&mut self, mut served: Served) {
+        let token = served.token;
+        match served.guarded(Connection::end_turn) {
+            Some(Next::Event(_) | Next::Turn) if self.should_lend(&served) => self.lend(served),
+            Some(Next::Event(deadline)) => self.slots[token] = Slot::Waiting(served, deadline),
+            Some(Next::Turn) => self.ready.push(served),
+            Some(Next::Close) | None => {
+                debug!(
+                    "the connection from {} has ended",
+                    served.connection.accepted.peer
+                );
+                self.slots[token] = Slot::Free;
+                self.free_tokens.push(token);
+            }
+        }
+    }
+
+    fn count_as_busy(&mut self) {
+        self.busy += 1;
+        self.is_crowded.fetch_or(self.busy > MAX_BUSY, Relaxed);
+    }
+
+    fn should_lend(&self, served: &Served) -> bool {
+        !self.is_crowded.load(Relaxed)
+            && (self.lent < SPARE_WORKERS || served.turns >= BUSY_TURNS)
+            && served.connection.expects_requests()
+    }
+
+    fn lend(&mut self, mut served: Served) {
+        if let Err(e) = self.mailbox.poller.remove(&served.connection.accepted.tcp) {
+            served.connection.fail(&e.into());
+            return self.ready.push(served);
+        }
+        self.lent += 1;
+        if served.turns < BUSY_TURNS {
+            self.count_as_busy();
+        }
+        self.hand_to_worker(Job::Borrow(served));
+    }
+
+    fn hand_to_worker(&mut self, job: Job) {
+        let handed = match job {
+            Job::Meet(..) => self.workers.run(job),
+            Job::Borrow(_) => self.workers.run_at_once(job),
+        };
+        match handed {
+            // Lent connections could keep their workers from a waiting job for ever.
+            Ok(()) if self.workers.has_backlog() => self.is_crowded.store(true, Relaxed),
+            Ok(()) => (),
+            Err(Job::Meet(mut served, _)) => {
+                let closing = Closing::new(CloseReason::NoThread, "no thread could be started");
+                served.connection.fail(&closing);
+                self.ready.push(served);
+            }
+            Err(Job::Borrow(served)) => {
+                // This puts off the next attempt until the next sweep.
+                self.is_crowded.store(true, Relaxed);
+                self.on_message(Message::Returned(served));
+            }
+        }
+    }
+
+    /// Adds to the connections that are ready. Blocks only while there are none.
+    fn wait(&mut self) {
+        let mut timeout = Duration::ZERO;
+        if self.ready.is_empty() && self.mailbox.fall_asleep() {
+            timeout = self.next_sweep - Instant::now();
+        }
+        let events = self.mailbox.poller.wait(timeout);
+        for message in self.mailbox.take() {
+            self.on_message(message);
+        }
+        for event in events {
+            self.on_event(event);
+        }
+        let now = Instant::now();
+        if now >= self.next_sweep {
+            self.sweep(now);
+        }
+    }
+
+    fn on_message(&mut self, message: Message) {
+        match message {
+            Message::Accepted(mut connection) => {
+                let token = self.free_tokens.pop().unwrap_or(self.slots.len());
+                if token == self.slots.len() {
+                    self.slots.push(Slot::Free);
+                }
+                let mailbox = self.mailbox.clone();
+                let wake = move || mailbox.post(Message::Wake(token));
+                connection.session.client.wake_with(Arc::new(wake));
+                self.register(Served {
+                    connection,
+                    token,
+                    turns: 0,
+                    counted_until: self.next_sweep,
+                });
+            }
+            Message::Answered(mut served, answer) => {
+                served.guarded(|connection| connection.session.accept(answer));
+                self.ready.push(served);
+            }
+            Message::Unanswered(served, need) => self.hand_to_worker(Job::Meet(served, need)),
+            Message::Worked(served) => self.ready.push(served),
+            Message::Returned(mut served) => {
+                self.lent -= 1;
+                // It has been counted already.
+                (served.turns, served.counted_until) = (BUSY_TURNS, self.next_sweep);
+                self.register(served);
+            }
+            Message::Wake(token) => self.wake(token),
+            Message::Stop => self.is_stopped = true,
+        }
+    }
+
+    fn register(&mut self, mut served: Served) {
+        if let Err(e) = self
+            .mailbox
+            .poller
+            .add(&served.connection.accepted.tcp, served.token)
+        {
+            served.connection.fail(&e.into());
+        }
+        self.slots[served.token] = Slot::Taken(None);
+        self.ready.push(served);
+    }
+
+    fn on_event(&mut self, mut event: Event) {
+        match mem::replace(&mut self.slots[event.token], Slot::Free) {
+            Slot::Free => return,
+            Slot::Waiting(served, _) => self.ready.push(served),
+            Slot::Taken(earlier) => event.has_ended |= earlier.is_some_and(|it| it.has_ended),
+        }
+        self.slots[event.token] = Slot::Taken(Some(event));
+    }
+
+    /// Restarts the count of busy connections, and gives a turn to the connections whose deadlines have passed.
+    fn sweep(&mut self, now: Instant) {
+        self.next_sweep = now + SWEEP_INTERVAL;
+        self.is_crowded
+            .store(self.busy > MAX_BUSY || self.workers.has_backlog(), Relaxed);
+        self.busy = self.lent;
+        for token in 0..self.slots.len() {
+            if matches!(self.slots[token], Slot::Waiting(_, deadline) if now >= deadline) {
+                self.wake(token);
+            }
+        }
+    }
+
+    fn wake(&mut self, token: usize) {
+        self.on_event(Event {
+            token,
+            has_ended: false,
+        });
+    }
+}

@@ -1,0 +1,53 @@
+//! `Mailbox`: brings messages from other threads to an event loop, and wakes the loop only if it is asleep.
+
+use std::{io, mem};
+
+use crate::sys::{Mutex, Poller};
+
+pub(crate) struct Mailbox<T> {
+    /// What the event loop waits on.
+    pub poller: Poller,
+    /// The lock is held only to add or take messages.
+    state: Mutex<State<T>>,
+}
+
+struct State<T> {
+    /// At most a few for each connection.
+    messages: Vec<T>,
+    is_asleep: bool,
+}
+
+impl<T> Mailbox<T> {
+    pub fn new() -> io::Result<Mailbox<T>> {
+        Ok(Mailbox {
+            poller: Poller::new()?,
+            state: Mutex::new(State {
+                messages: Vec::new(),
+                is_asleep: false,
+            }),
+        })
+    }
+
+    pub fn post(&self, message: T) {
+        let mut state = self.state.lock();
+        state.messages.push(message);
+        let was_asleep = mem::take(&mut state.is_asleep);
+        drop(state);
+        if was_asleep {
+            self.poller.wake();
+        }
+    }
+
+    /// Arranges for the next message to wake the poller. Returns false if there are messages already.
+    pub fn fall_asleep(&self) -> bool {
+        let mut state = self.state.lock();
+        state.is_asleep = state.messages.is_empty();
+        state.is_asleep
+    }
+
+    pub fn take(&self) -> Vec<T> {
+        let mut state = self.state.lock();
+        state.is_asleep = false;
+        mem::take(&mut state.messages)
+    }
+}

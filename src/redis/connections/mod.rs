@@ -1,0 +1,6 @@
+//! Serves the sockets, and routes their requests.
+
+pub(super) mod connection;
+pub(super) mod event_loop;
+pub(super) mod mailbox;
+pub(super) mod session;

@@ -1,0 +1,595 @@
+//! `Session`: answers the requests of one connection, in order.
+//!
+//! Consecutive commands on keys are collected in a [`Pipeline`], and run as one batch. Any other command first waits
+//! for that batch. A `GET` that this node can answer at once needs no batch.
+
+use std::mem;
+use std::sync::Arc;
+use std::task::Poll;
+
+use crate::auth::Principal;
+use crate::base::budget::{Shortage, UNIT, Use};
+use crate::protocol::placement::KeyBytes;
+use crate::redis::commands::operation::Operation;
+use crate::redis::commands::syntax::is;
+use crate::redis::commands::table::{self, Command, Handler, Verb};
+use crate::redis::commands::{pubsub, rights};
+use crate::redis::execution::batch::Batch;
+use crate::redis::execution::exec::Exec;
+use crate::redis::execution::need::{Answer, Effort, Need, TURN_BYTES};
+use crate::redis::execution::pipeline::{Handled, MAX_PIPELINE, Pipeline};
+use crate::redis::execution::task::{KeyTask, Task};
+use crate::redis::execution::transaction::Transaction;
+use crate::redis::execution::updater::Updater;
+use crate::redis::state::client::Client;
+use crate::redis::wire::input::Input;
+use crate::redis::wire::output::{BUFFER, Output};
+use crate::redis::wire::reply::{OK, Reply};
+use crate::redis::wire::request::ProtocolError;
+use crate::rpc::server_state::Closing;
+use crate::rpc::stats::CloseReason;
+use crate::store::access::HasRoom;
+use crate::store::bus::Bus;
+use crate::store::store::Store;
+
+/// The largest request of a client that has not authenticated, in bytes.
+const MAX_ANONYMOUS_REQUEST: usize = 16 * 1024;
+
+/// The memory that a word of a command takes in addition to its bytes, as a task, a write and a short reply.
+const WORD: usize = 512;
+
+/// The name under which the metrics count the commands that do not exist.
+const UNKNOWN: &str = "other";
+
+/// The commands that wait for the replies of a batch.
+enum Purpose {
+    Pipeline(Pipeline),
+    Watch(KeyBytes),
+    /// A transaction with this many tasks.
+    Exec(Exec, usize),
+}
+
+/// The state of one connection's commands.
+pub(crate) struct Session {
+    pub client: Client,
+    pub output: Output,
+    /// Set once no further request will be handled. The replies so far should still be sent.
+    pub end: Option<Result<(), Closing>>,
+    pub transaction: Transaction,
+    updater: Arc<Updater>,
+    pipeline: Pipeline,
+    running: Option<Box<(Batch, Purpose)>>,
+    max_message: usize,
+    /// The memory of the commands in the pipeline, the transaction or the batch.
+    command_bytes: usize,
+    /// True if the last need was [`Need::Memory`] or [`Need::Login`].
+    is_starved: bool,
+}
+
+fn next_command(input: &Input) -> Option<&'static Command> {
+    table::find(input.first_word()?)
+}
+
+impl Session {
+    /// Creates a session whose requests and transactions may have up to `max_message` bytes.
+    pub fn new(client: Client, updater: Arc<Updater>, max_message: usize) -> Session {
+        Session {
+            client,
+            updater,
+            output: Output::default(),
+            end: None,
+            transaction: Transaction::default(),
+            pipeline: Pipeline::default(),
+            running: None,
+            max_message,
+            command_bytes: 0,
+            is_starved: false,
+        }
+    }
+
+    /// Returns true while a batch is running.
+    pub fn is_busy(&self) -> bool {
+        self.running.is_some()
+    }
+
+    /// Returns true if the replies that wait leave room for more. Many clients send a whole pipeline before they read.
+    /// Something must then pile up, and this keeps the replies from taking more memory than the requests that wait.
+    pub fn has_room(&self, input: &Input) -> bool {
+        !self.output.is_full() || self.output.len() < input.len()
+    }
+
+    pub fn is_starved(&self) -> bool {
+        self.is_starved
+    }
+
+    /// Returns true if the commands that wait for `EXEC` are charged to the budget.
+    pub fn has_large_transaction(&self) -> bool {
+        self.transaction.is_queueing() && self.command_bytes >= UNIT
+    }
+
+    /// Adjusts the reserved memory to the commands and replies that are left. A starved session should then try again.
+    pub fn settle(&mut self) {
+        let held = self.held_bytes();
+        self.client.memory.set(held);
+        self.is_starved = false;
+    }
+
+    /// Frees what a connection that has failed no longer needs.
+    pub fn clear(&mut self) {
+        (self.output, self.transaction, self.pipeline) = Default::default();
+        (self.running, self.client.subscriber) = (None, None);
+        self.settle();
+    }
+
+    fn held_bytes(&mut self) -> usize {
+        if !self.is_busy() && self.pipeline.is_empty() && !self.transaction.is_queueing() {
+            self.command_bytes = 0;
+        }
+        self.command_bytes + self.output.memory()
+    }
+
+    /// Begins an attempt to meet a [`Need::Read`].
+    pub fn begin_read(&self) -> impl HasRoom + use<> {
+        let (batch, _) = self.running.as_deref().expect("only a batch reads");
+        batch.begin_read()
+    }
+
+    /// Handles requests from `input`, until one batch has replies. Returns what is needed to get there, if anything.
+    pub fn advance(&mut self, input: &mut Input, effort: Effort) -> Option<Need> {
+        let need = self
+            .take_requests(input, effort)
+            .or_else(|| self.run_commands(input, effort));
+        self.is_starved = matches!(need, Some(Need::Memory | Need::Login));
+        need
+    }
+
+    fn run_commands(&mut self, input: &Input, effort: Effort) -> Option<Need> {
+        // A publication keeps the memory for its second copy, which the hub makes.
+        if !self.pipeline.publications.is_empty() {
+            return Some(Need::Publish(mem::take(&mut self.pipeline.publications)));
+        }
+        self.settle();
+        if !self.pipeline.is_empty() {
+            let mut pipeline = mem::take(&mut self.pipeline);
+            self.start(mem::take(&mut pipeline.tasks), Purpose::Pipeline(pipeline));
+        }
+        let has_room = self.has_room(input);
+        let (batch, purpose) = self.running.as_deref_mut()?;
+        let count = match purpose {
+            Purpose::Pipeline(_) if !has_room => return None,
+            Purpose::Pipeline(pipeline) => pipeline.next_count(),
+            Purpose::Watch(_) => 1,
+            Purpose::Exec(_, count) => *count,
+        };
+        let mut need = batch.advance(&self.client.service, effort, count);
+        while matches!(need, Some(Need::Memory)) {
+            match batch.poll_memory() {
+                Poll::Ready(Ok(())) => (),
+                // The replies that are waiting may be all that is in the way.
+                Poll::Ready(Err(shortage)) if self.output.is_empty() => batch.refuse(shortage),
+                _ => break,
+            }
+            need = batch.advance(&self.client.service, effort, count);
+        }
+        if need.is_none() {
+            self.answer_batch(count);
+        }
+        need
+    }
+
+    /// Takes the answer to the last need.
+    pub fn accept(&mut self, answer: Answer) {
+        if let Answer::Published(answers) = answer {
+            return self
+                .pipeline
+                .answer_publications(answers, &self.client, &mut self.output);
+        }
+        let (batch, _) = self
+            .running
+            .as_deref_mut()
+            .expect("only a batch calls the store");
+        batch.accept(&self.client.service, answer);
+    }
+
+    /// Meets `need` on this thread, and then all further needs up to the end of the batch or a wait for memory.
+    pub fn work(&mut self, input: &mut Input, need: Need) {
+        let mut next = Some(need);
+        while let Some(need) = next {
+            match need {
+                Need::Read(keys, deadline) => {
+                    let found = self.store().read_some(&keys, self.begin_read(), deadline);
+                    self.accept(Answer::Read(found));
+                }
+                Need::Write(writes) => self.accept(Answer::Written(self.store().write_all(writes))),
+                Need::Update(jobs) => self.accept(Answer::Updated(self.updater.run_jobs(jobs))),
+                Need::Publish(messages) => {
+                    return self.accept(Answer::Published(self.store().bus.send(messages).wait()));
+                }
+                Need::Worker => (),
+                Need::Memory | Need::Login => return,
+            }
+            next = self.advance(input, Effort::Unlimited);
+        }
+    }
+
+    fn store(&self) -> &Store {
+        &self.client.service.store
+    }
+
+    /// Answers requests or adds them to the pipeline, until a batch has to run or the connection's turn is over.
+    fn take_requests(&mut self, input: &mut Input, effort: Effort) -> Option<Need> {
+        let mut bytes = 0;
+        while !self.is_busy()
+            && self.end.is_none()
+            && self.has_room(input)
+            && bytes < TURN_BYTES
+            && !self.pipeline.is_full()
+        {
+            let length = match input.peek(self.max_request())? {
+                Ok(length) => length,
+                Err(error) => {
+                    if self.pipeline.is_empty() {
+                        self.end_with(error);
+                    }
+                    break;
+                }
+            };
+            // The arguments are copied twice. Only a transaction keeps both copies.
+            let mut kept = length + input.word_count() * WORD;
+            match self.reserve(kept + length, input) {
+                Poll::Ready(Ok(())) => (),
+                _ if !self.pipeline.is_empty() => break,
+                Poll::Ready(Err(shortage)) if self.output.is_empty() => {
+                    self.refuse_for(shortage, input);
+                    input.consume(length);
+                    break;
+                }
+                _ => return Some(Need::Memory),
+            }
+            if self.transaction.is_queueing() {
+                // The reply of a command about the server can be far larger than the command.
+                let is_slow = next_command(input).is_some_and(Command::is_slow);
+                kept += length + if is_slow { BUFFER } else { 0 };
+            }
+            let is_large = length > TURN_BYTES || input.word_count() > MAX_PIPELINE;
+            if is_large && effort == Effort::Brief {
+                return Some(Need::Worker);
+            }
+            let handled = self.handle(&input.words(), effort);
+            match handled {
+                Handled::Taken => input.consume(length),
+                Handled::AfterPipeline => break,
+                Handled::NeedsWorker => return Some(Need::Worker),
+                Handled::AfterLogin => return Some(Need::Login),
+            }
+            self.command_bytes += kept;
+            bytes += length;
+        }
+        None
+    }
+
+    /// Reserves memory for the next request.
+    fn reserve(&mut self, bytes: usize, input: &Input) -> Poll<Result<(), Shortage>> {
+        let held = self.held_bytes();
+        let covered = self.client.memory.poll_cover(held + bytes, Use::Buffer);
+        // Small requests can always run a few at a time, and a transaction can always end. Both make room.
+        let ends_transaction = || {
+            next_command(input).is_some_and(|command| ["exec", "discard"].contains(&command.name))
+        };
+        if covered != Poll::Ready(Ok(()))
+            && bytes < UNIT
+            && self.output.is_empty()
+            && (held + bytes < UNIT || ends_transaction())
+        {
+            self.client.memory.set(held + bytes);
+            return Poll::Ready(Ok(()));
+        }
+        covered
+    }
+
+    /// Answers the next request, for which there is no memory.
+    fn refuse_for(&mut self, shortage: Shortage, input: &Input) {
+        match next_command(input) {
+            // The commands that follow a `WATCH` must not run without it.
+            Some(command) if command.name == "watch" => self.end_for(shortage),
+            command => _ = self.refuse(command.map_or(UNKNOWN, |it| it.name), &shortage.into()),
+        }
+    }
+
+    /// Ends the session with an error that explains the shortage.
+    pub fn end_for(&mut self, shortage: Shortage) {
+        self.answer(UNKNOWN, &shortage.into());
+        let reason = match shortage {
+            Shortage::TooLarge(_) => CloseReason::TooLarge,
+            Shortage::TimedOut => CloseReason::TimedOut,
+        };
+        self.end = Some(Err(Closing::new(reason, shortage.to_string())));
+    }
+
+    fn max_request(&self) -> usize {
+        if self.client.is_authenticated() {
+            self.max_message
+        } else {
+            MAX_ANONYMOUS_REQUEST
+        }
+    }
+
+    fn end_with(&mut self, error: ProtocolError) {
+        self.answer(UNKNOWN, &Reply::failure(format!("Protocol error: {error}")));
+        let reason = match error {
+            ProtocolError::TooLarge(_) | ProtocolError::LongInline => CloseReason::TooLarge,
+            _ => CloseReason::Malformed,
+        };
+        self.end = Some(Err(Closing::new(
+            reason,
+            format!("invalid Redis request: {error}"),
+        )));
+    }
+
+    fn handle(&mut self, words: &[&[u8]], effort: Effort) -> Handled {
+        let [name, arguments @ ..] = words else {
+            return Handled::Taken;
+        };
+        let command = table::find(name);
+        // A web page can make a browser post to localhost, and the lines of the body would be commands.
+        if command.is_none() && (is(name, "post") || is(name, "host:")) {
+            let why = "expected the Redis protocol, but got HTTP, which a web page may have sent";
+            self.end = Some(Err(Closing::new(CloseReason::Malformed, why)));
+            self.pipeline = Pipeline::default();
+            return Handled::Taken;
+        }
+        let counted_as = command.map_or(UNKNOWN, |command| command.name);
+        if !self.client.is_authenticated()
+            && !["auth", "hello", "quit", "reset"].contains(&counted_as)
+            && let Err(error) = self.client.principal()
+        {
+            return self.refuse(counted_as, &error);
+        }
+        let Some(command) = command else {
+            return self.refuse(UNKNOWN, &table::unknown(name, arguments));
+        };
+        if let Err(refusal) = self.admit(command, arguments) {
+            return self.refuse(command.name, &refusal);
+        }
+        let database = self.transaction.database().unwrap_or(self.client.database);
+        if let Some(Principal::Client(user)) = &self.client.principal
+            && let Some(right) = rights::missing(user, database, command, arguments)
+        {
+            // The request is handled again after the pipeline, and its denial must be counted only once.
+            if !self.pipeline.is_empty() {
+                return Handled::AfterPipeline;
+            }
+            if command.name == "watch" {
+                self.transaction.fail_watch();
+            }
+            let denial = user.deny(command.name, right);
+            return self.refuse(command.name, &denial.into());
+        }
+        match command.handler {
+            _ if self.transaction.has_begun() => (),
+            Handler::Publish(_) if effort == Effort::Brief && !self.store().bus.can_send() => {
+                return Handled::NeedsWorker;
+            }
+            Handler::Subscribe(_)
+                if self.pipeline.is_empty() && !self.store().bus.can_receive() =>
+            {
+                if effort == Effort::Brief {
+                    return Handled::NeedsWorker;
+                }
+                if let Err(error) = self.store().bus.wait_until(Bus::can_receive) {
+                    return self.refuse(command.name, &error.into());
+                }
+            }
+            Handler::Key(..) | Handler::Keys(_) | Handler::Script(_) | Handler::Publish(_) => {
+                return self.add(command, arguments, effort);
+            }
+            _ => (),
+        }
+        if !self.pipeline.is_empty() {
+            return Handled::AfterPipeline;
+        }
+        match self.client.poll_login(command.name, arguments) {
+            Poll::Ready(Ok(())) => (),
+            Poll::Ready(Err(error)) => return self.refuse(command.name, &error),
+            Poll::Pending => return Handled::AfterLogin,
+        }
+        let is_slow = command.is_slow() || (command.name == "exec" && self.transaction.is_slow());
+        if is_slow && effort == Effort::Brief {
+            return Handled::NeedsWorker;
+        }
+        if let Ok(Some(reply)) | Err(reply) = self.execute(command, arguments, effort) {
+            self.answer(command.name, &reply);
+        }
+        Handled::Taken
+    }
+
+    /// Answers a command that cannot run, unless the replies to earlier commands must come first.
+    fn refuse(&mut self, name: &'static str, error: &Reply) -> Handled {
+        if !self.pipeline.is_empty() {
+            return Handled::AfterPipeline;
+        }
+        self.transaction.fail();
+        *self
+            .client
+            .service
+            .statistics
+            .rejected
+            .lock()
+            .entry(name)
+            .or_default() += 1;
+        self.answer(name, error);
+        Handled::Taken
+    }
+
+    fn answer(&mut self, name: &'static str, reply: &Reply) {
+        self.output.reply(name, reply, self.client.resp);
+    }
+
+    /// Checks that a command may run with these arguments.
+    fn admit(&mut self, command: &Command, arguments: &[&[u8]]) -> Result<(), Reply> {
+        if command.name == "exec" && !arguments.is_empty() {
+            self.transaction = Transaction::default();
+            return Err(Reply::error(
+                "EXECABORT Transaction discarded because of: wrong number of arguments for 'exec' command",
+            ));
+        }
+        command.check(arguments)?;
+        if self.client.only_listens()
+            && !matches!(
+                command.handler,
+                Handler::Subscribe(_) | Handler::Unsubscribe(_)
+            )
+            && !["ping", "quit", "reset"].contains(&command.name)
+        {
+            return Err(Reply::failure(format!(
+                "Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this \
+                 context",
+                command.name
+            )));
+        }
+        Ok(())
+    }
+
+    /// Adds a command to the pipeline, unless it can be answered at once.
+    fn add(&mut self, command: &'static Command, arguments: &[&[u8]], effort: Effort) -> Handled {
+        if command.name == "get"
+            && self.pipeline.is_empty()
+            && let Some(key) = self.client.database.stored(arguments[0])
+            && let Some(value) = self.store().value_at_hand(&key)
+            && let bytes = self.output.memory() + value.as_ref().map_or(0, |value| value.len())
+            && self.client.memory.try_cover(bytes, Use::Buffer)
+        {
+            self.client.service.statistics.record_read(value.is_some());
+            self.answer(command.name, &Reply::value(value));
+            return Handled::Taken;
+        }
+        let added = self.pipeline.add(&self.client, command, arguments, effort);
+        added.unwrap_or_else(|error| self.refuse(command.name, &error))
+    }
+
+    fn start(&mut self, tasks: Vec<KeyTask>, purpose: Purpose) {
+        let batch = Batch::new(tasks, self.client.memory.sibling());
+        self.running = Some(Box::new((batch, purpose)));
+    }
+
+    /// Answers the commands for which the batch has replies. The first of them has `count` tasks.
+    fn answer_batch(&mut self, count: usize) {
+        let (mut batch, purpose) = *self.running.take().expect("a batch is running");
+        let mut replies =
+            || Vec::from_iter(batch.take(count).expect("the batch has these replies"));
+        match purpose {
+            Purpose::Pipeline(mut pipeline) => {
+                pipeline.answer(&mut batch, &self.client, &mut self.output);
+                if !pipeline.is_empty() {
+                    self.running = Some(Box::new((batch, Purpose::Pipeline(pipeline))));
+                }
+            }
+            Purpose::Watch(key) => {
+                let reply = self.transaction.end_watch(key, replies().swap_remove(0));
+                self.answer("watch", &reply);
+            }
+            Purpose::Exec(exec, _) => {
+                let reply = exec.end(replies(), &mut self.client);
+                self.answer("exec", &reply);
+            }
+        }
+        // The output takes over the replies first, so that nobody else gets their memory in between.
+        self.settle();
+        if let Some((batch, _)) = self.running.as_deref() {
+            batch.release();
+        }
+    }
+
+    /// Runs or queues a command that does not belong in a pipeline. Returns None if its reply comes another way.
+    fn execute(
+        &mut self,
+        command: &'static Command,
+        arguments: &[&[u8]],
+        effort: Effort,
+    ) -> Result<Option<Reply>, Reply> {
+        let has_begun = self.transaction.has_begun();
+        let outcome = match command.handler {
+            Handler::Control(Verb::Quit) => {
+                self.end = Some(Ok(()));
+                self.client.subscriber = None;
+                Ok(OK)
+            }
+            Handler::Control(Verb::Reset) => {
+                self.transaction = Transaction::default();
+                self.client.reset();
+                Ok(Reply::status("RESET"))
+            }
+            Handler::Control(Verb::Exec | Verb::Discard) if !has_begun => {
+                let name = command.name.to_ascii_uppercase();
+                Err(Reply::failure(format!("{name} without MULTI")))
+            }
+            Handler::Control(Verb::Exec) => {
+                let (exec, tasks) =
+                    mem::take(&mut self.transaction).begin_exec(&self.client, effort)?;
+                let purpose = Purpose::Exec(exec, tasks.len());
+                self.start(tasks, purpose);
+                return Ok(None);
+            }
+            Handler::Control(Verb::Multi | Verb::Watch)
+            | Handler::Subscribe(_)
+            | Handler::Unsubscribe(_)
+                if has_begun =>
+            {
+                self.transaction.fail();
+                let name = command.name;
+                let message = format!("Command '{name}' not allowed inside a transaction");
+                Err(Reply::failure(message))
+            }
+            Handler::Control(Verb::Multi) => {
+                self.transaction.begin(self.client.database);
+                Ok(OK)
+            }
+            Handler::Control(Verb::Watch) => {
+                if let Some(key) = self
+                    .transaction
+                    .begin_watch(self.client.database, arguments)?
+                {
+                    self.start(
+                        vec![(key.clone(), Task::Plain(Operation::Version))],
+                        Purpose::Watch(key),
+                    );
+                    return Ok(None);
+                }
+                Ok(OK)
+            }
+            Handler::Control(verb) if verb == Verb::Discard || !has_begun => {
+                self.transaction = Transaction::default();
+                Ok(OK)
+            }
+            Handler::Subscribe(kind) => {
+                pubsub::subscribe(
+                    &mut self.client,
+                    &mut self.output,
+                    (command.name, kind),
+                    arguments,
+                )?;
+                return Ok(None);
+            }
+            Handler::Unsubscribe(kind) => {
+                pubsub::unsubscribe(
+                    &mut self.client,
+                    &mut self.output,
+                    (command.name, kind),
+                    arguments,
+                );
+                return Ok(None);
+            }
+            Handler::Server(_) if self.client.only_listens() => pubsub::ping(arguments),
+            Handler::AllKeys(_, run) if !has_begun => run(&self.client, arguments),
+            Handler::Server(run) if !has_begun => run(&self.client.service, arguments),
+            Handler::Connection(run) if !has_begun => run(&mut self.client, arguments),
+            _ => {
+                let queued =
+                    self.transaction
+                        .queue(&self.client, command, arguments, self.max_message);
+                queued.inspect_err(|_| self.transaction.fail())
+            }
+        };
+        outcome.map(Some)
+    }
+}

@@ -1,0 +1,301 @@
+//! `Evaluation`: applies tasks to the state of one key, within the effort that the thread can afford.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use super::memory::{INCLUDED, Tab, Wanted};
+use super::need::Effort;
+use super::script_host::{Halt, Receivers, ScriptHost, Trace};
+use super::task::{Effects, Invocation, Task};
+use crate::diststore::{BusMessage, BusTopic};
+use crate::protocol::placement::KeyBytes;
+use crate::redis::commands::operation::State;
+use crate::redis::commands::pubsub;
+use crate::redis::scripts::interpreters::{BRIEF_RUN, LONG_RUN};
+use crate::redis::scripts::lua::{Arguments, Limits, Stopped};
+use crate::redis::state::service::Service;
+use crate::redis::wire::reply::{MAX_WORKING_BYTES, Reply, TOO_MUCH_DATA};
+use crate::store::Entry;
+use crate::sys::Instant;
+
+/// How often a script is run again with better counts of receivers. Its channels could depend on those counts.
+const MAX_RECOUNTS: usize = 2;
+
+/// The most brief runs of a script before it waits for a long run.
+const MAX_BRIEF_RUNS: usize = 4;
+
+/// The most bytes that a transaction may copy for one key. Each change copies the whole value.
+const MAX_COPIED: usize = 3 << 30;
+
+const TOO_MUCH_WORK: Reply = Reply::error(
+    "ERR the transaction changes a large value too often; send fewer commands at a time",
+);
+const SECOND_KEY: Reply =
+    Reply::error("CROSSSLOT a script can touch only one key, so it has changed nothing");
+pub(crate) const UNDECLARED_KEY: Reply =
+    Reply::error("CROSSSLOT this script can touch only KEYS[1], so it has changed nothing");
+
+/// Why a task has no reply yet. It has left the state as it was.
+pub(crate) enum Interrupt {
+    /// It needs a worker or a long run.
+    Slow,
+    /// It is a script that wants this other key.
+    Moved(KeyBytes),
+    Starved(Wanted),
+}
+
+impl From<Wanted> for Interrupt {
+    fn from(wanted: Wanted) -> Interrupt {
+        Interrupt::Starved(wanted)
+    }
+}
+
+/// What the scripts of one task may still take.
+struct Run<'a> {
+    tab: &'a Tab,
+    effort: Effort,
+    limits: Limits,
+}
+
+pub(crate) struct Evaluation<'a> {
+    pub state: State,
+    /// How long the scripts have run so far.
+    pub script_time: Duration,
+    service: &'a Service,
+    key: &'a [u8],
+    effort: Effort,
+    receivers: Receivers,
+}
+
+impl<'a> Evaluation<'a> {
+    pub fn new(
+        service: &'a Service,
+        key: &'a [u8],
+        entry: Option<Entry>,
+        effort: Effort,
+    ) -> Evaluation<'a> {
+        let state = State::new(entry, service.store.date(), service.store.max_value());
+        Evaluation {
+            state,
+            service,
+            key,
+            effort,
+            receivers: Receivers::new(),
+            script_time: Duration::ZERO,
+        }
+    }
+
+    /// Applies a task, and gives its scripts a brief run.
+    pub fn apply(&mut self, task: &Task, tab: &Tab) -> Result<Reply, Interrupt> {
+        self.apply_and_pay(task, tab, Effort::Brief)
+    }
+
+    /// Applies a task, and gives its scripts a long run if they need one and the thread can afford it.
+    pub fn apply_patiently(&mut self, task: &Task, tab: &Tab) -> Result<Reply, Interrupt> {
+        // While runaway scripts load the host, a short script can run out of time because its thread was not running.
+        // It then gets more attempts before it queues up behind them.
+        let memory = self.long_run().memory;
+        for _ in 0..MAX_BRIEF_RUNS {
+            match self.apply(task, tab) {
+                Err(Interrupt::Slow) if self.effort == Effort::Unlimited => (),
+                result => return result,
+            }
+            if !self.service.interpreters.are_busy() && tab.cover(memory).is_ok() {
+                break;
+            }
+        }
+        tab.cover(memory)?;
+        match self.service.interpreters.permit() {
+            Ok(_permit) => self.apply_and_pay(task, tab, Effort::Unlimited),
+            Err(busy) => Ok(busy),
+        }
+    }
+
+    /// Returns the most memory that one connection may have.
+    pub fn claim(&self) -> usize {
+        self.service.store.work_memory().requests.claim()
+    }
+
+    /// Returns the limits of a long run. They leave room for the script's arguments and for writing its value.
+    fn long_run(&self) -> Limits {
+        let memory = LONG_RUN.memory.min(self.claim() / 3);
+        Limits { memory, ..LONG_RUN }
+    }
+
+    /// Applies a task, unless there is no memory for its run or its reply.
+    fn apply_and_pay(
+        &mut self,
+        task: &Task,
+        tab: &Tab,
+        effort: Effort,
+    ) -> Result<Reply, Interrupt> {
+        // A brief run is not charged, so that short scripts never wait.
+        let (limits, charged) = match effort {
+            Effort::Brief => (BRIEF_RUN, 0),
+            Effort::Unlimited => (self.long_run(), self.long_run().memory),
+        };
+        tab.cover_value(self.state.len())?;
+        tab.keep(charged)?;
+        let before = self.state.clone();
+        let result = self.apply_within(
+            task,
+            &mut Run {
+                tab,
+                effort,
+                limits,
+            },
+        );
+        tab.free(charged);
+        let reply = result?;
+        let bytes = reply.stored_bytes() + task.published_bytes();
+        if bytes > INCLUDED {
+            tab.keep(bytes).inspect_err(|_| self.state = before)?;
+        }
+        Ok(reply)
+    }
+
+    fn apply_within(&mut self, task: &Task, run: &mut Run<'_>) -> Result<Reply, Interrupt> {
+        match task {
+            Task::Plain(operation) => {
+                run.tab.cover_value(self.state.length_after(operation))?;
+                let bytes = self
+                    .state
+                    .computed_bytes
+                    .saturating_add(operation.cost(self.state.len()));
+                if self.effort == Effort::Brief && bytes > BRIEF_RUN.memory {
+                    return Err(Interrupt::Slow);
+                }
+                Ok(self.state.apply(operation))
+            }
+            Task::Script(invocation) => self.run_script(invocation, run),
+            Task::Transaction(_, Some(version)) if !self.state.has_version(*version) => {
+                Ok(Reply::NilArray)
+            }
+            Task::Transaction(tasks, _) => {
+                let before = self.state.clone();
+                let result = self.transact(tasks, run);
+                if !matches!(result, Ok(Reply::Array(_))) {
+                    self.state = before;
+                }
+                result
+            }
+        }
+    }
+
+    fn transact(&mut self, tasks: &[Task], run: &mut Run<'_>) -> Result<Reply, Interrupt> {
+        let (mut replies, mut bytes) = (Vec::with_capacity(tasks.len()), 0);
+        for task in tasks {
+            let reply = match self.apply_within(task, run) {
+                Err(Interrupt::Moved(_)) => return Ok(UNDECLARED_KEY),
+                result => result?,
+            };
+            // The replies can keep every intermediate value in memory.
+            bytes += reply.stored_bytes() + task.published_bytes();
+            if bytes.min(self.state.computed_bytes) > MAX_WORKING_BYTES {
+                return Ok(TOO_MUCH_DATA);
+            }
+            if self.state.computed_bytes > MAX_COPIED {
+                return Ok(TOO_MUCH_WORK);
+            }
+            run.tab.cover(bytes)?;
+            replies.push(reply);
+        }
+        Ok(Reply::Array(replies))
+    }
+
+    /// Runs a script without changing the state. Returns its result and what it has done.
+    fn try_script(
+        &self,
+        invocation: &Invocation,
+        Run { tab, limits, .. }: &mut Run<'_>,
+    ) -> (Result<Reply, Stopped>, Trace) {
+        let arguments = Arguments {
+            keys: &invocation.keys,
+            values: &invocation.values,
+            seed: invocation.seed,
+            resp: invocation.resp,
+        };
+        let receivers = (self.effort == Effort::Unlimited).then_some(&self.receivers);
+        let mut host = ScriptHost::new(
+            self.service,
+            invocation,
+            self.key,
+            self.state.clone(),
+            limits.memory,
+            receivers,
+            tab,
+        );
+        let result = self.service.interpreters.with(|interpreter| {
+            let began = Instant::now();
+            let result = interpreter.run(&invocation.cached.script, &arguments, *limits, &mut host);
+            limits.time = limits.time.saturating_sub(began.elapsed());
+            result
+        });
+        (result.unwrap_or_else(Ok), host.trace)
+    }
+
+    /// Counts the receivers of the channels for which a script has assumed none. Returns true if it was wrong.
+    fn count_receivers(&mut self, effects: &Effects) -> bool {
+        let names = effects.publications.iter().map(|message| &message.name);
+        let unknown: BTreeSet<Vec<u8>> = names
+            .filter(|name| !self.receivers.contains_key(*name))
+            .cloned()
+            .collect();
+        if unknown.is_empty() {
+            return false;
+        }
+        let questions = unknown
+            .iter()
+            .map(|name| BusMessage::new(BusTopic::COUNT_RECEIVERS, name.clone(), Vec::new()));
+        let counts = pubsub::count(self.service, questions.collect());
+        let was_wrong = counts.iter().any(|count| *count != Reply::Integer(0));
+        self.receivers.extend(unknown.into_iter().zip(counts));
+        was_wrong
+    }
+
+    fn run_script(
+        &mut self,
+        invocation: &Invocation,
+        run: &mut Run<'_>,
+    ) -> Result<Reply, Interrupt> {
+        *invocation.effects.lock() = Effects::default();
+        let (cached, limits) = (&invocation.cached, run.limits);
+        let (mut result, mut trace) = self.try_script(invocation, run);
+        for _ in 0..MAX_RECOUNTS {
+            if result.is_err() || !self.count_receivers(&trace.effects) {
+                break;
+            }
+            run.limits = limits;
+            (result, trace) = self.try_script(invocation, run);
+        }
+        self.script_time += limits.time - run.limits.time;
+        match (result, trace.halt) {
+            // As in Redis, a script that ends with an error keeps what it has done until then.
+            (Ok(reply), _) => {
+                cached.has_run.store(true, Relaxed);
+                // The script's intermediate values have been freed, but its reply and its messages remain.
+                trace.state.computed_bytes =
+                    self.state.computed_bytes + reply.stored_bytes() + trace.effects.bytes;
+                self.state = trace.state;
+                *invocation.effects.lock() = trace.effects;
+                Ok(reply)
+            }
+            (_, Some(Halt::Starved(wanted))) => Err(wanted.into()),
+            (_, Some(Halt::SecondKey)) => Ok(SECOND_KEY),
+            (_, Some(Halt::OtherKey(key))) => {
+                cached.has_strayed.store(true, Relaxed);
+                Err(Interrupt::Moved(key))
+            }
+            _ if run.effort == Effort::Brief => Err(Interrupt::Slow),
+            (Err(Stopped::Time), _) => Ok(Reply::failure(format!(
+                "the script has exceeded its time limit of {:?}, so it has changed nothing",
+                LONG_RUN.time
+            ))),
+            _ => Ok(Reply::failure(format!(
+                "the script has exceeded its memory limit of {} MiB, so it has changed nothing",
+                limits.memory >> 20
+            ))),
+        }
+    }
+}

@@ -1,0 +1,276 @@
+//! `Group`: the jobs that wait for one key. They share one read and one conditional write in each *round*.
+//!
+//! If the tasks change the key, they count only if it still has the entry that was read, and are tried again if it does
+//! not. If they change nothing, they count as having happened at the read. That is not true of a *late* job, which has
+//! joined after the read began, so such a job then waits for the next round.
+
+use std::collections::VecDeque;
+use std::mem;
+use std::time::Duration;
+
+use super::evaluation::{Evaluation, Interrupt};
+use super::memory::Tab;
+use super::need::Effort;
+use super::task::{Progress, Task};
+use super::writes::{client_write, is_cluster_fault};
+use crate::base::collector::Slot;
+use crate::base::refusal::StoreError;
+use crate::protocol::placement::KeyBytes;
+use crate::protocol::request::{Condition, Executed, Terms};
+use crate::redis::commands::operation::{Operation, State};
+use crate::redis::state::service::Service;
+use crate::redis::wire::reply::Reply;
+use crate::store::access::{ClientWrite, OPERATION_TIMEOUT};
+use crate::store::{Entry, Value};
+use crate::sys::Instant;
+
+/// A round begins no further job, script or transaction once its scripts have run for this long.
+const ROUND_TIME: Duration = Duration::from_millis(10);
+
+/// A round begins no further task once it has computed this many bytes.
+const BYTES_PER_ROUND: usize = 64 * 1024 * 1024;
+
+/// The jobs fail once this many rounds in a row are lost and their time is up. That takes a primary without turns.
+const MAX_LOSSES: u32 = 16;
+
+/// The least time for a read, however long the jobs have waited for their round.
+const MIN_READ_TIME: Duration = Duration::from_secs(1);
+
+const CONTENDED: Reply =
+    Reply::error("TRYAGAIN other clients kept changing the key, so the command was not executed");
+
+/// A job that waits for its round.
+pub(crate) struct Waiting {
+    pub tasks: Vec<Task>,
+    pub tab: Tab,
+    pub since: Instant,
+    pub progress: Slot<Progress>,
+}
+
+/// What a round needs after its tasks have been applied.
+pub(crate) enum Applied {
+    Done,
+    Write(ClientWrite),
+    /// The round must start again on a worker.
+    TooSlow,
+}
+
+pub(crate) struct Group {
+    pub key: KeyBytes,
+    pub jobs: VecDeque<Waiting>,
+    /// How many of the last jobs are late.
+    pub late_jobs: usize,
+    /// The number of rounds in a row that have been lost against other writers.
+    pub losses: u32,
+    /// How long the tasks of the last round took to apply.
+    pub computing_time: Duration,
+    /// The progress that the first jobs make if the round's write succeeds, and the state without its value.
+    tentative: Option<(Vec<Progress>, State)>,
+    /// This many rounds take only one task. A refused write does not say which of its tasks is to blame.
+    single_rounds: usize,
+}
+
+impl Group {
+    pub fn new(key: KeyBytes) -> Group {
+        Group {
+            key,
+            jobs: VecDeque::new(),
+            late_jobs: 0,
+            losses: 0,
+            computing_time: Duration::ZERO,
+            tentative: None,
+            single_rounds: 0,
+        }
+    }
+
+    pub fn read_deadline(&self) -> Instant {
+        let deadlines = self.jobs.iter().map(|job| job.since + OPERATION_TIMEOUT);
+        deadlines.fold(Instant::now() + MIN_READ_TIME, Instant::max)
+    }
+
+    /// Applies as many tasks as fit into a round to the entry that has been read.
+    pub fn apply(&mut self, service: &Service, entry: Option<Entry>, effort: Effort) -> Applied {
+        let (condition, began) = (self.condition(entry.as_ref()), Instant::now());
+        let mut evaluation = Evaluation::new(service, &self.key, entry, effort);
+        let early_jobs = self.jobs.len() - mem::take(&mut self.late_jobs);
+        // The condition does not notice that the value has expired since the read.
+        let jobs = if evaluation.state.has_expired() {
+            early_jobs
+        } else {
+            self.jobs.len()
+        };
+        let Some(mut progress) = self.evaluate(&mut evaluation, jobs, effort) else {
+            return Applied::TooSlow;
+        };
+        let mut state = evaluation.state;
+        self.computing_time = began.elapsed();
+        if !state.is_changed {
+            progress.truncate(early_jobs);
+            self.commit(service, progress, &state);
+            return Applied::Done;
+        }
+        // An expiry that the value keeps is written as a date. If the value expires before the write, the new value
+        // is then expired too, and the tasks count as having happened before that.
+        let terms = Terms {
+            condition: Some(condition),
+            ..Terms::default()
+        };
+        let value = state.value.take().map(|value| Value::of(&self.key, &value));
+        let write = client_write(&service.store, &self.key, value, terms, state.expiry);
+        self.tentative = Some((progress, state));
+        Applied::Write(write)
+    }
+
+    /// Ends a round with the result of its write.
+    pub fn finish(&mut self, service: &Service, result: Result<Executed, StoreError>) {
+        let (progress, state) = self.tentative.take().expect("the round has a write");
+        let error = match result {
+            Ok(executed) if executed.outcome.is_unmet => return self.lose(),
+            Ok(_) => return self.commit(service, progress, &state),
+            Err(error) => error,
+        };
+        let (tasks, is_fault) = (
+            progress.iter().flat_map(replies_of).count(),
+            is_cluster_fault(&error),
+        );
+        if tasks > 1 && !is_fault {
+            self.single_rounds = tasks;
+            return;
+        }
+        let error = Reply::from(error);
+        let failed = progress.into_iter().map(|progress| match progress {
+            Progress::Answered(replies) if is_fault => {
+                Progress::Failed(replies.len(), error.clone())
+            }
+            Progress::Answered(_) => Progress::Answered(vec![error.clone()]),
+            unanswered => unanswered,
+        });
+        self.report(failed.collect());
+    }
+
+    /// Ends all jobs with an error. None of their tasks has taken effect.
+    pub fn fail(&mut self, error: &Reply) {
+        let failed = self
+            .jobs
+            .iter()
+            .map(|job| Progress::Failed(job.tasks.len(), error.clone()));
+        self.report(failed.collect());
+    }
+
+    /// Returns the condition that the key still has `entry`.
+    fn condition(&self, entry: Option<&Entry>) -> Condition {
+        // To most tasks one tombstone is like another, and like no entry. But a transaction must notice if its watched
+        // key has been created and deleted again.
+        let is_watched = self
+            .jobs
+            .iter()
+            .any(|job| matches!(job.tasks[0], Task::Transaction(_, Some(_))));
+        match entry {
+            Some(entry) if is_watched || !entry.is_tombstone() => Condition::Version(entry.version),
+            None if is_watched => Condition::NoEntry,
+            _ => Condition::Version(0),
+        }
+    }
+
+    /// Returns the progress of up to this many jobs, or None if that takes more effort.
+    fn evaluate(
+        &self,
+        evaluation: &mut Evaluation<'_>,
+        jobs: usize,
+        effort: Effort,
+    ) -> Option<Vec<Progress>> {
+        let mut progress = Vec::with_capacity(self.jobs.len());
+        for job in self.jobs.iter().take(jobs) {
+            let (mut replies, mut interrupt) = (Vec::with_capacity(job.tasks.len()), None);
+            let before = evaluation.state.clone();
+            job.tab.begin_run();
+            for task in &job.tasks {
+                // A long run comes first in its round, so that a runaway script holds up no task that is complete.
+                let result = if progress.is_empty() && replies.is_empty() {
+                    evaluation.apply_patiently(task, &job.tab)
+                } else {
+                    // Time does not separate the operations of a job, because they may be joined (see `batch`).
+                    let may_pause = replies.is_empty() || task.operation().is_none();
+                    let is_full =
+                        evaluation.state.computed_bytes > BYTES_PER_ROUND || self.single_rounds > 0;
+                    if is_full || (may_pause && evaluation.script_time > ROUND_TIME) {
+                        break;
+                    }
+                    evaluation.apply(task, &job.tab)
+                };
+                match result {
+                    Ok(reply) => replies.push(reply),
+                    Err(reason) => {
+                        interrupt = Some(reason);
+                        break;
+                    }
+                }
+            }
+            match interrupt {
+                Some(Interrupt::Slow) if effort == Effort::Brief => return None,
+                // A wait for memory does not separate joined operations, unless they may never fit together.
+                Some(Interrupt::Starved(wanted))
+                    if wanted.0 <= evaluation.claim() / 2
+                        && are_joined(job.tasks.split_at(replies.len())) =>
+                {
+                    evaluation.state = before;
+                    progress.push(Progress::Starved(wanted));
+                }
+                _ if !replies.is_empty() => progress.push(Progress::Answered(replies)),
+                Some(Interrupt::Moved(key)) => progress.push(Progress::Moved(key)),
+                Some(Interrupt::Starved(wanted)) => progress.push(Progress::Starved(wanted)),
+                _ => break,
+            }
+        }
+        Some(progress)
+    }
+
+    fn lose(&mut self) {
+        self.losses += 1;
+        while self.losses >= MAX_LOSSES
+            && self
+                .jobs
+                .front()
+                .is_some_and(|job| job.since.elapsed() > OPERATION_TIMEOUT)
+        {
+            self.jobs
+                .drain(..1)
+                .for_each(|job| job.progress.fill(Some(Progress::Failed(1, CONTENDED))));
+        }
+    }
+
+    fn commit(&mut self, service: &Service, progress: Vec<Progress>, state: &State) {
+        service.statistics.record_reads(state);
+        for (job, progress) in self.jobs.iter().zip(&progress) {
+            job.tasks
+                .iter()
+                .zip(replies_of(progress))
+                .for_each(|(task, reply)| task.commit(reply));
+        }
+        self.report(progress);
+    }
+
+    /// Returns the first jobs to their connections.
+    fn report(&mut self, progress: Vec<Progress>) {
+        self.losses = 0;
+        self.single_rounds = self.single_rounds.saturating_sub(1);
+        for (job, progress) in self.jobs.drain(..progress.len()).zip(progress) {
+            job.progress.fill(Some(progress));
+        }
+    }
+}
+
+/// Returns true if a later task may inherit an expiry that an earlier task sets.
+fn are_joined((earlier, later): (&[Task], &[Task])) -> bool {
+    let has = |tasks: &[Task], test: fn(&Operation) -> bool| {
+        tasks.iter().filter_map(Task::operation).any(test)
+    };
+    has(earlier, Operation::sets_expiry) && has(later, Operation::inherits_expiry)
+}
+
+fn replies_of(progress: &Progress) -> &[Reply] {
+    match progress {
+        Progress::Answered(replies) => replies,
+        Progress::Failed(..) | Progress::Moved(_) | Progress::Starved(_) => &[],
+    }
+}

@@ -1,0 +1,136 @@
+//! `Pipeline`: consecutive commands of a connection that run together.
+
+use std::collections::VecDeque;
+use std::mem;
+use std::sync::Arc;
+
+use super::batch::Batch;
+use super::need::Effort;
+use super::task::{Invocation, KeyTask, Task};
+use crate::diststore::{BusAnswer, BusMessage};
+use crate::redis::commands::pubsub;
+use crate::redis::commands::scripts::{self, NO_SCRIPT};
+use crate::redis::commands::table::{Command, Handler};
+use crate::redis::state::client::Client;
+use crate::redis::wire::output::Output;
+use crate::redis::wire::reply::Reply;
+
+/// A pipeline runs once it has this many tasks or messages. A request with more words needs a worker.
+pub(crate) const MAX_PIPELINE: usize = 1024;
+
+/// What has become of a request. Unless it is taken, it stays in the input.
+pub(crate) enum Handled {
+    Taken,
+    AfterPipeline,
+    NeedsWorker,
+    AfterLogin,
+}
+
+/// A command that waits for the replies to this many tasks.
+struct Planned {
+    command: &'static Command,
+    count: usize,
+    script: Option<Arc<Invocation>>,
+}
+
+/// Holds either commands on keys or publications. A subscriber may read a key as soon as it hears of it.
+#[derive(Default)]
+pub(crate) struct Pipeline {
+    commands: VecDeque<Planned>,
+    pub tasks: Vec<KeyTask>,
+    pub publications: Vec<BusMessage>,
+    /// True if it holds a script whose key is uncertain, so that a later command could overtake the script.
+    is_closed: bool,
+}
+
+impl Pipeline {
+    pub fn is_empty(&self) -> bool {
+        self.commands.is_empty()
+    }
+
+    pub fn is_full(&self) -> bool {
+        self.is_closed || self.tasks.len() + self.publications.len() >= MAX_PIPELINE
+    }
+
+    /// Adds a command on keys, a script or a publication.
+    pub fn add(
+        &mut self,
+        client: &Client,
+        command: &'static Command,
+        arguments: &[&[u8]],
+        effort: Effort,
+    ) -> Result<Handled, Reply> {
+        let (service, mut count, mut script) = (&client.service, 1, None);
+        match command.handler {
+            Handler::Publish(_) if !self.tasks.is_empty() => return Ok(Handled::AfterPipeline),
+            Handler::Publish(kind) => self
+                .publications
+                .push(pubsub::publication(service, kind, arguments)?),
+            _ if !self.publications.is_empty() => return Ok(Handled::AfterPipeline),
+            Handler::Script(eval) => {
+                let (key, invocation) =
+                    match eval.prepare(client, client.database, arguments, effort) {
+                        Err(error) if error == NO_SCRIPT && effort == Effort::Brief => {
+                            return Ok(Handled::NeedsWorker);
+                        }
+                        prepared => prepared?,
+                    };
+                self.is_closed = invocation.keys.len() > 1 || !invocation.cached.is_predictable();
+                if self.is_closed && !self.is_empty() {
+                    return Ok(Handled::AfterPipeline);
+                }
+                self.tasks.push((key, Task::Script(invocation.clone())));
+                script = Some(invocation);
+            }
+            _ => {
+                let add = |key, operation| self.tasks.push((key, Task::Plain(operation)));
+                count = command.plan(arguments, client.database, service.store.date(), add)?;
+            }
+        }
+        self.commands.push_back(Planned {
+            command,
+            count,
+            script,
+        });
+        Ok(Handled::Taken)
+    }
+
+    /// Returns the number of tasks of the first command that has no reply yet.
+    pub fn next_count(&self) -> usize {
+        self.commands.front().map_or(0, |planned| planned.count)
+    }
+
+    /// Answers the first commands, as far as the batch of this pipeline has their replies.
+    pub fn answer(&mut self, batch: &mut Batch, client: &Client, output: &mut Output) {
+        while let Some(Planned {
+            command,
+            count,
+            script,
+        }) = self.commands.front()
+            && let Some(mut replies) = batch.take(*count)
+        {
+            output.reply(
+                command.name,
+                &command.combine(&mut replies, *count),
+                client.resp,
+            );
+            if let Some(invocation) = script {
+                pubsub::send(client, scripts::take_effects(invocation));
+            }
+            self.commands.pop_front();
+        }
+    }
+
+    /// Answers all commands, which are publications.
+    pub fn answer_publications(
+        &mut self,
+        answers: Vec<Option<(usize, BusAnswer)>>,
+        client: &Client,
+        output: &mut Output,
+    ) {
+        let totals = pubsub::totals(answers, self.commands.len());
+        for (planned, receivers) in mem::take(&mut self.commands).into_iter().zip(totals) {
+            output.reply(planned.command.name, &receivers, client.resp);
+        }
+    }
+}

@@ -1,0 +1,206 @@
+//! `ScriptHost`: runs the commands that a script calls, on the state of one key.
+
+use std::collections::BTreeMap;
+
+use smallvec::SmallVec;
+
+use super::memory::{Tab, Wanted};
+use super::task::{Effects, Invocation};
+use crate::auth::Principal;
+use crate::protocol::databases::Database;
+use crate::protocol::limits::MAX_VALUE;
+use crate::protocol::placement::KeyBytes;
+use crate::redis::commands::operation::State;
+use crate::redis::commands::pubsub::{self, MESSAGE_OVERHEAD};
+use crate::redis::commands::rights;
+use crate::redis::commands::table::{self, Access, Command, Handler};
+use crate::redis::pubsub::hub::Kind;
+use crate::redis::scripts::lua::Host;
+use crate::redis::state::client::database_of;
+use crate::redis::state::service::Service;
+use crate::redis::wire::reply::{OK, Reply};
+
+/// The most lines that one script logs. Further lines are dropped.
+const MAX_LINES: usize = 16;
+
+/// The replies to `PUBLISH`, by the names of the channels.
+pub(crate) type Receivers = BTreeMap<Vec<u8>, Reply>;
+
+/// Why the host has stopped a script.
+pub(crate) enum Halt {
+    /// It needs a worker.
+    Slow,
+    /// The first key that it touches is not the key of the state.
+    OtherKey(KeyBytes),
+    SecondKey,
+    Memory,
+    Starved(Wanted),
+}
+
+/// Why a command has no ordinary reply. A script can catch only an error.
+enum Failure {
+    Error(Reply),
+    Halt(Halt),
+}
+
+impl From<Reply> for Failure {
+    fn from(error: Reply) -> Failure {
+        Failure::Error(error)
+    }
+}
+
+impl From<Wanted> for Failure {
+    fn from(wanted: Wanted) -> Failure {
+        Failure::Halt(Halt::Starved(wanted))
+    }
+}
+
+/// What one run of a script has done.
+pub(crate) struct Trace {
+    pub state: State,
+    pub effects: Effects,
+    pub halt: Option<Halt>,
+}
+
+pub(crate) struct ScriptHost<'a> {
+    pub trace: Trace,
+    service: &'a Service,
+    key: &'a [u8],
+    /// The most bytes of one value, and of all messages.
+    max_bytes: usize,
+    is_read_only: bool,
+    principal: &'a Principal,
+    database: Database,
+    has_touched_key: bool,
+    /// None if this thread must not block, and so cannot count receivers.
+    receivers: Option<&'a Receivers>,
+    tab: &'a Tab,
+}
+
+impl Host for ScriptHost<'_> {
+    fn call(&mut self, words: &[&[u8]]) -> Option<Reply> {
+        match self.execute(words[0], &words[1..]) {
+            Ok(reply) | Err(Failure::Error(reply)) => Some(reply),
+            Err(Failure::Halt(halt)) => {
+                self.trace.halt = Some(halt);
+                None
+            }
+        }
+    }
+
+    fn log(&mut self, level: log::Level, message: String) {
+        if self.trace.effects.log.len() < MAX_LINES {
+            self.trace.effects.log.push((level, message));
+        }
+    }
+}
+
+impl<'a> ScriptHost<'a> {
+    pub fn new(
+        service: &'a Service,
+        invocation: &'a Invocation,
+        key: &'a [u8],
+        state: State,
+        max_bytes: usize,
+        receivers: Option<&'a Receivers>,
+        tab: &'a Tab,
+    ) -> ScriptHost<'a> {
+        ScriptHost {
+            trace: Trace {
+                state,
+                effects: Effects::default(),
+                halt: None,
+            },
+            service,
+            key,
+            max_bytes,
+            is_read_only: invocation.is_read_only,
+            principal: &invocation.principal,
+            database: invocation.database,
+            has_touched_key: false,
+            receivers,
+            tab,
+        }
+    }
+
+    fn execute(&mut self, name: &[u8], arguments: &[&[u8]]) -> Result<Reply, Failure> {
+        let Some(command) = table::find(name) else {
+            let unknown = Reply::error("ERR Unknown command called from script");
+            return Err(table::unsupported(name).unwrap_or(unknown).into());
+        };
+        if !command.accepts(arguments.len()) {
+            return Err(
+                Reply::error("ERR Wrong number of args calling command from script").into(),
+            );
+        }
+        if self.is_read_only
+            && (command.access() == Some(Access::Write)
+                || matches!(command.handler, Handler::Publish(_)))
+        {
+            return Err(
+                Reply::error("ERR Write commands are not allowed from read-only scripts.").into(),
+            );
+        }
+        if let Principal::Client(user) = self.principal
+            && let Some(right) = rights::missing(user, self.database, command, arguments)
+        {
+            return Err(Reply::from(user.deny(command.name, right)).into());
+        }
+        match command.handler {
+            Handler::Key(..) | Handler::Keys(_) => self.apply(command, arguments),
+            Handler::AllKeys(..) => Err(Failure::Halt(Halt::SecondKey)),
+            Handler::Publish(kind) => self.publish(kind, arguments),
+            Handler::Server(run) if ["ping", "echo", "time", "wait"].contains(&command.name) => {
+                Ok(run(self.service, arguments)?)
+            }
+            _ if command.name == "select" => {
+                self.database = database_of(self.service, arguments[0])?;
+                Ok(OK)
+            }
+            _ => Err(Reply::error("ERR This command is not allowed from script").into()),
+        }
+    }
+
+    fn apply(&mut self, command: &Command, arguments: &[&[u8]]) -> Result<Reply, Failure> {
+        let mut operations: SmallVec<[_; 1]> = SmallVec::new();
+        let count = command.plan(
+            arguments,
+            self.database,
+            self.trace.state.now,
+            |key, operation| operations.push((key, operation)),
+        )?;
+        let mut replies: SmallVec<[Reply; 1]> = SmallVec::new();
+        for (key, operation) in operations {
+            if *key != *self.key {
+                let halt = if self.has_touched_key {
+                    Halt::SecondKey
+                } else {
+                    Halt::OtherKey(key)
+                };
+                return Err(Failure::Halt(halt));
+            }
+            if operation.cost(self.trace.state.len()).min(MAX_VALUE) > self.max_bytes {
+                return Err(Failure::Halt(Halt::Memory));
+            }
+            self.tab
+                .cover_value(self.trace.state.length_after(&operation))?;
+            self.has_touched_key = true;
+            replies.push(self.trace.state.apply(&operation));
+        }
+        Ok(command.combine(&mut replies.into_iter(), count))
+    }
+
+    /// Holds a message back, and returns the number of receivers of its channel, or 0 if that is not known yet.
+    fn publish(&mut self, kind: Kind, arguments: &[&[u8]]) -> Result<Reply, Failure> {
+        let receivers = self.receivers.ok_or(Failure::Halt(Halt::Slow))?;
+        let message = pubsub::publication(self.service, kind, arguments)?;
+        self.trace.effects.bytes += message.name.len() + message.body.len() + MESSAGE_OVERHEAD;
+        if self.trace.effects.bytes > self.max_bytes {
+            return Err(Failure::Halt(Halt::Memory));
+        }
+        self.tab.cover(self.trace.effects.bytes)?;
+        let count = receivers.get(&message.name).cloned();
+        self.trace.effects.publications.push(message);
+        Ok(count.unwrap_or(Reply::Integer(0)))
+    }
+}

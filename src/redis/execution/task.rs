@@ -1,0 +1,102 @@
+//! `Task`: something that happens to one key at one instant. It is an operation, a script or a transaction.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+use super::memory::{Tab, Wanted};
+use crate::auth::Principal;
+use crate::diststore::BusMessage;
+use crate::protocol::databases::{Database, MARKER};
+use crate::protocol::placement::KeyBytes;
+use crate::redis::commands::operation::Operation;
+use crate::redis::scripts::cache::Cached;
+use crate::redis::wire::reply::{Reply, Resp};
+use crate::sys::Mutex;
+
+/// Stands in for the key of a script that declares none. No database has this stored key.
+pub(crate) const NO_KEY: &[u8] = MARKER;
+
+#[derive(Clone)]
+pub(crate) enum Task {
+    Plain(Operation),
+    Script(Arc<Invocation>),
+    /// Applies all tasks as one, if the key still has the watched version.
+    Transaction(Arc<[Task]>, Option<i64>),
+}
+
+/// A task together with its stored key.
+pub(crate) type KeyTask = (KeyBytes, Task);
+
+impl Task {
+    pub fn operation(&self) -> Option<&Operation> {
+        match self {
+            Task::Plain(operation) => Some(operation),
+            Task::Script(_) | Task::Transaction(..) => None,
+        }
+    }
+
+    /// Returns the size of the messages that the last run of the task has published.
+    pub fn published_bytes(&self) -> usize {
+        match self {
+            Task::Plain(_) => 0,
+            Task::Script(invocation) => invocation.effects.lock().bytes,
+            Task::Transaction(tasks, _) => tasks.iter().map(Task::published_bytes).sum(),
+        }
+    }
+
+    /// Records that the last run of the task counts, and has this reply.
+    pub fn commit(&self, reply: &Reply) {
+        match (self, reply) {
+            (Task::Script(invocation), _) => invocation.is_committed.store(true, Relaxed),
+            (Task::Transaction(tasks, _), Reply::Array(replies)) => tasks
+                .iter()
+                .zip(replies)
+                .for_each(|(task, reply)| task.commit(reply)),
+            _ => (),
+        }
+    }
+}
+
+/// One call of a script. The script may run several times, of which one counts at most.
+pub(crate) struct Invocation {
+    pub cached: Arc<Cached>,
+    pub keys: Vec<Vec<u8>>,
+    pub values: Vec<Vec<u8>>,
+    pub is_read_only: bool,
+    pub principal: Principal,
+    pub database: Database,
+    pub resp: Resp,
+    /// All runs get the same random numbers.
+    pub seed: u64,
+    /// The effects of the last run. The lock is held only to replace or take them.
+    pub effects: Mutex<Effects>,
+    pub is_committed: AtomicBool,
+}
+
+/// What a script does outside its key. It waits until the script's write has committed.
+#[derive(Default)]
+pub(crate) struct Effects {
+    pub publications: Vec<BusMessage>,
+    /// The size of the publications.
+    pub bytes: usize,
+    pub log: Vec<(log::Level, String)>,
+}
+
+/// Consecutive tasks of one connection for one key.
+pub(crate) struct Job {
+    pub key: KeyBytes,
+    pub tasks: Vec<Task>,
+    pub tab: Tab,
+}
+
+/// What has become of a job.
+pub(crate) enum Progress {
+    /// The replies to its first tasks. The others have not been tried.
+    Answered(Vec<Reply>),
+    /// This many tasks have failed with this error because of the cluster's state.
+    Failed(usize, Reply),
+    /// Its first task is a script that wants this other key.
+    Moved(KeyBytes),
+    /// Its first task lacks memory.
+    Starved(Wanted),
+}

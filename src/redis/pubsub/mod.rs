@@ -1,0 +1,3 @@
+//! Subscriptions, and the way of a message to them.
+
+pub(super) mod hub;

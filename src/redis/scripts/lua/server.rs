@@ -1,0 +1,197 @@
+//! The library `redis`, also named `server`, through which a script calls its `Host`.
+
+use std::ptr::without_provenance_mut;
+
+use log::Level;
+use mlua::{BorrowedBytes, Error, LightUserData, Lua, MultiValue, Result, Table, Value};
+use smallvec::SmallVec;
+
+use super::binding::{Call, as_number, define};
+use super::budget::{self, Stopped};
+use super::convert::{line, number_text, tagged, to_value};
+use super::script::sha_of;
+use crate::redis::wire::reply::{Reply, Resp};
+
+/// The first argument with which `redis.pcall` calls [`call_host`]. A script cannot create such a value.
+pub(super) const PCALL: LightUserData = LightUserData(without_provenance_mut(1));
+/// The first argument with which `redis.log` calls [`call_host`].
+pub(super) const LOG: LightUserData = LightUserData(without_provenance_mut(2));
+
+/// The most bytes of a script's log message.
+const MAX_LOG_BYTES: usize = 1024;
+
+const CONSTANTS: [(&str, u32); 10] = [
+    ("LOG_DEBUG", 0),
+    ("LOG_VERBOSE", 1),
+    ("LOG_NOTICE", 2),
+    ("LOG_WARNING", 3),
+    ("REPL_NONE", 0),
+    ("REPL_AOF", 1),
+    ("REPL_SLAVE", 2),
+    ("REPL_REPLICA", 2),
+    ("REPL_ALL", 3),
+    ("REDIS_VERSION_NUM", 0x07_02_04),
+];
+
+/// Everything that a script can do outside the interpreter.
+pub(in crate::redis) trait Host {
+    /// Runs a command, which has at least one word. Returns its reply or error, or `None` to stop the script.
+    fn call(&mut self, words: &[&[u8]]) -> Option<Reply>;
+
+    /// Receives a message from `redis.log`, which is short and has no control characters.
+    fn log(&mut self, level: Level, message: String);
+}
+
+pub(super) fn library(lua: &Lua) -> Result<Table> {
+    let redis = lua.create_table_from(CONSTANTS)?;
+    redis.raw_set("REDIS_VERSION", "7.2.4")?;
+    define(lua, &redis, "error_reply", error_reply)?;
+    define(lua, &redis, "status_reply", status_reply)?;
+    define(lua, &redis, "sha1hex", sha1hex)?;
+    define(lua, &redis, "setresp", setresp)?;
+    define(lua, &redis, "set_repl", set_repl)?;
+    define(lua, &redis, "replicate_commands", |_| Ok(true))?;
+    Ok(redis)
+}
+
+/// Forgets the previous script's `setresp`.
+pub(super) fn reset(lua: &Lua) {
+    lua.set_app_data(Resp::Two);
+}
+
+/// Returns the version of the protocol that the script has chosen.
+pub(super) fn resp(lua: &Lua) -> Resp {
+    *lua.app_data_ref().expect("a run has started")
+}
+
+/// Implements `redis.call`, `redis.pcall` and `redis.log`.
+///
+/// A Lua function that borrows the host must be created for each run, which is slow, so the three share one.
+pub(super) fn call_host(
+    lua: &Lua,
+    host: &mut dyn Host,
+    mut arguments: MultiValue,
+) -> Result<Value> {
+    let marker = arguments.front().and_then(Value::as_light_userdata);
+    if marker == Some(PCALL) || marker == Some(LOG) {
+        arguments.pop_front();
+    }
+    let call = Call::new(lua, "call", arguments)?;
+    if marker == Some(LOG) {
+        return log(&call, host).map(|()| Value::Nil);
+    }
+    match command(&call, host)? {
+        Reply::Error(text) if marker != Some(PCALL) => Err(refusal(&text)),
+        reply => to_value(lua, &reply, resp(lua)),
+    }
+}
+
+/// Returns the error that a script sees as `{err = text}`.
+fn refusal(text: &str) -> Error {
+    Error::external(text)
+}
+
+fn command(call: &Call<'_>, host: &mut dyn Host) -> Result<Reply> {
+    let lua = call.lua;
+    if call.arguments.is_empty() {
+        return Ok(Reply::error(
+            "ERR Please specify at least one argument for this call",
+        ));
+    }
+    let mut strings = SmallVec::<[BorrowedBytes; 6]>::new();
+    for argument in &call.arguments {
+        if let Value::String(string) = argument {
+            strings.push(string.as_bytes());
+        } else if let Some(number) = as_number(argument) {
+            strings.push(lua.create_string(number_text(number))?.as_bytes());
+        } else {
+            return Ok(Reply::error(
+                "ERR Command arguments must be strings or integers",
+            ));
+        }
+    }
+    let words: SmallVec<[&[u8]; 6]> = strings.iter().map(|string| &**string).collect();
+    let bytes = words.iter().map(|word| word.len());
+    budget::admit_arguments(lua, bytes.fold(0, usize::saturating_add))?;
+    host.call(&words)
+        .ok_or_else(|| budget::stop(lua, Stopped::ByHost))
+}
+
+fn log(call: &Call<'_>, host: &mut dyn Host) -> Result<()> {
+    if call.arguments.len() < 2 {
+        return Err(refusal("ERR server.log() requires two arguments or more."));
+    }
+    let level = match call.number(1).map(|level| level as i64) {
+        Ok(0) => Level::Trace,
+        Ok(1) => Level::Debug,
+        Ok(2) => Level::Info,
+        Ok(3) => Level::Warn,
+        Ok(_) => return Err(refusal("ERR Invalid log level.")),
+        Err(_) => return Err(refusal("ERR First argument must be a number (log level).")),
+    };
+    let mut message = Vec::new();
+    for argument in call.arguments.iter().skip(1) {
+        if let Some(part) = call.lua.coerce_string(argument.clone())? {
+            let room = MAX_LOG_BYTES - message.len();
+            message.extend(part.as_bytes().iter().chain(b" ").take(room));
+        }
+    }
+    budget::check(call.lua)?;
+    let message = String::from_utf8_lossy(message.trim_ascii_end());
+    host.log(level, message.replace(char::is_control, " "));
+    Ok(())
+}
+
+fn error_reply(call: &Call<'_>) -> Result<Value> {
+    let (Value::String(text), 1) = (call.value(1), call.arguments.len()) else {
+        return tagged(call.lua, "err", "ERR wrong number or type of arguments");
+    };
+    let text = line(&text.as_bytes());
+    let text = text.strip_prefix('-').unwrap_or(&text);
+    let (code, message) = text.split_once(' ').unwrap_or(("ERR", text));
+    let message = message.trim_matches(['\r', '\n']);
+    tagged(call.lua, "err", format!("{code} {message}"))
+}
+
+fn status_reply(call: &Call<'_>) -> Result<Value> {
+    match (call.value(1), call.arguments.len()) {
+        (Value::String(text), 1) => tagged(call.lua, "ok", text),
+        _ => tagged(call.lua, "err", "ERR wrong number or type of arguments"),
+    }
+}
+
+fn sha1hex(call: &Call<'_>) -> Result<Value> {
+    if call.arguments.len() != 1 {
+        return Err(refusal("ERR wrong number of arguments"));
+    }
+    let string = call.lua.coerce_string(call.value(1).clone())?;
+    let bytes = string.map(|string| string.as_bytes());
+    let bytes = bytes.as_deref().unwrap_or_default();
+    budget::spend(call.lua, bytes.len())?;
+    call.lua.create_string(sha_of(bytes)).map(Value::String)
+}
+
+fn setresp(call: &Call<'_>) -> Result<()> {
+    if call.arguments.len() != 1 {
+        return Err(refusal("ERR server.setresp() requires one argument."));
+    }
+    call.lua.set_app_data(match call.integer_or(1, 0) {
+        Ok(2) => Resp::Two,
+        Ok(3) => Resp::Three,
+        _ => return Err(refusal("ERR RESP version must be 2 or 3.")),
+    });
+    Ok(())
+}
+
+/// Only checks its argument, because the store replicates every write.
+fn set_repl(call: &Call<'_>) -> Result<()> {
+    if call.arguments.len() != 1 {
+        return Err(refusal("ERR server.set_repl() requires one argument."));
+    }
+    match call.integer_or(1, 0)? {
+        0..=3 => Ok(()),
+        _ => Err(refusal(
+            "ERR Invalid replication flags. Use REPL_AOF, REPL_REPLICA, REPL_ALL or REPL_NONE.",
+        )),
+    }
+}

@@ -1,0 +1,5 @@
+//! Keeps Lua scripts, and runs them in a sandbox.
+
+pub(super) mod cache;
+pub(super) mod interpreters;
+pub(super) mod lua;

@@ -1,0 +1,7 @@
+//! What the port and each of its clients remember between two commands.
+
+pub(super) mod client;
+pub(super) mod cursors;
+pub(super) mod logins;
+pub(super) mod password;
+pub(super) mod service;

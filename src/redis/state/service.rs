@@ -1,0 +1,167 @@
+//! `Service`: what all connections of the port share.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
+
+use super::cursors::Cursors;
+use super::logins::Logins;
+use super::password::Password;
+use crate::auth::Gate;
+use crate::diststore::{BusAnswer, BusMessage, BusTopic};
+use crate::protocol::databases::DATABASES;
+use crate::redis::commands::operation::State;
+use crate::redis::pubsub::hub::Hub;
+use crate::redis::scripts::cache::{Origin, ScriptCache};
+use crate::redis::scripts::interpreters::Interpreters;
+use crate::rpc::server::ServerHandle;
+use crate::rpc::tls::identity::ClientCertificates;
+use crate::store::access::Count;
+use crate::store::thrift_port::StoreHandler;
+use crate::sys::{Instant, Mutex, random_bits};
+
+/// Which transactions the port accepts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum Transactions {
+    /// Refuse a transaction that touches more than one key
+    SingleKey,
+    /// Accept it unless it uses WATCH. It is atomic for each key, but not as a whole
+    PerKey,
+}
+
+/// What the operator has chosen.
+pub(crate) struct Settings {
+    pub password: Option<Password>,
+    pub transactions: Transactions,
+    pub client_certificates: ClientCertificates,
+}
+
+pub(crate) struct Service {
+    pub store: StoreHandler,
+    pub settings: Settings,
+    pub port: u16,
+    pub server: ServerHandle,
+    pub started: Instant,
+    pub last_client_id: AtomicI64,
+    /// The seed for the random numbers of the next script.
+    pub next_seed: AtomicU64,
+    pub statistics: Statistics,
+    pub hub: Arc<Hub>,
+    pub scripts: ScriptCache,
+    pub interpreters: Interpreters,
+    pub cursors: Cursors,
+    pub logins: Logins,
+}
+
+/// The figures that only `INFO` reports.
+#[derive(Default)]
+pub(crate) struct Statistics {
+    pub hits: AtomicU64,
+    pub misses: AtomicU64,
+    pub bytes_received: AtomicU64,
+    pub bytes_sent: AtomicU64,
+    /// How often each command was refused before it ran. The lock is held only to count or to copy.
+    pub rejected: Mutex<BTreeMap<&'static str, u64>>,
+    /// The last counts of the keys. The lock is held only to copy them.
+    pub keys: Mutex<Option<[Count; DATABASES]>>,
+}
+
+impl Statistics {
+    pub fn record_read(&self, is_hit: bool) {
+        let counter = if is_hit { &self.hits } else { &self.misses };
+        counter.fetch_add(1, Relaxed);
+    }
+
+    pub fn record_reads(&self, state: &State) {
+        self.hits.fetch_add(state.hits, Relaxed);
+        self.misses.fetch_add(state.misses, Relaxed);
+    }
+}
+
+impl Service {
+    /// Creates the service, and makes it answer the messages on the store's bus.
+    pub fn new(
+        store: StoreHandler,
+        settings: Settings,
+        port: u16,
+        server: ServerHandle,
+    ) -> Arc<Service> {
+        let service = Arc::new(Service {
+            logins: Logins::new(&store.local_node().endpoint().gate),
+            hub: Hub::new(&store.work_memory().subscribers),
+            store,
+            settings,
+            port,
+            server,
+            started: Instant::now(),
+            last_client_id: AtomicI64::new(0),
+            next_seed: AtomicU64::new(random_bits() as u64),
+            statistics: Statistics::default(),
+            scripts: ScriptCache::default(),
+            interpreters: Interpreters::default(),
+            cursors: Cursors::default(),
+        });
+        let listener = Arc::downgrade(&service);
+        service
+            .store
+            .bus
+            .listen(move |message| listener.upgrade()?.answer(message));
+        service
+    }
+
+    pub fn gate(&self) -> &Gate {
+        &self.store.local_node().endpoint().gate
+    }
+
+    pub fn has_users(&self) -> bool {
+        self.gate().users.get().is_some()
+    }
+
+    /// Returns true if clients need not authenticate.
+    pub fn is_open(&self) -> bool {
+        self.settings.password.is_none() && !self.has_users()
+    }
+
+    /// Sends one message to the ports of all members, and waits for their answers.
+    pub fn ask_all(&self, topic: BusTopic, name: &[u8], body: &[u8]) -> Vec<BusAnswer> {
+        let answers = self
+            .store
+            .bus
+            .send(vec![BusMessage::new(topic, name.into(), body.into())]);
+        answers
+            .wait()
+            .into_iter()
+            .flatten()
+            .map(|(_, answer)| answer)
+            .collect()
+    }
+
+    /// Returns the data that any member has for `name`. Blocks.
+    pub fn find(&self, topic: BusTopic, name: &[u8]) -> Option<Vec<u8>> {
+        self.ask_all(topic, name, b"")
+            .into_iter()
+            .find_map(|answer| answer.data)
+    }
+
+    fn answer(&self, BusMessage { topic, name, body }: &BusMessage) -> Option<BusAnswer> {
+        let count = |count: usize| Some(BusAnswer::new(count as i64, None));
+        let data = |data: Vec<u8>| Some(BusAnswer::new(None, data));
+        match *topic {
+            BusTopic::PUBLISH => count(self.hub.publish(name, body)),
+            BusTopic::COUNT_RECEIVERS => count(self.hub.count_receivers(name)),
+            BusTopic::COUNT_SUBSCRIBERS => count(self.hub.count_subscribers(name)),
+            BusTopic::LIST_SUBSCRIPTIONS => {
+                let (count, names) = self.hub.list(name, self.store.bus.max_body());
+                Some(BusAnswer::new(count as i64, names))
+            }
+            BusTopic::LOAD_SCRIPT => count(self.scripts.add(body, Origin::Load).is_ok().into()),
+            BusTopic::FIND_SCRIPT => data(self.scripts.get(name)?.script.source.to_vec()),
+            BusTopic::FLUSH_SCRIPTS => count(self.scripts.flush()),
+            BusTopic::FIND_CURSOR => data(
+                self.cursors
+                    .key_of(u64::from_be_bytes(*name.first_chunk()?))?,
+            ),
+            _ => None,
+        }
+    }
+}

@@ -1,0 +1,8 @@
+//! The wire format: parses requests and encodes replies, without any I/O.
+
+pub(super) mod float;
+pub(super) mod glob;
+pub(super) mod input;
+pub(super) mod output;
+pub(super) mod reply;
+pub mod request;
