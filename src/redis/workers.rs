@@ -10,6 +10,14 @@ use std::time::Duration;
 
 use crate::sys::{Condvar, Mutex, shares, thread};
 
+/// What a step may do.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Effort {
+    /// Other connections may be waiting for the thread, so it must neither block nor compute for long.
+    Brief,
+    Unlimited,
+}
+
 /// The most rounds of the updater that block at once. One pipeline can have many keys that wait for a failover.
 const MAX_ROUNDS: usize = 256;
 

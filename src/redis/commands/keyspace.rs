@@ -1,7 +1,10 @@
 //! The commands about all keys of the cluster. None of them is a snapshot: a key that is written or deleted
 //! meanwhile may or may not be included.
 
-use super::syntax::{integer, is, is_flush_mode};
+use super::definition::Handler::AllKeys;
+use super::definition::{Access, Command, command};
+use super::rights::{ADMIN, Requirement, matching};
+use crate::auth::{Names, Right};
 use crate::base::budget::{Reservation, Use};
 use crate::diststore::{BusTopic, ListedKey};
 use crate::protocol::databases::{DATABASES, Database};
@@ -11,6 +14,7 @@ use crate::protocol::stripes::stripe_at;
 use crate::redis::state::client::Client;
 use crate::redis::state::cursors;
 use crate::redis::state::service::Service;
+use crate::redis::wire::arguments::{integer, is, is_flush_mode};
 use crate::redis::wire::glob;
 use crate::redis::wire::reply::{
     MAX_WORKING_BYTES, OK, Outcome, Reply, SYNTAX_ERROR, TOO_MUCH_DATA, quoted,
@@ -18,6 +22,22 @@ use crate::redis::wire::reply::{
 use crate::store::access::{ClientWrite, Count, OPERATION_TIMEOUT};
 use crate::store::store::Store;
 use crate::sys::{Instant, random_bits};
+
+const ALL: Requirement = |rights, _| rights.need_keys(Names::ALL);
+const SCANNED: Requirement = |rights, arguments| rights.need_keys(scanned(&arguments[1..]));
+const MATCHING: Requirement = |rights, arguments| rights.need_keys(matching(arguments[0]));
+const ADMIN_OR_ALL: Requirement =
+    |rights, _| rights.need(Right::Admin).and(rights.need_keys(Names::ALL));
+
+#[rustfmt::skip]
+pub(super) const COMMANDS: &[Command] = &[
+    command("randomkey", 1, "", AllKeys(Access::Read, ALL, random_key)),
+    command("scan", -2, "cursor,[MATCH pattern],[COUNT count],[TYPE type]", AllKeys(Access::Read, SCANNED, scan)),
+    command("keys", 2, "pattern", AllKeys(Access::Read, MATCHING, keys)),
+    command("dbsize", 1, "", AllKeys(Access::Read, ALL, size)),
+    command("flushdb", -1, "[ASYNC|SYNC]", AllKeys(Access::Write, ADMIN_OR_ALL, flush_database)),
+    command("flushall", -1, "[ASYNC|SYNC]", AllKeys(Access::Write, ADMIN, flush_all)),
+];
 
 /// The number of keys in a page of `SCAN` without `COUNT`. Each page takes a call to every member.
 const DEFAULT_COUNT: usize = 100;
@@ -39,7 +59,7 @@ fn reserve_page(client: &Client, keys: usize) -> Result<Reservation, Reply> {
     Ok(memory)
 }
 
-pub(crate) fn scan(client: &Client, arguments: &[&[u8]]) -> Outcome {
+fn scan(client: &Client, arguments: &[&[u8]]) -> Outcome {
     let cursor = str::from_utf8(arguments[0]).ok();
     let cursor: Option<u64> = cursor.and_then(|cursor| cursor.parse().ok());
     let cursor = cursor.ok_or(Reply::error("ERR invalid cursor"))?;
@@ -127,7 +147,7 @@ fn matching_name(database: Database, pattern: &[u8], key: &[u8]) -> Option<Reply
     Some(Reply::Bytes(database.name(key).into()))
 }
 
-pub(crate) fn keys(client: &Client, arguments: &[&[u8]]) -> Outcome {
+fn keys(client: &Client, arguments: &[&[u8]]) -> Outcome {
     let (pattern, mut names, mut bytes) = (glob::checked(arguments[0])?, Vec::new(), 0);
     let Some(prefix) = client.database.stored(glob::prefix(pattern)) else {
         return Ok(Reply::Array(names));
@@ -151,7 +171,7 @@ pub(crate) fn keys(client: &Client, arguments: &[&[u8]]) -> Outcome {
 }
 
 /// Runs `RANDOMKEY`, which picks among the keys that follow a random point.
-pub(crate) fn random_key(client: &Client, _: &[&[u8]]) -> Outcome {
+fn random_key(client: &Client, _: &[&[u8]]) -> Outcome {
     let (prefix, random) = (client.database.prefix(), random_bits());
     for mut cursor in [cursors::at(random as u32), 0] {
         loop {
@@ -172,7 +192,7 @@ pub(crate) fn random_key(client: &Client, _: &[&[u8]]) -> Outcome {
     Ok(Reply::Nil)
 }
 
-pub(crate) fn size(client: &Client, _: &[&[u8]]) -> Outcome {
+fn size(client: &Client, _: &[&[u8]]) -> Outcome {
     Ok(Reply::Integer(
         count(&client.service.store)?[client.database.number()].keys,
     ))
@@ -195,11 +215,11 @@ pub(crate) fn count(store: &Store) -> Result<[Count; DATABASES], Reply> {
     Ok(counts)
 }
 
-pub(crate) fn flush_database(client: &Client, arguments: &[&[u8]]) -> Outcome {
+fn flush_database(client: &Client, arguments: &[&[u8]]) -> Outcome {
     flush(&client.service.store, Some(client.database), arguments)
 }
 
-pub(crate) fn flush_all(client: &Client, arguments: &[&[u8]]) -> Outcome {
+fn flush_all(client: &Client, arguments: &[&[u8]]) -> Outcome {
     flush(&client.service.store, None, arguments)
 }
 
@@ -257,4 +277,12 @@ fn walk(
         visit(part)?;
     }
     Ok(())
+}
+
+/// Returns the names that `SCAN` visits with these options, of which the last `MATCH` counts.
+fn scanned<'a>(options: &[&'a [u8]]) -> Names<'a> {
+    let last = options
+        .chunks_exact(2)
+        .rfind(|option| is(option[0], "match"));
+    last.map_or(Names::ALL, |option| Names::Prefix(glob::prefix(option[1])))
 }

@@ -6,15 +6,39 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use super::definition::Handler::{Publish, Server, Subscribe, Unsubscribe};
+use super::definition::{ANY, Command, Context, ServerCommand, command};
+use super::rights::{Rights, matching};
+use crate::auth::{Action, Names, Right};
 use crate::diststore::{BusAnswer, BusMessage, BusTopic};
 use crate::protocol::limits::MAX_KEY;
 use crate::redis::pubsub::hub::{self, Kind};
 use crate::redis::state::client::Client;
 use crate::redis::state::service::Service;
+use crate::redis::wire::arguments::is;
 use crate::redis::wire::glob;
 use crate::redis::wire::output::Output;
 use crate::redis::wire::reply::{Outcome, Reply};
+use crate::redis::workers::Effort;
 use crate::store::bus::Bus;
+
+#[rustfmt::skip]
+pub(super) const COMMANDS: &[Command] = &[
+    command("publish", 3, "channel,message", Publish(Kind::Channel)),
+    command("spublish", 3, "channel,message", Publish(Kind::Shard)),
+    command("subscribe", -2, "channel,[channel ...]", Subscribe(Kind::Channel)),
+    command("psubscribe", -2, "pattern,[pattern ...]", Subscribe(Kind::Pattern)),
+    command("ssubscribe", -2, "channel,[channel ...]", Subscribe(Kind::Shard)),
+    command("unsubscribe", -1, "[channel ...]", Unsubscribe(Kind::Channel)),
+    command("punsubscribe", -1, "[pattern ...]", Unsubscribe(Kind::Pattern)),
+    command("sunsubscribe", -1, "[channel ...]", Unsubscribe(Kind::Shard)),
+    command("pubsub", -2, "CHANNELS|NUMSUB|NUMPAT|SHARDCHANNELS|SHARDNUMSUB,[argument ...]", Server(ServerCommand {
+        subcommands: &[
+            ("channels", 0, 1), ("numsub", 0, ANY), ("numpat", 0, 0), ("shardchannels", 0, 1), ("shardnumsub", 0, ANY),
+        ],
+        requires: inspect_right, effort: Effort::Unlimited, also_for: &[], run: inspect,
+    })),
+];
 
 /// The bytes that a publication takes in addition to its channel and its payload.
 pub(crate) const MESSAGE_OVERHEAD: usize = 128;
@@ -76,17 +100,6 @@ pub(crate) fn unsubscribe(
     output.count(name);
 }
 
-/// Runs `PING` for a client that [only listens](Client::only_listens).
-pub(crate) fn ping(arguments: &[&[u8]]) -> Outcome {
-    if arguments.len() > 1 {
-        return Err(Reply::wrong_arity("ping"));
-    }
-    Ok(Reply::Array(vec![
-        Reply::string("pong"),
-        Reply::Bytes(arguments.concat()),
-    ]))
-}
-
 fn confirmation(name: &str, text: Option<&[u8]>, count: usize) -> [Reply; 3] {
     let text = text.map_or(Reply::Nil, |text| Reply::Bytes(text.into()));
     [Reply::string(name), text, Reply::Integer(count as i64)]
@@ -141,8 +154,19 @@ pub(crate) fn send(client: &Client, messages: Vec<BusMessage>) {
     answers.then(move |_| drop(memory));
 }
 
+fn inspect_right<'a>(rights: &Rights<'_>, arguments: &[&'a [u8]]) -> Option<Right<'a>> {
+    match arguments {
+        [verb] if is(verb, "numpat") => rights.need(Right::Monitor),
+        [verb, channels @ ..] if is(verb, "numsub") || is(verb, "shardnumsub") => {
+            rights.need_each(Action::Subscribe, channels)
+        }
+        [_, pattern] => rights.need(Right::To(Action::Subscribe, matching(pattern))),
+        _ => rights.need(Right::To(Action::Subscribe, Names::ALL)),
+    }
+}
+
 /// Runs `PUBSUB`.
-pub(crate) fn inspect(service: &Service, arguments: &[&[u8]]) -> Outcome {
+fn inspect(Context { service, .. }: &Context<'_>, arguments: &[&[u8]]) -> Outcome {
     service.store.bus.wait_until(Bus::can_send)?;
     let (subcommand, rest) = (arguments[0].to_ascii_lowercase(), &arguments[1..]);
     let (kind, question) = match subcommand.strip_prefix(b"shard") {

@@ -9,31 +9,45 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use log::log;
 
-use super::operation::flag;
-use super::syntax::{integer, is_flush_mode, stored_key};
+use super::definition::Handler::{self, Server};
+use super::definition::{ANY, Command, Context, Eval, ServerCommand, command, declared_keys};
+use super::rights::{ADMIN, Rights};
+use crate::auth::Right;
 use crate::diststore::{BusMessage, BusTopic};
 use crate::protocol::databases::Database;
 use crate::protocol::placement::KeyBytes;
-use crate::redis::execution::need::Effort;
-use crate::redis::execution::task::{Invocation, NO_KEY};
 use crate::redis::scripts::cache::{Cached, Origin};
+use crate::redis::scripts::invocation::{Invocation, NO_KEY};
 use crate::redis::scripts::lua::{Script, Sha};
 use crate::redis::state::client::Client;
 use crate::redis::state::service::Service;
-use crate::redis::wire::reply::{OK, Outcome, Reply};
+use crate::redis::wire::arguments::{is, is_flush_mode, stored_key};
+use crate::redis::wire::reply::{OK, Outcome, Reply, flag};
+use crate::redis::workers::Effort;
 use crate::store::bus::Bus;
+
+const EVAL: &str = "script,numkeys,[key],[argument ...]";
+const EVALSHA: &str = "sha1,numkeys,[key],[argument ...]";
+
+#[rustfmt::skip]
+pub(super) const COMMANDS: &[Command] = &[
+    command("evalsha", -3, EVALSHA, Handler::Script(Eval { by_sha: true, is_read_only: false })),
+    command("eval", -3, EVAL, Handler::Script(Eval { by_sha: false, is_read_only: false })),
+    command("evalsha_ro", -3, EVALSHA, Handler::Script(Eval { by_sha: true, is_read_only: true })),
+    command("eval_ro", -3, EVAL, Handler::Script(Eval { by_sha: false, is_read_only: true })),
+    command("script", -2, "LOAD|EXISTS|SHOW|FLUSH|KILL,[argument ...]", Server(ServerCommand {
+        subcommands: &[("load", 1, 1), ("exists", 1, ANY), ("show", 1, 1), ("flush", 0, ANY), ("kill", 0, 0)],
+        requires: script_right, effort: Effort::Unlimited, also_for: &[], run: script,
+    })),
+    command("function", -2, "FLUSH", Server(ServerCommand {
+        subcommands: &[("flush", 0, ANY)], requires: ADMIN, effort: Effort::Brief, also_for: &[], run: function,
+    })),
+];
 
 pub(crate) const NO_SCRIPT: Reply = Reply::error("NOSCRIPT No matching script. Please use EVAL.");
 
 /// A script of up to this many bytes compiles in about the time of a brief run.
 const SHORT_SCRIPT: usize = 8 * 1024;
-
-/// One of `EVAL`, `EVALSHA`, `EVAL_RO` and `EVALSHA_RO`.
-#[derive(Clone, Copy)]
-pub(crate) struct Eval {
-    pub by_sha: bool,
-    pub is_read_only: bool,
-}
 
 impl Eval {
     /// Returns the call that the arguments describe, with the stored key that it will probably touch. Only with
@@ -72,14 +86,6 @@ impl Eval {
     }
 }
 
-pub(crate) fn declared_keys<'a, 'b>(arguments: &'a [&'b [u8]]) -> Result<&'a [&'b [u8]], Reply> {
-    let count = usize::try_from(integer(arguments[1])?);
-    let count = count.map_err(|_| Reply::error("ERR Number of keys can't be negative"))?;
-    arguments[2..].get(..count).ok_or(Reply::error(
-        "ERR Number of keys can't be greater than number of args",
-    ))
-}
-
 /// Writes the log lines of a script that has taken effect, and returns the messages that it has published.
 pub(crate) fn take_effects(invocation: &Invocation) -> Vec<BusMessage> {
     if !invocation.is_committed.load(Relaxed) {
@@ -104,8 +110,15 @@ fn find(service: &Service, sha: &[u8], effort: Effort) -> Option<Arc<Cached>> {
         .ok()
 }
 
+fn script_right<'a>(rights: &Rights<'_>, arguments: &[&'a [u8]]) -> Option<Right<'a>> {
+    if is(arguments[0], "load") || is(arguments[0], "exists") {
+        return None;
+    }
+    rights.need(Right::Admin)
+}
+
 /// Runs `SCRIPT`.
-pub(crate) fn script(service: &Service, arguments: &[&[u8]]) -> Outcome {
+fn script(Context { service, .. }: &Context<'_>, arguments: &[&[u8]]) -> Outcome {
     let rest = &arguments[1..];
     let find = |sha| find(service, sha, Effort::Unlimited);
     match arguments[0].to_ascii_lowercase().as_slice() {
@@ -140,4 +153,13 @@ fn load(service: &Service, source: &[u8]) -> Outcome {
     drop(permit);
     service.ask_all(BusTopic::LOAD_SCRIPT, b"", source);
     Ok(Reply::Bytes(script.sha.into()))
+}
+
+/// Runs `FUNCTION FLUSH`, with which test suites begin. There are never any functions to flush.
+fn function(_: &Context<'_>, arguments: &[&[u8]]) -> Outcome {
+    if !is_flush_mode(&arguments[1..]) {
+        let text = "ERR FUNCTION FLUSH only supports SYNC|ASYNC option";
+        return Err(Reply::error(text));
+    }
+    Ok(OK)
 }

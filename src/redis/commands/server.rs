@@ -4,19 +4,46 @@ use std::fmt::Display;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use super::connection::{REDIS_VERSION, SERVER_NAME};
+use super::definition::Handler::Server;
+use super::definition::{ANY, Caller, Command, Context, ServerCommand, command};
 use super::keyspace;
-use super::syntax::{integer, is, is_flush_mode};
+use super::rights::NO_RIGHT;
 use crate::auth::{Action, Databases, Names, Principal, Right};
 use crate::protocol::databases::DATABASES;
 use crate::protocol::updates::parse_number;
 use crate::redis::pubsub::hub::Kind;
-use crate::redis::state::client::{Client, REDIS_VERSION, SERVER_NAME};
 use crate::redis::state::service::Service;
+use crate::redis::wire::arguments::{integer, is};
 use crate::redis::wire::glob;
-use crate::redis::wire::reply::{OK, Outcome, Reply};
+use crate::redis::wire::reply::{Outcome, Reply};
+use crate::redis::workers::Effort;
 use crate::rpc::method_times::Times;
 use crate::store::access::Count;
 use crate::sys::Instant;
+
+#[rustfmt::skip]
+pub(super) const COMMANDS: &[Command] = &[
+    command("info", -1, "[section ...]", Server(ServerCommand {
+        subcommands: &[], requires: NO_RIGHT, effort: Effort::Unlimited, also_for: &[], run: info,
+    })),
+    command("config", -2, "GET,pattern,[pattern ...]", Server(ServerCommand {
+        subcommands: &[("get", 1, ANY)], requires: NO_RIGHT, effort: Effort::Unlimited, also_for: &[], run: config,
+    })),
+    command("slowlog", -2, "GET|LEN,[count]", Server(ServerCommand {
+        subcommands: &[("get", 0, 1), ("len", 0, 0)],
+        requires: NO_RIGHT, effort: Effort::Brief, also_for: &[], run: empty_log,
+    })),
+    command("latency", -2, "LATEST", Server(ServerCommand {
+        subcommands: &[("latest", 0, 0)], requires: NO_RIGHT, effort: Effort::Brief, also_for: &[], run: empty_log,
+    })),
+    command("time", 1, "", Server(ServerCommand {
+        subcommands: &[], requires: NO_RIGHT, effort: Effort::Brief, also_for: &[Caller::Script], run: time,
+    })),
+    command("wait", 3, "replicas,timeout", Server(ServerCommand {
+        subcommands: &[], requires: NO_RIGHT, effort: Effort::Brief, also_for: &[Caller::Script], run: wait,
+    })),
+];
 
 /// Plain `INFO` asks the members again for this long. Some clients send it whenever they connect, so it must not wait
 /// for a rebalance.
@@ -36,8 +63,8 @@ const SECTIONS: [(&str, Section); 8] = [
     ("Cluster", |_| lines(&[("cluster_enabled", &0)])),
 ];
 
-pub(crate) fn info(client: &mut Client, arguments: &[&[u8]]) -> Outcome {
-    let (service, principal) = (&client.service, client.principal()?);
+fn info(context: &Context<'_>, arguments: &[&[u8]]) -> Outcome {
+    let (service, principal) = (context.service, context.principal);
     let is_named = |name: &str| arguments.iter().any(|argument| is(argument, name));
     let is_default = arguments.is_empty() || is_named("default");
     let is_wanted = |name: &str| {
@@ -196,7 +223,7 @@ fn describe_keys(service: &Service, principal: &Principal, counts: [Count; DATAB
 }
 
 /// Runs `SLOWLOG` or `LATENCY` as Redis does while they are turned off, which `CONFIG GET` also reports.
-pub(crate) fn empty_log(_: &Service, arguments: &[&[u8]]) -> Outcome {
+fn empty_log(_: &Context<'_>, arguments: &[&[u8]]) -> Outcome {
     if is(arguments[0], "len") {
         return Ok(Reply::Integer(0));
     }
@@ -204,7 +231,7 @@ pub(crate) fn empty_log(_: &Service, arguments: &[&[u8]]) -> Outcome {
 }
 
 /// Runs `CONFIG GET`.
-pub(crate) fn config(service: &Service, arguments: &[&[u8]]) -> Outcome {
+fn config(Context { service, .. }: &Context<'_>, arguments: &[&[u8]]) -> Outcome {
     let store = &service.store;
     let settings = [
         ("appendonly", "no".into()),
@@ -237,25 +264,16 @@ pub(crate) fn config(service: &Service, arguments: &[&[u8]]) -> Outcome {
     Ok(Reply::fields(found))
 }
 
-/// Runs `FUNCTION FLUSH`, with which test suites begin. There are never any functions to flush.
-pub(crate) fn function(_: &Service, arguments: &[&[u8]]) -> Outcome {
-    if !is_flush_mode(&arguments[1..]) {
-        let text = "ERR FUNCTION FLUSH only supports SYNC|ASYNC option";
-        return Err(Reply::error(text));
-    }
-    Ok(OK)
-}
-
 /// Runs `TIME`, which reads the clock by which values expire.
-pub(crate) fn time(service: &Service, _: &[&[u8]]) -> Outcome {
-    let millis = service.store.date();
+fn time(context: &Context<'_>, _: &[&[u8]]) -> Outcome {
+    let millis = context.now;
     let parts = [millis / 1000, millis % 1000 * 1000];
     let parts = parts.map(|part| Reply::string(&part.to_string()));
     Ok(Reply::Array(parts.into()))
 }
 
 /// Runs `WAIT`. There is nothing to wait for, because every live replica has every acknowledged write.
-pub(crate) fn wait(service: &Service, arguments: &[&[u8]]) -> Outcome {
+fn wait(Context { service, .. }: &Context<'_>, arguments: &[&[u8]]) -> Outcome {
     integer(arguments[0])?;
     match parse_number(arguments[1]) {
         None => Err(Reply::error(

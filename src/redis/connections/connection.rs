@@ -7,12 +7,13 @@ use std::task::Poll;
 use std::time::Duration;
 
 use super::session::Session;
-use crate::redis::execution::need::{Effort, Need, TURN_BYTES};
+use crate::redis::execution::need::{Need, TURN_BYTES};
 use crate::redis::execution::transaction::Transaction;
 use crate::redis::execution::updater::Updater;
 use crate::redis::state::client::Client;
 use crate::redis::wire::input::Input;
 use crate::redis::wire::output::BUFFER;
+use crate::redis::workers::Effort;
 use crate::rpc::polled::PolledStream;
 use crate::rpc::server::LINGER;
 use crate::rpc::server_state::{Closing, Connection as Accepted};

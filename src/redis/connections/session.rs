@@ -10,22 +10,23 @@ use std::task::Poll;
 use crate::auth::Principal;
 use crate::base::budget::{Shortage, UNIT, Use};
 use crate::protocol::placement::KeyBytes;
+use crate::redis::commands::definition::{Command, Handler, Verb};
 use crate::redis::commands::operation::Operation;
-use crate::redis::commands::syntax::is;
-use crate::redis::commands::table::{self, Command, Handler, Verb};
-use crate::redis::commands::{pubsub, rights};
+use crate::redis::commands::{pubsub, table};
 use crate::redis::execution::batch::Batch;
 use crate::redis::execution::exec::Exec;
-use crate::redis::execution::need::{Answer, Effort, Need, TURN_BYTES};
+use crate::redis::execution::need::{Answer, Need, TURN_BYTES};
 use crate::redis::execution::pipeline::{Handled, MAX_PIPELINE, Pipeline};
 use crate::redis::execution::task::{KeyTask, Task};
 use crate::redis::execution::transaction::Transaction;
 use crate::redis::execution::updater::Updater;
 use crate::redis::state::client::Client;
+use crate::redis::wire::arguments::is;
 use crate::redis::wire::input::Input;
 use crate::redis::wire::output::{BUFFER, Output};
 use crate::redis::wire::reply::{OK, Reply};
 use crate::redis::wire::request::ProtocolError;
+use crate::redis::workers::Effort;
 use crate::rpc::server_state::Closing;
 use crate::rpc::stats::CloseReason;
 use crate::store::access::HasRoom;
@@ -274,7 +275,8 @@ impl Session {
         let covered = self.client.memory.poll_cover(held + bytes, Use::Buffer);
         // Small requests can always run a few at a time, and a transaction can always end. Both make room.
         let ends_transaction = || {
-            next_command(input).is_some_and(|command| ["exec", "discard"].contains(&command.name))
+            next_command(input)
+                .is_some_and(|command| command.is(Verb::Exec) || command.is(Verb::Discard))
         };
         if covered != Poll::Ready(Ok(()))
             && bytes < UNIT
@@ -291,7 +293,7 @@ impl Session {
     fn refuse_for(&mut self, shortage: Shortage, input: &Input) {
         match next_command(input) {
             // The commands that follow a `WATCH` must not run without it.
-            Some(command) if command.name == "watch" => self.end_for(shortage),
+            Some(command) if command.is(Verb::Watch) => self.end_for(shortage),
             command => _ = self.refuse(command.map_or(UNKNOWN, |it| it.name), &shortage.into()),
         }
     }
@@ -340,7 +342,7 @@ impl Session {
         }
         let counted_as = command.map_or(UNKNOWN, |command| command.name);
         if !self.client.is_authenticated()
-            && !["auth", "hello", "quit", "reset"].contains(&counted_as)
+            && !command.is_some_and(Command::runs_before_login)
             && let Err(error) = self.client.principal()
         {
             return self.refuse(counted_as, &error);
@@ -353,13 +355,13 @@ impl Session {
         }
         let database = self.transaction.database().unwrap_or(self.client.database);
         if let Some(Principal::Client(user)) = &self.client.principal
-            && let Some(right) = rights::missing(user, database, command, arguments)
+            && let Some(right) = command.missing_right(user, database, arguments)
         {
             // The request is handled again after the pipeline, and its denial must be counted only once.
             if !self.pipeline.is_empty() {
                 return Handled::AfterPipeline;
             }
-            if command.name == "watch" {
+            if command.is(Verb::Watch) {
                 self.transaction.fail_watch();
             }
             let denial = user.deny(command.name, right);
@@ -388,12 +390,16 @@ impl Session {
         if !self.pipeline.is_empty() {
             return Handled::AfterPipeline;
         }
-        match self.client.poll_login(command.name, arguments) {
-            Poll::Ready(Ok(())) => (),
-            Poll::Ready(Err(error)) => return self.refuse(command.name, &error),
-            Poll::Pending => return Handled::AfterLogin,
+        if let Handler::Login(find_guess, _) = command.handler
+            && let Some(guess) = find_guess(arguments)
+        {
+            match self.client.poll_login(guess) {
+                Poll::Ready(Ok(())) => (),
+                Poll::Ready(Err(error)) => return self.refuse(command.name, &error),
+                Poll::Pending => return Handled::AfterLogin,
+            }
         }
-        let is_slow = command.is_slow() || (command.name == "exec" && self.transaction.is_slow());
+        let is_slow = command.is_slow() || (command.is(Verb::Exec) && self.transaction.is_slow());
         if is_slow && effort == Effort::Brief {
             return Handled::NeedsWorker;
         }
@@ -427,20 +433,14 @@ impl Session {
 
     /// Checks that a command may run with these arguments.
     fn admit(&mut self, command: &Command, arguments: &[&[u8]]) -> Result<(), Reply> {
-        if command.name == "exec" && !arguments.is_empty() {
+        if command.is(Verb::Exec) && !arguments.is_empty() {
             self.transaction = Transaction::default();
             return Err(Reply::error(
                 "EXECABORT Transaction discarded because of: wrong number of arguments for 'exec' command",
             ));
         }
         command.check(arguments)?;
-        if self.client.only_listens()
-            && !matches!(
-                command.handler,
-                Handler::Subscribe(_) | Handler::Unsubscribe(_)
-            )
-            && !["ping", "quit", "reset"].contains(&command.name)
-        {
+        if self.client.only_listens() && !command.is_for_listeners() {
             return Err(Reply::failure(format!(
                 "Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this \
                  context",
@@ -508,6 +508,9 @@ impl Session {
         effort: Effort,
     ) -> Result<Option<Reply>, Reply> {
         let has_begun = self.transaction.has_begun();
+        if !has_begun && let Some(outcome) = command.run(&mut self.client, arguments) {
+            return outcome.map(Some);
+        }
         let outcome = match command.handler {
             Handler::Control(Verb::Quit) => {
                 self.end = Some(Ok(()));
@@ -579,10 +582,6 @@ impl Session {
                 );
                 return Ok(None);
             }
-            Handler::Server(_) if self.client.only_listens() => pubsub::ping(arguments),
-            Handler::AllKeys(_, run) if !has_begun => run(&self.client, arguments),
-            Handler::Server(run) if !has_begun => run(&self.client.service, arguments),
-            Handler::Connection(run) if !has_begun => run(&mut self.client, arguments),
             _ => {
                 let queued =
                     self.transaction

@@ -25,17 +25,20 @@ use smallvec::SmallVec;
 
 use super::evaluation::{Evaluation, Interrupt, UNDECLARED_KEY};
 use super::memory::{INCLUDED, Room, Tab, Wanted};
-use super::need::{Answer, Effort, Need};
-use super::task::{Job, KeyTask, NO_KEY, Progress, Task};
+use super::need::{Answer, Need};
+use super::task::{Job, KeyTask, Progress, Task};
 use super::writes::{Acknowledgement, direct_write, is_cluster_fault};
 use crate::base::budget::{Reservation, Shortage, UNIT, Use};
 use crate::base::refusal::{RefusalKind, StoreError};
 use crate::protocol::placement::KeyBytes;
 use crate::protocol::request::Executed;
-use crate::redis::commands::operation::{Expiry, Operation, Set, SetIf, SetReply, State};
+use crate::redis::commands::key_state::{Expiry, KeyState};
+use crate::redis::commands::operation::{OnExpiry, Operation, Put};
 use crate::redis::scripts::interpreters::BRIEF_RUN;
+use crate::redis::scripts::invocation::NO_KEY;
 use crate::redis::state::service::Service;
 use crate::redis::wire::reply::{MAX_WORKING_BYTES, OK, Reply, TOO_MUCH_DATA};
+use crate::redis::workers::Effort;
 use crate::store::Entry;
 use crate::store::access::{ClientWrite, Found, HasRoom, OPERATION_TIMEOUT};
 use crate::store::store::Store;
@@ -392,9 +395,7 @@ impl Batch {
                 // The store rewrites a value to change its expiry. Any other value has been paid for once.
                 let copies = match (&write.value, self.next_operation(&lane)) {
                     (Some(value), _) => (WRITE_COPIES - 1) * value.len(),
-                    (_, Some(Operation::Expire(..))) => {
-                        WRITE_COPIES * store.local_length(&write.key)
-                    }
+                    (_, Some(Operation::Touch(_))) => WRITE_COPIES * store.local_length(&write.key),
                     _ => 0,
                 };
                 if let Err(wanted) = self.room.take(copies, Use::Step) {
@@ -477,7 +478,7 @@ impl Batch {
         for next in waiting {
             match (merged, next) {
                 _ if !lane.may_merge => break,
-                (Operation::Set(earlier), Operation::Set(later))
+                (Operation::Put(earlier), Operation::Put(later))
                     if is_plain(store, earlier) && is_plain(store, later) =>
                 {
                     merged = next;
@@ -510,32 +511,32 @@ impl Batch {
     fn is_joined(&self, lane: &Lane, first: usize) -> bool {
         let mut operations = lane.waiting()[first..]
             .iter()
-            .filter_map(|index| self.tasks[*index].1.operation());
-        if !lane.may_merge || !operations.next().is_some_and(Operation::sets_expiry) {
+            .filter_map(|index| self.tasks[*index].1.operation())
+            .map(Operation::on_expiry);
+        if !lane.may_merge || !operations.next().is_some_and(OnExpiry::may_set) {
             return false;
         }
         // A rate limiter that follows each increment with `EXPIRE` keeps its direct writes.
         operations
             .rev()
-            .take_while(|later| !later.leaves_no_lasting_value())
-            .any(Operation::inherits_expiry)
+            .take_while(|later| *later != OnExpiry::Ensures)
+            .any(|later| later == OnExpiry::Inherits)
     }
 
     fn finish_read(&mut self, service: &Service, mut lane: Lane, entry: Option<Entry>, now: i64) {
-        let mut state = State::new(entry, now, service.store.max_value());
+        let mut state = KeyState::new(entry, now, service.store.max_value());
         while let Some(operation) = self.next_operation(&lane)
             && operation.only_reads()
         {
-            if matches!(operation, Operation::Get | Operation::GetRange(..))
-                && let Err(wanted) = self.room.take(state.len(), Use::Buffer)
-            {
-                service.statistics.record_reads(&state);
+            let reply = operation.apply(&mut state);
+            if let Err(wanted) = self.room.take(reply.stored_bytes(), Use::Buffer) {
                 return self.starve(lane, wanted);
             }
-            let reply = state.apply(operation);
+            service
+                .statistics
+                .record_reads(mem::take(&mut state.hits), mem::take(&mut state.misses));
             self.answer(&mut lane, reply);
         }
-        service.statistics.record_reads(&state);
         self.keep_unfinished(lane);
     }
 
@@ -638,9 +639,6 @@ impl Batch {
 }
 
 /// Returns true if a write replaces the whole entry, and its reply does not depend on that entry.
-fn is_plain(store: &Store, set: &Set) -> bool {
-    set.condition == SetIf::Always
-        && set.reply == SetReply::OkOrNil
-        && set.expiry != Expiry::Keep
-        && set.value.len() <= store.max_value()
+fn is_plain(store: &Store, put: &Put) -> bool {
+    !put.only_if_absent && put.expiry != Expiry::Keep && put.value.len() <= store.max_value()
 }

@@ -5,17 +5,18 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use super::memory::{INCLUDED, Tab, Wanted};
-use super::need::Effort;
 use super::script_host::{Halt, Receivers, ScriptHost, Trace};
-use super::task::{Effects, Invocation, Task};
+use super::task::Task;
 use crate::diststore::{BusMessage, BusTopic};
 use crate::protocol::placement::KeyBytes;
-use crate::redis::commands::operation::State;
+use crate::redis::commands::key_state::KeyState;
 use crate::redis::commands::pubsub;
 use crate::redis::scripts::interpreters::{BRIEF_RUN, LONG_RUN};
+use crate::redis::scripts::invocation::{Effects, Invocation};
 use crate::redis::scripts::lua::{Arguments, Limits, Stopped};
 use crate::redis::state::service::Service;
 use crate::redis::wire::reply::{MAX_WORKING_BYTES, Reply, TOO_MUCH_DATA};
+use crate::redis::workers::Effort;
 use crate::store::Entry;
 use crate::sys::Instant;
 
@@ -59,7 +60,7 @@ struct Run<'a> {
 }
 
 pub(crate) struct Evaluation<'a> {
-    pub state: State,
+    pub state: KeyState,
     /// How long the scripts have run so far.
     pub script_time: Duration,
     service: &'a Service,
@@ -75,7 +76,7 @@ impl<'a> Evaluation<'a> {
         entry: Option<Entry>,
         effort: Effort,
     ) -> Evaluation<'a> {
-        let state = State::new(entry, service.store.date(), service.store.max_value());
+        let state = KeyState::new(entry, service.store.date(), service.store.max_value());
         Evaluation {
             state,
             service,
@@ -158,15 +159,13 @@ impl<'a> Evaluation<'a> {
     fn apply_within(&mut self, task: &Task, run: &mut Run<'_>) -> Result<Reply, Interrupt> {
         match task {
             Task::Plain(operation) => {
-                run.tab.cover_value(self.state.length_after(operation))?;
-                let bytes = self
-                    .state
-                    .computed_bytes
-                    .saturating_add(operation.cost(self.state.len()));
+                let length = operation.written_length(&self.state);
+                run.tab.cover_value(length)?;
+                let bytes = self.state.computed_bytes + length;
                 if self.effort == Effort::Brief && bytes > BRIEF_RUN.memory {
                     return Err(Interrupt::Slow);
                 }
-                Ok(self.state.apply(operation))
+                Ok(operation.apply(&mut self.state))
             }
             Task::Script(invocation) => self.run_script(invocation, run),
             Task::Transaction(_, Some(version)) if !self.state.has_version(*version) => {

@@ -5,15 +5,16 @@
 use std::sync::Arc;
 use std::vec;
 
-use super::need::Effort;
-use super::task::{Invocation, KeyTask, NO_KEY, Task};
+use super::task::{KeyTask, Task};
 use crate::protocol::databases::Database;
 use crate::protocol::placement::KeyBytes;
+use crate::redis::commands::definition::{Command, Handler};
 use crate::redis::commands::operation::Operation;
-use crate::redis::commands::table::{Command, Handler};
 use crate::redis::commands::{pubsub, scripts};
+use crate::redis::scripts::invocation::{Invocation, NO_KEY};
 use crate::redis::state::client::Client;
 use crate::redis::wire::reply::{OK, Reply};
+use crate::redis::workers::Effort;
 
 const NOT_PUBLISHED: Reply =
     Reply::error("ERR the message was not published, because a part of the transaction has failed");
@@ -108,9 +109,11 @@ impl Exec {
         let (mut replies, mut messages, mut publishers) = (Vec::new(), Vec::new(), Vec::new());
         let service = client.service.clone();
         for (queued, plan) in self.plans {
+            if let Some(Ok(reply) | Err(reply)) = queued.command.run(client, &queued.arguments()) {
+                replies.push(reply);
+                continue;
+            }
             let outcome = plan.and_then(|plan| match (queued.command.handler, plan) {
-                (Handler::Server(run), _) => run(&service, &queued.arguments()),
-                (Handler::Connection(run), _) => run(client, &queued.arguments()),
                 // Only `UNWATCH` is ever queued, and `EXEC` ends the watch anyway.
                 (Handler::Control(_), _) => Ok(OK),
                 (Handler::Publish(_), _) if has_failed => Err(NOT_PUBLISHED),
@@ -166,7 +169,7 @@ fn by_key(tasks: Vec<KeyTask>, watched: Option<(KeyBytes, i64)>) -> (Vec<usize>,
     let has_several = parts.len() > 1;
     let combined = parts.into_iter().map(|mut tasks| match tasks[..] {
         // These can do without an update, and any error of theirs is a failure of the part.
-        [Task::Plain(Operation::Get | Operation::Set(_) | Operation::Delete)] if has_several => {
+        [Task::Plain(Operation::Get | Operation::Put(_) | Operation::Delete)] if has_several => {
             tasks.swap_remove(0)
         }
         _ => Task::Transaction(tasks.into(), version),

@@ -10,18 +10,19 @@ use std::time::Duration;
 
 use super::evaluation::{Evaluation, Interrupt};
 use super::memory::Tab;
-use super::need::Effort;
 use super::task::{Progress, Task};
 use super::writes::{client_write, is_cluster_fault};
 use crate::base::collector::Slot;
 use crate::base::refusal::StoreError;
 use crate::protocol::placement::KeyBytes;
 use crate::protocol::request::{Condition, Executed, Terms};
-use crate::redis::commands::operation::{Operation, State};
+use crate::redis::commands::key_state::KeyState;
+use crate::redis::commands::operation::OnExpiry;
 use crate::redis::state::service::Service;
 use crate::redis::wire::reply::Reply;
+use crate::redis::workers::Effort;
+use crate::store::Entry;
 use crate::store::access::{ClientWrite, OPERATION_TIMEOUT};
-use crate::store::{Entry, Value};
 use crate::sys::Instant;
 
 /// A round begins no further job, script or transaction once its scripts have run for this long.
@@ -65,7 +66,7 @@ pub(crate) struct Group {
     /// How long the tasks of the last round took to apply.
     pub computing_time: Duration,
     /// The progress that the first jobs make if the round's write succeeds, and the state without its value.
-    tentative: Option<(Vec<Progress>, State)>,
+    tentative: Option<(Vec<Progress>, KeyState)>,
     /// This many rounds take only one task. A refused write does not say which of its tasks is to blame.
     single_rounds: usize,
 }
@@ -115,7 +116,7 @@ impl Group {
             condition: Some(condition),
             ..Terms::default()
         };
-        let value = state.value.take().map(|value| Value::of(&self.key, &value));
+        let value = state.take_value(&self.key);
         let write = client_write(&service.store, &self.key, value, terms, state.expiry);
         self.tentative = Some((progress, state));
         Applied::Write(write)
@@ -239,8 +240,8 @@ impl Group {
         }
     }
 
-    fn commit(&mut self, service: &Service, progress: Vec<Progress>, state: &State) {
-        service.statistics.record_reads(state);
+    fn commit(&mut self, service: &Service, progress: Vec<Progress>, state: &KeyState) {
+        service.statistics.record_reads(state.hits, state.misses);
         for (job, progress) in self.jobs.iter().zip(&progress) {
             job.tasks
                 .iter()
@@ -262,10 +263,13 @@ impl Group {
 
 /// Returns true if a later task may inherit an expiry that an earlier task sets.
 fn are_joined((earlier, later): (&[Task], &[Task])) -> bool {
-    let has = |tasks: &[Task], test: fn(&Operation) -> bool| {
-        tasks.iter().filter_map(Task::operation).any(test)
+    let has = |tasks: &[Task], test: fn(OnExpiry) -> bool| {
+        tasks
+            .iter()
+            .filter_map(Task::operation)
+            .any(|operation| test(operation.on_expiry()))
     };
-    has(earlier, Operation::sets_expiry) && has(later, Operation::inherits_expiry)
+    has(earlier, OnExpiry::may_set) && has(later, |it| it == OnExpiry::Inherits)
 }
 
 fn replies_of(progress: &Progress) -> &[Reply] {

@@ -11,14 +11,6 @@ use crate::sys::Instant;
 /// About the most bytes that an event loop handles for one connection before it turns to the next.
 pub(crate) const TURN_BYTES: usize = 128 * 1024;
 
-/// What a step of a connection may do.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Effort {
-    /// Other connections may be waiting for the thread, so it must neither block nor compute for long.
-    Brief,
-    Unlimited,
-}
-
 /// What a connection needs before it can continue.
 pub(crate) enum Need {
     /// The entries of these keys, by this deadline.

@@ -5,15 +5,16 @@ use std::mem;
 use std::sync::Arc;
 
 use super::batch::Batch;
-use super::need::Effort;
-use super::task::{Invocation, KeyTask, Task};
+use super::task::{KeyTask, Task};
 use crate::diststore::{BusAnswer, BusMessage};
+use crate::redis::commands::definition::{Command, Handler};
 use crate::redis::commands::pubsub;
 use crate::redis::commands::scripts::{self, NO_SCRIPT};
-use crate::redis::commands::table::{Command, Handler};
+use crate::redis::scripts::invocation::Invocation;
 use crate::redis::state::client::Client;
 use crate::redis::wire::output::Output;
 use crate::redis::wire::reply::Reply;
+use crate::redis::workers::Effort;
 
 /// A pipeline runs once it has this many tasks or messages. A request with more words needs a worker.
 pub(crate) const MAX_PIPELINE: usize = 1024;

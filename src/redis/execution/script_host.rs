@@ -5,18 +5,16 @@ use std::collections::BTreeMap;
 use smallvec::SmallVec;
 
 use super::memory::{Tab, Wanted};
-use super::task::{Effects, Invocation};
 use crate::auth::Principal;
 use crate::protocol::databases::Database;
-use crate::protocol::limits::MAX_VALUE;
 use crate::protocol::placement::KeyBytes;
-use crate::redis::commands::operation::State;
+use crate::redis::commands::definition::{Access, Caller, Command, Context, Handler};
+use crate::redis::commands::key_state::KeyState;
 use crate::redis::commands::pubsub::{self, MESSAGE_OVERHEAD};
-use crate::redis::commands::rights;
-use crate::redis::commands::table::{self, Access, Command, Handler};
+use crate::redis::commands::table;
 use crate::redis::pubsub::hub::Kind;
+use crate::redis::scripts::invocation::{Effects, Invocation};
 use crate::redis::scripts::lua::Host;
-use crate::redis::state::client::database_of;
 use crate::redis::state::service::Service;
 use crate::redis::wire::reply::{OK, Reply};
 
@@ -57,7 +55,7 @@ impl From<Wanted> for Failure {
 
 /// What one run of a script has done.
 pub(crate) struct Trace {
-    pub state: State,
+    pub state: KeyState,
     pub effects: Effects,
     pub halt: Option<Halt>,
 }
@@ -100,7 +98,7 @@ impl<'a> ScriptHost<'a> {
         service: &'a Service,
         invocation: &'a Invocation,
         key: &'a [u8],
-        state: State,
+        state: KeyState,
         max_bytes: usize,
         receivers: Option<&'a Receivers>,
         tab: &'a Tab,
@@ -142,7 +140,7 @@ impl<'a> ScriptHost<'a> {
             );
         }
         if let Principal::Client(user) = self.principal
-            && let Some(right) = rights::missing(user, self.database, command, arguments)
+            && let Some(right) = command.missing_right(user, self.database, arguments)
         {
             return Err(Reply::from(user.deny(command.name, right)).into());
         }
@@ -150,11 +148,17 @@ impl<'a> ScriptHost<'a> {
             Handler::Key(..) | Handler::Keys(_) => self.apply(command, arguments),
             Handler::AllKeys(..) => Err(Failure::Halt(Halt::SecondKey)),
             Handler::Publish(kind) => self.publish(kind, arguments),
-            Handler::Server(run) if ["ping", "echo", "time", "wait"].contains(&command.name) => {
-                Ok(run(self.service, arguments)?)
+            Handler::Server(server) if server.also_for.contains(&Caller::Script) => {
+                let context = Context {
+                    service: self.service,
+                    principal: self.principal,
+                    caller: Caller::Script,
+                    now: self.service.store.date(),
+                };
+                Ok((server.run)(&context, arguments)?)
             }
-            _ if command.name == "select" => {
-                self.database = database_of(self.service, arguments[0])?;
+            Handler::Select(select) => {
+                self.database = select(self.service, arguments)?;
                 Ok(OK)
             }
             _ => Err(Reply::error("ERR This command is not allowed from script").into()),
@@ -179,13 +183,13 @@ impl<'a> ScriptHost<'a> {
                 };
                 return Err(Failure::Halt(halt));
             }
-            if operation.cost(self.trace.state.len()).min(MAX_VALUE) > self.max_bytes {
+            let length = operation.written_length(&self.trace.state);
+            if length > self.max_bytes {
                 return Err(Failure::Halt(Halt::Memory));
             }
-            self.tab
-                .cover_value(self.trace.state.length_after(&operation))?;
+            self.tab.cover_value(length)?;
             self.has_touched_key = true;
-            replies.push(self.trace.state.apply(&operation));
+            replies.push(operation.apply(&mut self.trace.state));
         }
         Ok(command.combine(&mut replies.into_iter(), count))
     }

@@ -1,20 +1,13 @@
 //! `Task`: something that happens to one key at one instant. It is an operation, a script or a transaction.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
 
 use super::memory::{Tab, Wanted};
-use crate::auth::Principal;
-use crate::diststore::BusMessage;
-use crate::protocol::databases::{Database, MARKER};
 use crate::protocol::placement::KeyBytes;
 use crate::redis::commands::operation::Operation;
-use crate::redis::scripts::cache::Cached;
-use crate::redis::wire::reply::{Reply, Resp};
-use crate::sys::Mutex;
-
-/// Stands in for the key of a script that declares none. No database has this stored key.
-pub(crate) const NO_KEY: &[u8] = MARKER;
+use crate::redis::scripts::invocation::Invocation;
+use crate::redis::wire::reply::Reply;
 
 #[derive(Clone)]
 pub(crate) enum Task {
@@ -55,31 +48,6 @@ impl Task {
             _ => (),
         }
     }
-}
-
-/// One call of a script. The script may run several times, of which one counts at most.
-pub(crate) struct Invocation {
-    pub cached: Arc<Cached>,
-    pub keys: Vec<Vec<u8>>,
-    pub values: Vec<Vec<u8>>,
-    pub is_read_only: bool,
-    pub principal: Principal,
-    pub database: Database,
-    pub resp: Resp,
-    /// All runs get the same random numbers.
-    pub seed: u64,
-    /// The effects of the last run. The lock is held only to replace or take them.
-    pub effects: Mutex<Effects>,
-    pub is_committed: AtomicBool,
-}
-
-/// What a script does outside its key. It waits until the script's write has committed.
-#[derive(Default)]
-pub(crate) struct Effects {
-    pub publications: Vec<BusMessage>,
-    /// The size of the publications.
-    pub bytes: usize,
-    pub log: Vec<(log::Level, String)>,
 }
 
 /// Consecutive tasks of one connection for one key.

@@ -4,16 +4,17 @@
 //! watches. If the operator agrees, a transaction without `WATCH` may touch more, and is then atomic for each of them.
 
 use super::exec::{Exec, Queued};
-use super::need::{Effort, TURN_BYTES};
+use super::need::TURN_BYTES;
 use super::task::KeyTask;
 use crate::protocol::databases::Database;
 use crate::protocol::placement::KeyBytes;
-use crate::redis::commands::syntax::stored_key;
-use crate::redis::commands::table::{Command, Handler};
-use crate::redis::state::client::{Client, database_of};
+use crate::redis::commands::definition::{Command, Handler};
+use crate::redis::state::client::Client;
 use crate::redis::state::service::Transactions;
+use crate::redis::wire::arguments::stored_key;
 use crate::redis::wire::output::BUFFER;
 use crate::redis::wire::reply::{OK, Outcome, Reply};
+use crate::redis::workers::Effort;
 
 const SEVERAL_KEYS: Reply = Reply::error(
     "CROSSSLOT a transaction can touch only one key; start the nodes with --redis-transactions per-key to make it \
@@ -158,8 +159,8 @@ impl Transaction {
         } else if service.settings.transactions == Transactions::SingleKey {
             self.key = self.only_key(database, &command.keys(arguments), SEVERAL_KEYS)?;
         }
-        if command.name == "select" {
-            self.database = database_of(service, arguments[0]).unwrap_or(database);
+        if let Handler::Select(select) = command.handler {
+            self.database = select(service, arguments).unwrap_or(database);
         }
         if let Stage::Open(queue) = &mut self.stage {
             let sizes = arguments.iter().map(|argument| argument.len() + OVERHEAD);

@@ -16,7 +16,6 @@ use std::{io, mem, slice};
 use foldhash::fast::RandomState;
 
 use super::group::{Applied, Group, Waiting};
-use super::need::Effort;
 use super::task::{Job, Progress};
 use crate::base::collector::Collector;
 use crate::base::retry::jittered;
@@ -24,7 +23,7 @@ use crate::protocol::placement::KeyBytes;
 use crate::protocol::request::WriteIds;
 use crate::redis::state::service::Service;
 use crate::redis::wire::reply::Reply;
-use crate::redis::workers::{Workers, max_for_updater};
+use crate::redis::workers::{Effort, Workers, max_for_updater};
 use crate::store::Entry;
 use crate::store::access::{Calls, Found, Turn};
 use crate::sys::{Condvar, Instant, Mutex, thread};

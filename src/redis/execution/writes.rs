@@ -5,8 +5,9 @@ use std::time::Duration;
 use crate::base::refusal::{RefusalKind, StoreError};
 use crate::protocol::lifetime::Lifetime;
 use crate::protocol::request::{Executed, Terms, WriteId};
-use crate::redis::commands::operation::{ExpireIf, Expiry, Operation, SetIf, SetReply, flag};
-use crate::redis::wire::reply::Reply;
+use crate::redis::commands::key_state::Expiry;
+use crate::redis::commands::operation::Operation;
+use crate::redis::wire::reply::{Reply, flag};
 use crate::store::Value;
 use crate::store::access::ClientWrite;
 use crate::store::store::Store;
@@ -14,7 +15,7 @@ use crate::store::store::Store;
 /// How the result of a direct write becomes the reply.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Acknowledgement {
-    Set(SetReply),
+    Put(fn(bool) -> Reply),
     Existed,
     Number,
 }
@@ -22,7 +23,7 @@ pub(crate) enum Acknowledgement {
 impl Acknowledgement {
     pub fn reply(self, result: Result<Executed, StoreError>) -> Reply {
         let reply = result.and_then(|executed| match self {
-            Acknowledgement::Set(form) => Ok(form.of(!executed.outcome.is_unmet, None)),
+            Acknowledgement::Put(reply) => Ok(reply(!executed.outcome.is_unmet)),
             Acknowledgement::Existed => Ok(flag(executed.outcome.existed)),
             Acknowledgement::Number => executed.sum().map(Reply::Integer),
         });
@@ -56,23 +57,18 @@ pub(crate) fn direct_write(
             ),
             Acknowledgement::Number,
         )),
-        Operation::Expire(expiry, only) if only == ExpireIf::default() && !is_over(expiry) => {
+        Operation::Touch(expiry) if !is_over(expiry) => {
             let touch = client_write(store, key, None, Terms::touch(None, None), expiry);
             Some((touch, Acknowledgement::Existed))
         }
-        Operation::Set(ref set) if set.reply != SetReply::OldValue && !is_over(set.expiry) => {
-            let if_version = match set.condition {
-                _ if set.value.len() > store.max_value() => return None,
-                SetIf::Always => None,
-                SetIf::Absent => Some(0),
-                SetIf::Present | SetIf::Equal(_) | SetIf::NotEqual(_) => return None,
-            };
-            let terms = match set.expiry {
+        Operation::Put(ref put) if put.value.len() <= store.max_value() && !is_over(put.expiry) => {
+            let if_version = put.only_if_absent.then_some(0);
+            let terms = match put.expiry {
                 Expiry::Keep => Terms::keep_ttl(if_version),
                 _ => Terms::write(if_version),
             };
-            let write = client_write(store, key, Some(set.value.clone()), terms, set.expiry);
-            Some((write, Acknowledgement::Set(set.reply)))
+            let write = client_write(store, key, Some(put.value.clone()), terms, put.expiry);
+            Some((write, Acknowledgement::Put(put.reply)))
         }
         _ => None,
     }

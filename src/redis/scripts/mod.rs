@@ -2,4 +2,5 @@
 
 pub(super) mod cache;
 pub(super) mod interpreters;
+pub(super) mod invocation;
 pub(super) mod lua;

@@ -1,4 +1,4 @@
-//! `Client`: the settings of one connection, and the commands that read and change them.
+//! `Client`: the settings of one connection, and who its user is.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -10,24 +10,14 @@ use super::service::Service;
 use crate::auth::{Certificate, Guess, Login, Principal, Right};
 use crate::base::budget::{Reservation, Waker};
 use crate::protocol::databases::Database;
-use crate::protocol::updates::parse_number;
-use crate::redis::commands::syntax::{integer, is};
 use crate::redis::pubsub::hub::Subscriber;
-use crate::redis::wire::reply::{OK, Outcome, Reply, Resp, SYNTAX_ERROR, quoted};
-
-/// The version of Redis that clients are told. Some refuse to work with a version before 7.
-pub(crate) const REDIS_VERSION: &str = "7.2.4";
-
-pub(crate) const SERVER_NAME: &str = env!("CARGO_PKG_NAME");
-
-/// The longest name of a client or of its library, in bytes.
-const MAX_NAME: usize = 1024;
+use crate::redis::wire::reply::{OK, Outcome, Reply, Resp};
 
 /// How long a command waits for memory. By default, a client that stalls while it holds memory is disconnected sooner.
 const MEMORY_WAIT: Duration = Duration::from_secs(30);
 
 /// The name of a client that sends only a password, or needs none.
-const DEFAULT_USER: &str = "default";
+pub(crate) const DEFAULT_USER: &str = "default";
 
 /// The settings of one connection.
 pub(crate) struct Client {
@@ -44,11 +34,11 @@ pub(crate) struct Client {
     /// Covers the commands in progress and the output. All other reservations of the connection are its siblings.
     pub memory: Reservation,
     waker: Option<Waker>,
-    id: i64,
+    pub id: i64,
     login: Login,
-    name: String,
-    library: String,
-    library_version: String,
+    pub name: String,
+    pub library: String,
+    pub library_version: String,
 }
 
 impl Client {
@@ -143,23 +133,15 @@ impl Client {
         }
     }
 
-    /// Is ready once the command may run. Only a command with a password ever waits.
-    pub fn poll_login(&mut self, command: &str, arguments: &[&[u8]]) -> Poll<Result<(), Reply>> {
-        let guess = match command {
-            "auth" => guess_of(arguments).ok(),
-            "hello" => Hello::parse(arguments).ok().and_then(|hello| hello.guess),
-            _ => None,
-        };
-        let Some(guess) = guess else {
-            return Poll::Ready(Ok(()));
-        };
+    /// Is ready once [`log_in`](Client::log_in) may give the answer to this guess.
+    pub fn poll_login(&mut self, guess: Guess<'_>) -> Poll<Result<(), Reply>> {
         let waker = self.waker();
         self.service
             .logins
             .poll(&mut self.attempt, guess, &self.login, waker)
     }
 
-    fn log_in(&mut self, guess: Guess<'_>) -> Outcome {
+    pub fn log_in(&mut self, guess: Guess<'_>) -> Outcome {
         let password = self.service.settings.password.as_ref();
         let principal = if self.service.has_users() {
             self.service.gate().log_in(guess, &self.login)
@@ -182,7 +164,7 @@ impl Client {
         Ok(OK)
     }
 
-    fn describe(&self) -> String {
+    pub fn describe(&self) -> String {
         let user = self.principal.as_ref().and_then(Principal::user);
         format!(
             "id={} addr={} name={} db={} user={} resp={} lib-name={} lib-ver={}\n",
@@ -196,152 +178,4 @@ impl Client {
             self.library_version
         )
     }
-}
-
-/// The arguments of `HELLO`.
-struct Hello<'a> {
-    resp: Option<Resp>,
-    guess: Option<Guess<'a>>,
-    name: Option<String>,
-}
-
-impl<'a> Hello<'a> {
-    fn parse(arguments: &[&'a [u8]]) -> Result<Hello<'a>, Reply> {
-        let resp = match arguments.first().map(|version| parse_number(version)) {
-            None => None,
-            Some(Some(2)) => Some(Resp::Two),
-            Some(Some(3)) => Some(Resp::Three),
-            Some(Some(_)) => return Err(Reply::error("NOPROTO unsupported protocol version")),
-            Some(None) => {
-                let text = "ERR Protocol version is not an integer or out of range";
-                return Err(Reply::error(text));
-            }
-        };
-        let (mut options, mut guess, mut name) =
-            (arguments.get(1..).unwrap_or_default(), None, None);
-        loop {
-            options = match options {
-                [] => break,
-                [option, user, password, rest @ ..] if is(option, "auth") => {
-                    guess = Some(Guess { user, password });
-                    rest
-                }
-                [option, given, rest @ ..] if is(option, "setname") => {
-                    name = Some(checked_name(given, "Client names")?);
-                    rest
-                }
-                [option, ..] => {
-                    let message = format!("Syntax error in HELLO option '{}'", quoted(option));
-                    return Err(Reply::failure(message));
-                }
-            };
-        }
-        Ok(Hello { resp, guess, name })
-    }
-}
-
-pub(crate) fn hello(client: &mut Client, arguments: &[&[u8]]) -> Outcome {
-    let Hello { resp, guess, name } = Hello::parse(arguments)?;
-    if let Some(guess) = guess {
-        client.log_in(guess)?;
-    }
-    if !client.is_authenticated() {
-        return Err(Reply::error(
-            "NOAUTH HELLO needs the password: send AUTH first, or use HELLO <proto> AUTH <user> <password>",
-        ));
-    }
-    client.resp = resp.unwrap_or(client.resp);
-    if let Some(name) = name {
-        client.name = name;
-    }
-    Ok(Reply::fields(vec![
-        ("server", Reply::string(SERVER_NAME)),
-        ("version", Reply::string(REDIS_VERSION)),
-        ("proto", Reply::Integer(client.resp as i64)),
-        ("id", Reply::Integer(client.id)),
-        ("mode", Reply::string("standalone")),
-        ("role", Reply::string("master")),
-        ("modules", Reply::Array(Vec::new())),
-    ]))
-}
-
-pub(crate) fn auth(client: &mut Client, arguments: &[&[u8]]) -> Outcome {
-    match arguments {
-        // Clients recognize this error by its text.
-        [_] if client.service.is_open() => Err(Reply::error(
-            "ERR AUTH <password> called without any password configured for the default user.",
-        )),
-        _ => client.log_in(guess_of(arguments)?),
-    }
-}
-
-/// Parses the arguments of `AUTH`.
-fn guess_of<'a>(arguments: &[&'a [u8]]) -> Result<Guess<'a>, Reply> {
-    match arguments {
-        [password] => Ok(Guess {
-            user: DEFAULT_USER.as_bytes(),
-            password,
-        }),
-        [user, password] => Ok(Guess { user, password }),
-        _ => Err(SYNTAX_ERROR),
-    }
-}
-
-pub(crate) fn ping(_: &Service, arguments: &[&[u8]]) -> Outcome {
-    match arguments {
-        [] => Ok(Reply::status("PONG")),
-        [message] => Ok(Reply::Bytes(message.to_vec())),
-        _ => Err(Reply::wrong_arity("ping")),
-    }
-}
-
-pub(crate) fn select(client: &mut Client, arguments: &[&[u8]]) -> Outcome {
-    client.database = database_of(&client.service, arguments[0])?;
-    Ok(OK)
-}
-
-/// Returns the database that the argument of `SELECT` names.
-pub(crate) fn database_of(service: &Service, argument: &[u8]) -> Result<Database, Reply> {
-    let database =
-        Database::new(integer(argument)?).ok_or(Reply::error("ERR DB index is out of range"))?;
-    if database != Database::default() {
-        service.store.require_databases()?;
-    }
-    Ok(database)
-}
-
-pub(crate) fn client(client: &mut Client, arguments: &[&[u8]]) -> Outcome {
-    let subcommand = quoted(arguments[0]).to_ascii_lowercase();
-    match (subcommand.as_str(), &arguments[1..]) {
-        ("id", []) => return Ok(Reply::Integer(client.id)),
-        ("info", []) => return Ok(Reply::text(client.describe())),
-        ("getname", []) if client.name.is_empty() => return Ok(Reply::Nil),
-        ("getname", []) => return Ok(Reply::string(&client.name)),
-        ("setname", [name]) => client.name = checked_name(name, "Client names")?,
-        ("setinfo", [field, name]) if is(field, "lib-name") => {
-            client.library = checked_name(name, "lib-name")?;
-        }
-        ("setinfo", [field, version]) if is(field, "lib-ver") => {
-            client.library_version = checked_name(version, "lib-ver")?;
-        }
-        _ => {
-            return Err(Reply::failure(format!(
-                "Unrecognized option '{}'",
-                quoted(arguments[1])
-            )));
-        }
-    }
-    Ok(OK)
-}
-
-fn checked_name(name: &[u8], what: &str) -> Result<String, Reply> {
-    if name.len() > MAX_NAME {
-        let message = format!("{what} cannot have more than {MAX_NAME} bytes.");
-        return Err(Reply::failure(message));
-    }
-    if !name.iter().all(u8::is_ascii_graphic) {
-        let message = format!("{what} cannot contain spaces, newlines or special characters.");
-        return Err(Reply::failure(message));
-    }
-    Ok(String::from_utf8_lossy(name).into_owned())
 }

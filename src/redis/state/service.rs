@@ -10,7 +10,6 @@ use super::password::Password;
 use crate::auth::Gate;
 use crate::diststore::{BusAnswer, BusMessage, BusTopic};
 use crate::protocol::databases::DATABASES;
-use crate::redis::commands::operation::State;
 use crate::redis::pubsub::hub::Hub;
 use crate::redis::scripts::cache::{Origin, ScriptCache};
 use crate::redis::scripts::interpreters::Interpreters;
@@ -72,9 +71,9 @@ impl Statistics {
         counter.fetch_add(1, Relaxed);
     }
 
-    pub fn record_reads(&self, state: &State) {
-        self.hits.fetch_add(state.hits, Relaxed);
-        self.misses.fetch_add(state.misses, Relaxed);
+    pub fn record_reads(&self, hits: u64, misses: u64) {
+        self.hits.fetch_add(hits, Relaxed);
+        self.misses.fetch_add(misses, Relaxed);
     }
 }
 

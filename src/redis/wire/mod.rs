@@ -1,5 +1,6 @@
 //! The wire format: parses requests and encodes replies, without any I/O.
 
+pub(super) mod arguments;
 pub(super) mod float;
 pub(super) mod glob;
 pub(super) mod input;

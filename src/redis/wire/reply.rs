@@ -243,6 +243,10 @@ fn put_number(marker: u8, number: i64, sink: &mut impl Sink) {
     sink.put(&line[start - 1..]);
 }
 
+pub(crate) fn flag(is_true: bool) -> Reply {
+    Reply::Integer(is_true.into())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

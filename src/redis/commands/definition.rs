@@ -1,0 +1,397 @@
+//! `Command`: the syntax and the properties of a command, and the function that carries it out.
+//!
+//! No property has a default. Each follows from the kind of [`Handler`], or must be stated with it.
+
+use super::operation::{Operation, Parsed};
+use super::rights::{Requirement, Rights, matching};
+use crate::auth::{Action, Guess, Names, Principal, Restricted, Right};
+use crate::protocol::databases::Database;
+use crate::protocol::placement::KeyBytes;
+use crate::redis::pubsub::hub::Kind;
+use crate::redis::state::client::Client;
+use crate::redis::state::service::Service;
+use crate::redis::wire::arguments::{integer, is, stored_key};
+use crate::redis::wire::reply::{OK, Outcome, Reply, quoted};
+use crate::redis::workers::Effort;
+
+/// One command.
+pub(crate) struct Command {
+    pub name: &'static str,
+    /// The arguments, separated by commas. Optional ones are in brackets, and `...` stands for repetitions.
+    pub syntax: &'static str,
+    /// The number of words in a request, including the name. A negative number is a minimum.
+    pub arity: i8,
+    pub handler: Handler,
+}
+
+/// How a command is run. The functions get the arguments after the command's name.
+#[derive(Clone, Copy)]
+pub(crate) enum Handler {
+    Key(Access, Parse),
+    Keys(EachKey),
+    Script(Eval),
+    AllKeys(Access, Requirement, fn(&Client, &[&[u8]]) -> Outcome),
+    Publish(Kind),
+    Subscribe(Kind),
+    Unsubscribe(Kind),
+    Server(ServerCommand),
+    Connection(&'static [Subcommand], ChangeClient),
+    /// Runs before authentication too. The first function finds the password in the arguments.
+    Login(for<'a> fn(&[&'a [u8]]) -> Option<Guess<'a>>, ChangeClient),
+    /// Returns the database for the later commands of a connection, a transaction or a script.
+    Select(fn(&Service, &[&[u8]]) -> Result<Database, Reply>),
+    Control(Verb),
+}
+
+type Parse = fn(&Call<'_>) -> Parsed;
+type ChangeClient = fn(&mut Client, &[&[u8]]) -> Outcome;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Access {
+    Read,
+    Write,
+}
+
+/// A command on one key.
+pub(crate) struct Call<'a> {
+    /// The command's name in lower case.
+    pub name: &'static str,
+    pub key: &'a [u8],
+    /// The arguments after the key.
+    pub rest: &'a [&'a [u8]],
+    /// The present date, with which a time to live must not overflow.
+    pub now: i64,
+}
+
+/// A command that does the same to each of several keys, one key at a time.
+#[derive(Clone, Copy)]
+pub(crate) struct EachKey {
+    pub access: Access,
+    /// The number of arguments for each key, including the key.
+    pub step: usize,
+    pub parse: Parse,
+    /// Returns the command's reply, given the replies for the keys, none of which is an error.
+    pub combine: fn(Vec<Reply>) -> Reply,
+}
+
+/// One of `EVAL`, `EVALSHA`, `EVAL_RO` and `EVALSHA_RO`.
+#[derive(Clone, Copy)]
+pub(crate) struct Eval {
+    pub by_sha: bool,
+    pub is_read_only: bool,
+}
+
+/// A command that touches neither a key nor its connection.
+#[derive(Clone, Copy)]
+pub(crate) struct ServerCommand {
+    pub subcommands: &'static [Subcommand],
+    pub requires: Requirement,
+    pub effort: Effort,
+    /// Who may call it besides an ordinary client.
+    pub also_for: &'static [Caller],
+    pub run: fn(&Context<'_>, &[&[u8]]) -> Outcome,
+}
+
+/// A subcommand, with the least and the most arguments after it.
+type Subcommand = (&'static str, usize, usize);
+
+pub(super) const ANY: usize = usize::MAX;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Caller {
+    Client,
+    Script,
+    /// A client that [only listens](Client::only_listens).
+    Listener,
+}
+
+/// What a [`ServerCommand`] knows about its call.
+pub(crate) struct Context<'a> {
+    pub service: &'a Service,
+    pub principal: &'a Principal,
+    pub caller: Caller,
+    pub now: i64,
+}
+
+/// The commands that change the state of a session.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Verb {
+    Watch,
+    Unwatch,
+    Multi,
+    Exec,
+    Discard,
+    Reset,
+    Quit,
+}
+
+pub(super) const fn command(
+    name: &'static str,
+    arity: i8,
+    syntax: &'static str,
+    handler: Handler,
+) -> Command {
+    Command {
+        name,
+        syntax,
+        arity,
+        handler,
+    }
+}
+
+/// Defines a command that reads one key.
+pub(super) const fn reads(
+    name: &'static str,
+    arity: i8,
+    syntax: &'static str,
+    parse: Parse,
+) -> Command {
+    command(name, arity, syntax, Handler::Key(Access::Read, parse))
+}
+
+/// Defines a command that may change one key.
+pub(super) const fn writes(
+    name: &'static str,
+    arity: i8,
+    syntax: &'static str,
+    parse: Parse,
+) -> Command {
+    command(name, arity, syntax, Handler::Key(Access::Write, parse))
+}
+
+impl Command {
+    /// Returns true if the command can have this many arguments after its name.
+    pub fn accepts(&self, arguments: usize) -> bool {
+        let (words, arity) = (arguments + 1, usize::from(self.arity.unsigned_abs()));
+        words == arity || (self.arity < 0 && words > arity)
+    }
+
+    /// Checks the number of arguments, and the subcommand if the command has any. The handlers rely on this.
+    pub fn check(&self, arguments: &[&[u8]]) -> Result<(), Reply> {
+        if !self.accepts(arguments.len()) {
+            return Err(Reply::wrong_arity(self.name));
+        }
+        let (Handler::Server(ServerCommand { subcommands, .. })
+        | Handler::Connection(subcommands, _)) = self.handler
+        else {
+            return Ok(());
+        };
+        let ([_, ..], [given, rest @ ..]) = (subcommands, arguments) else {
+            return Ok(());
+        };
+        match subcommands.iter().find(|(name, ..)| is(given, name)) {
+            Some((_, least, most)) if (*least..=*most).contains(&rest.len()) => Ok(()),
+            Some((name, ..)) => Err(Reply::wrong_arity(&format!("{}|{name}", self.name))),
+            None => {
+                let names = Vec::from_iter(subcommands.iter().map(|(name, ..)| *name)).join(", ");
+                let (given, supported) = (
+                    quoted(given),
+                    format!("{} {names}", self.name).to_uppercase(),
+                );
+                Err(Reply::failure(format!(
+                    "unknown subcommand '{given}'. This server supports only {supported}."
+                )))
+            }
+        }
+    }
+
+    pub fn is(&self, verb: Verb) -> bool {
+        matches!(self.handler, Handler::Control(own) if own == verb)
+    }
+
+    /// Returns true if the handler may block or compute for long, even for a short request.
+    pub fn is_slow(&self) -> bool {
+        match self.handler {
+            Handler::AllKeys(..) => true,
+            Handler::Server(server) => server.effort == Effort::Unlimited,
+            _ => false,
+        }
+    }
+
+    pub fn runs_before_login(&self) -> bool {
+        matches!(
+            self.handler,
+            Handler::Login(..) | Handler::Control(Verb::Quit | Verb::Reset)
+        )
+    }
+
+    /// Returns true if a client that [only listens](Client::only_listens) may send the command.
+    pub fn is_for_listeners(&self) -> bool {
+        match self.handler {
+            Handler::Subscribe(_) | Handler::Unsubscribe(_) => true,
+            Handler::Server(server) => server.also_for.contains(&Caller::Listener),
+            _ => self.is(Verb::Quit) || self.is(Verb::Reset),
+        }
+    }
+
+    /// Returns what the command does with keys, if its name tells.
+    pub fn access(&self) -> Option<Access> {
+        match self.handler {
+            Handler::Key(access, _) | Handler::AllKeys(access, ..) => Some(access),
+            Handler::Keys(each) => Some(each.access),
+            _ => None,
+        }
+    }
+
+    /// Returns the first right that `user` lacks for the command, which must have a valid number of arguments.
+    pub fn missing_right<'a>(
+        &self,
+        user: &Restricted,
+        database: Database,
+        arguments: &[&'a [u8]],
+    ) -> Option<Right<'a>> {
+        let on_keys = match self.access() {
+            Some(Access::Write) => Action::Write(database.into()),
+            Some(Access::Read) | None => Action::Read(database.into()),
+        };
+        let rights = Rights { user, on_keys };
+        match self.handler {
+            Handler::Key(..) => rights.need_keys(Names::Exactly(arguments[0])),
+            Handler::Keys(each) => rights.need_each(on_keys, arguments.iter().step_by(each.step)),
+            Handler::Control(Verb::Watch) => rights.need_each(on_keys, arguments),
+            Handler::Script(_) => {
+                rights.need_each(on_keys, declared_keys(arguments).unwrap_or_default())
+            }
+            Handler::Publish(_) => rights.need_each(Action::Publish, &arguments[..1]),
+            Handler::Subscribe(Kind::Pattern) => arguments
+                .iter()
+                .find_map(|pattern| rights.need(Right::To(Action::Subscribe, matching(pattern)))),
+            Handler::Subscribe(_) => rights.need_each(Action::Subscribe, arguments),
+            Handler::AllKeys(_, requires, _) | Handler::Server(ServerCommand { requires, .. }) => {
+                requires(&rights, arguments)
+            }
+            // Some clients ignore a failure of `SELECT`, and would then write to the wrong database.
+            Handler::Select(_)
+            | Handler::Unsubscribe(_)
+            | Handler::Connection(..)
+            | Handler::Login(..)
+            | Handler::Control(_) => None,
+        }
+    }
+
+    /// Returns the keys among the arguments. For a script, that is its first declared key.
+    pub fn keys<'a>(&self, arguments: &[&'a [u8]]) -> Vec<&'a [u8]> {
+        match self.handler {
+            Handler::Key(..) => vec![arguments[0]],
+            Handler::Keys(each) => arguments.iter().copied().step_by(each.step).collect(),
+            Handler::Script(_) => {
+                let declared = declared_keys(arguments).unwrap_or_default();
+                Vec::from_iter(declared.first().copied())
+            }
+            _ => Vec::new(),
+        }
+    }
+
+    /// Passes the operations of a command on keys to `add` with their stored keys, and returns their number. Passes
+    /// none if it fails. `now` is the present date.
+    pub fn plan(
+        &self,
+        arguments: &[&[u8]],
+        database: Database,
+        now: i64,
+        mut add: impl FnMut(KeyBytes, Operation),
+    ) -> Result<usize, Reply> {
+        let name = self.name;
+        let plan_one = |parse: Parse, arguments: &[&[u8]]| -> Result<_, Reply> {
+            let (key, rest) = (stored_key(database, arguments[0])?, &arguments[1..]);
+            let operation = parse(&Call {
+                name,
+                key: &key,
+                rest,
+                now,
+            })?;
+            Ok((key, operation))
+        };
+        match self.handler {
+            Handler::Key(_, parse) => {
+                let (key, operation) = plan_one(parse, arguments)?;
+                add(key, operation);
+                Ok(1)
+            }
+            Handler::Keys(each) if !arguments.len().is_multiple_of(each.step) => {
+                Err(Reply::wrong_arity(name))
+            }
+            Handler::Keys(EachKey { step, parse, .. }) => {
+                let planned = arguments.chunks(step).map(|of_key| plan_one(parse, of_key));
+                for (key, operation) in planned.collect::<Result<Vec<_>, _>>()? {
+                    add(key, operation);
+                }
+                Ok(arguments.len() / step)
+            }
+            _ => Ok(0),
+        }
+    }
+
+    /// Takes the replies to the command's `count` operations, and returns the command's reply.
+    pub fn combine(&self, replies: &mut dyn Iterator<Item = Reply>, count: usize) -> Reply {
+        let Handler::Keys(each) = self.handler else {
+            return replies.next().expect("every operation has a reply");
+        };
+        let replies: Vec<Reply> = replies.take(count).collect();
+        each.failure(&replies)
+            .unwrap_or_else(|| (each.combine)(replies))
+    }
+
+    /// Runs the command if it needs nothing but its client. Blocks if the command is slow.
+    pub fn run(&self, client: &mut Client, arguments: &[&[u8]]) -> Option<Outcome> {
+        Some(match self.handler {
+            Handler::AllKeys(.., run) => run(client, arguments),
+            Handler::Server(server) => {
+                Context::of(client).and_then(|context| (server.run)(&context, arguments))
+            }
+            Handler::Connection(_, run) | Handler::Login(_, run) => run(client, arguments),
+            Handler::Select(select) => select(&client.service, arguments).map(|database| {
+                client.database = database;
+                OK
+            }),
+            _ => return None,
+        })
+    }
+}
+
+impl Context<'_> {
+    fn of(client: &Client) -> Result<Context<'_>, Reply> {
+        Ok(Context {
+            service: &client.service,
+            principal: client.principal()?,
+            caller: if client.only_listens() {
+                Caller::Listener
+            } else {
+                Caller::Client
+            },
+            now: client.service.store.date(),
+        })
+    }
+}
+
+impl EachKey {
+    /// Returns the command's error if it has failed for any key.
+    fn failure(self, replies: &[Reply]) -> Option<Reply> {
+        let mut errors = Vec::new();
+        for reply in replies {
+            if let Reply::Error(text) = reply {
+                errors.push(text);
+            }
+        }
+        let first = errors.first()?;
+        let is_write = self.access == Access::Write;
+        if !is_write || errors.len() == replies.len() && errors.iter().all(|text| text == first) {
+            return Some(Reply::Error((*first).clone()));
+        }
+        // The code of one key's error, such as `TRYAGAIN`, would claim that nothing was written.
+        let (failed, all) = (errors.len(), replies.len());
+        let text = format!(
+            "PARTIAL the command failed for {failed} of {all} keys, and may have taken effect for any key: \
+             {first}"
+        );
+        Some(Reply::Error(text.into()))
+    }
+}
+
+pub(crate) fn declared_keys<'a, 'b>(arguments: &'a [&'b [u8]]) -> Result<&'a [&'b [u8]], Reply> {
+    let count = usize::try_from(integer(arguments[1])?);
+    let count = count.map_err(|_| Reply::error("ERR Number of keys can't be negative"))?;
+    arguments[2..].get(..count).ok_or(Reply::error(
+        "ERR Number of keys can't be greater than number of args",
+    ))
+}

@@ -1,0 +1,39 @@
+//! `Invocation`: one call of a script, and what it does outside its key.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+use super::cache::Cached;
+use crate::auth::Principal;
+use crate::diststore::BusMessage;
+use crate::protocol::databases::{Database, MARKER};
+use crate::redis::wire::reply::Resp;
+use crate::sys::Mutex;
+
+/// Stands in for the key of a script that declares none. No database has this stored key.
+pub(crate) const NO_KEY: &[u8] = MARKER;
+
+/// One call of a script. The script may run several times, of which one counts at most.
+pub(crate) struct Invocation {
+    pub cached: Arc<Cached>,
+    pub keys: Vec<Vec<u8>>,
+    pub values: Vec<Vec<u8>>,
+    pub is_read_only: bool,
+    pub principal: Principal,
+    pub database: Database,
+    pub resp: Resp,
+    /// All runs get the same random numbers.
+    pub seed: u64,
+    /// The effects of the last run. The lock is held only to replace or take them.
+    pub effects: Mutex<Effects>,
+    pub is_committed: AtomicBool,
+}
+
+/// What a script does outside its key. It waits until the script's write has committed.
+#[derive(Default)]
+pub(crate) struct Effects {
+    pub publications: Vec<BusMessage>,
+    /// The size of the publications.
+    pub bytes: usize,
+    pub log: Vec<(log::Level, String)>,
+}
