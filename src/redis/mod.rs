@@ -1,9 +1,19 @@
 //! The Redis port of a store node: RESP2, RESP3, inline commands and pipelines.
 //!
 //! This module lies above the store. It uses only `store::access`, `store::bus` and `store::work_memory`, and knows
-//! nothing about replication. Most commands, and all scripts and transactions, are a function from a key's entry to a
-//! new entry and a reply. The `updater` runs them by a read and a conditional write. Plain reads, writes and increments
-//! go to the store directly.
+//! nothing about replication. `RedisServer::serve_during` shows its threads.
+//!
+//! A command travels down this table, and each part uses only the rows below its own.
+//!
+//! | part | job |
+//! |---|---|
+//! | `connections` | Serves the sockets, and routes each request. |
+//! | `execution` | Runs commands, scripts and transactions against the store, in order. |
+//! | `commands` | Defines each command's syntax, rights and effect. |
+//! | `state` | Holds the settings of a client, and what all clients share. |
+//! | `scripts`, `pubsub` | Run Lua in a sandbox, and bring messages to their subscribers. |
+//! | `wire` | Parses requests and encodes replies. |
+//! | `workers`, `recent` | Run jobs that may block, and cache. |
 
 mod commands;
 mod connections;
@@ -97,6 +107,15 @@ impl RedisServer {
     ///
     /// The port closes as soon as the node begins to leave. The store is still running then, so the commands in
     /// progress get their real results instead of an unknown outcome.
+    ///
+    /// These are the port's threads, and the queues between them. Answers come back through the same queues.
+    ///
+    /// ```text
+    /// acceptor --mailbox--> event loops --arrivals, steps--> updater
+    ///                        |       |                        |   |
+    ///                        |    workers                workers  |
+    ///                        +-------+-------> store <--------+---+
+    /// ```
     pub fn serve_during(
         self,
         store: StoreHandler,

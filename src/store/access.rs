@@ -83,7 +83,7 @@ impl Found {
 /// Reads and writes of many clients that are started together, so that they share their messages and syncs. Each
 /// client's results arrive by themselves. No method blocks. The callbacks may run on any thread, and must not block.
 pub(crate) struct Calls<'a> {
-    store: &'a Store,
+    pub store: &'a Store,
     reads: Vec<ForwardedRead>,
     writes: Vec<OpenWrite>,
 }
@@ -225,15 +225,6 @@ impl Store {
         held.map_or(0, |held| held.entry.value_len())
     }
 
-    /// Reads one key. Blocks.
-    pub(crate) fn read_one(
-        &self,
-        key: &[u8],
-        deadline: Instant,
-    ) -> Result<Option<Entry>, StoreError> {
-        self.fetcher.fetch_until(key, deadline)
-    }
-
     /// Works like [`Calls::read`], but blocks until it has read all keys.
     pub(crate) fn read_some(
         &self,
@@ -242,7 +233,7 @@ impl Store {
         deadline: Instant,
     ) -> Result<Vec<Found>, StoreError> {
         if let [key] = keys {
-            return Ok(vec![Found::Entry(self.read_one(key, deadline)?)]);
+            return Ok(vec![Found::Entry(self.fetcher.fetch_until(key, deadline)?)]);
         }
         let mut calls = Calls::new(self, 0);
         let found = calls.add_reads(keys, has_room.clone());
@@ -259,7 +250,7 @@ impl Store {
         Ok(found.into_iter().flatten().collect())
     }
 
-    /// Waits for a turn to write `key`, and reads it. Returns None if only [`read_one`](Store::read_one) can tell.
+    /// Waits for a turn to write `key`, and reads it. Returns None if only [`read_some`](Store::read_some) can tell.
     pub(crate) fn read_in_turn(&self, key: &[u8], turn: Turn) -> Option<Option<Entry>> {
         self.turn_taker.take(key, turn)
     }

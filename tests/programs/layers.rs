@@ -1,4 +1,4 @@
-//! Tests that imports only go down the tables in `src/lib.rs` and `src/store/mod.rs`, and that no two files
+//! Tests that imports only go down the tables of the crate, the store and the Redis port, and that no two files
 //! depend on each other.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -122,6 +122,15 @@ fn no_layer_uses_one_above_or_beside_it() {
 fn no_part_of_the_store_uses_one_above_or_beside_it() {
     assert_eq!(
         forbidden(&imports_of_the_library(), "store", STORE_PARTS),
+        [""; 0]
+    );
+}
+
+#[test]
+fn no_part_of_the_redis_port_uses_one_above_or_beside_it() {
+    let parts = include_str!("../../src/redis/mod.rs");
+    assert_eq!(
+        forbidden(&imports_of_the_library(), "redis", parts),
         [""; 0]
     );
 }

@@ -1,4 +1,12 @@
-//! The commands.
+//! Defines the commands. Each file of commands begins with their list.
+//!
+//! | part | job |
+//! |---|---|
+//! | `table` | Finds a command by its name. |
+//! | `strings`, `keys`, `expiry`, `keyspace` | Hold the commands on keys. |
+//! | `connection`, `server`, `scripts`, `pubsub` | Hold the other commands. |
+//! | `definition`, `rights` | Say what a command must declare. |
+//! | `operation`, `key_state` | Say what a command can do to a key. |
 
 pub(super) mod connection;
 pub(super) mod definition;

@@ -7,7 +7,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use super::session::Session;
-use crate::redis::execution::need::{Need, TURN_BYTES};
+use crate::redis::execution::need::{Need, SLICE_BYTES};
 use crate::redis::execution::transaction::Transaction;
 use crate::redis::execution::updater::Updater;
 use crate::redis::state::client::Client;
@@ -42,13 +42,13 @@ const EXPECTED_WITHIN: Duration = Duration::from_secs(5);
 /// How often a thread that waits for the requests of one connection checks its deadline.
 const READ_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// What a connection waits for after a turn.
+/// What a connection waits for after a slice.
 pub(crate) enum Next {
     /// An event of its socket, or this deadline.
     Event(Instant),
-    /// Only the turns of the other connections.
-    Turn,
-    /// Nothing. Any further turn ends in the same way.
+    /// Only the slices of the other connections.
+    Slice,
+    /// Nothing. Any further slice ends in the same way.
     Close,
 }
 
@@ -72,7 +72,7 @@ pub(crate) struct Connection {
     /// True once no further bytes will be received.
     has_all_input: bool,
     /// True if the last attempt to receive has lacked memory.
-    is_input_starved: bool,
+    input_lacks_memory: bool,
     /// When bytes last arrived.
     received: Instant,
     /// What the server is waiting for, and until when. None if the client has just delivered it.
@@ -101,16 +101,16 @@ impl Connection {
             awaited: stream.is_handshaking().then_some(handshake),
             accepted,
             stream,
-            is_input_starved: false,
+            input_lacks_memory: false,
             has_all_input: false,
             received: now,
             moved: 0,
         })
     }
 
-    /// Begins a turn: receives and handles a limited amount. A need must be met before the connection continues.
+    /// Begins a slice: receives and handles a limited amount. A need must be met before the connection continues.
     /// Blocks only if the stream's next read does. `scratch` is a buffer for reading.
-    pub fn begin_turn(&mut self, scratch: &mut [u8]) -> Option<Need> {
+    pub fn begin_slice(&mut self, scratch: &mut [u8]) -> Option<Need> {
         let need = match self.awaited {
             Some((Awaited::Handshake, _)) => self.shake_hands(),
             Some((Awaited::End, deadline)) => {
@@ -123,18 +123,18 @@ impl Connection {
         need.map_err(|closing| self.fail(&closing)).ok()?
     }
 
-    /// Ends a turn: sends a limited amount, and never blocks.
-    pub fn end_turn(&mut self) -> Next {
+    /// Ends a slice: sends a limited amount, and never blocks.
+    pub fn end_slice(&mut self) -> Next {
         let Some((Awaited::Handshake | Awaited::End, deadline)) = self.awaited else {
             return self.send_replies().unwrap_or_else(|closing| {
                 self.fail(&closing);
-                Next::Turn
+                Next::Slice
             });
         };
         if self.has_all_input {
             Next::Close
         } else if self.stream.is_readable() {
-            Next::Turn
+            Next::Slice
         } else {
             Next::Event(deadline)
         }
@@ -159,23 +159,23 @@ impl Connection {
     pub fn expects_requests(&self) -> bool {
         !matches!(self.awaited, Some((Awaited::Handshake | Awaited::End, _)))
             && self.stream.is_writable()
-            && !self.is_starved()
+            && !self.is_suspended()
             && self.session.client.is_authenticated()
             && self.session.client.subscriber.is_none()
             && self.received.elapsed() < EXPECTED_WITHIN
     }
 
-    /// Takes turns on this thread for as long as the connection [expects requests](Connection::expects_requests) and
+    /// Serves the connection on this thread for as long as it [expects requests](Connection::expects_requests) and
     /// `may_continue` returns true. Blocks.
-    pub fn take_turns(&mut self, may_continue: impl Fn() -> bool) {
-        let (mut scratch, mut must_wait) = (vec![0; TURN_BYTES], false);
+    pub fn serve_alone(&mut self, may_continue: impl Fn() -> bool) {
+        let (mut scratch, mut must_wait) = (vec![0; SLICE_BYTES], false);
         while may_continue() {
             self.stream.let_next_read_block(must_wait);
-            if let Some(need) = self.begin_turn(&mut scratch) {
+            if let Some(need) = self.begin_slice(&mut scratch) {
                 self.work(need);
             }
-            must_wait = match self.end_turn() {
-                Next::Turn => false,
+            must_wait = match self.end_slice() {
+                Next::Slice => false,
                 Next::Event(_) if self.expects_requests() => true,
                 Next::Event(_) | Next::Close => break,
             };
@@ -210,10 +210,10 @@ impl Connection {
     }
 
     fn handle_requests(&mut self, scratch: &mut [u8]) -> Result<Option<Need>, Closing> {
-        let was_starved = mem::take(&mut self.is_input_starved);
+        let lacked_memory = mem::take(&mut self.input_lacks_memory);
         if self.wants_input() {
             self.receive_within_budget(scratch)?;
-        } else if was_starved {
+        } else if lacked_memory {
             self.input.release();
         }
         Ok(self.session.advance(&mut self.input, Effort::Brief))
@@ -229,11 +229,11 @@ impl Connection {
         }
         let can_send = self.stream.is_writable() && !self.session.output.is_empty();
         if can_send || self.can_handle_request() {
-            return Ok(Next::Turn);
+            return Ok(Next::Slice);
         }
         let event = if !self.stream.is_writable() {
             self.wait_for(Awaited::Reading)?
-        } else if self.is_starved() {
+        } else if self.is_suspended() {
             if self.session.client.is_authenticated() {
                 // This wait does not count against the client.
                 self.awaited = None;
@@ -253,14 +253,14 @@ impl Connection {
         } else {
             self.wait_for(Awaited::Request)?
         };
-        if self.wants_input() && self.stream.is_readable() && !self.is_input_starved {
-            return Ok(Next::Turn);
+        if self.wants_input() && self.stream.is_readable() && !self.input_lacks_memory {
+            return Ok(Next::Slice);
         }
         Ok(event)
     }
 
-    fn is_starved(&self) -> bool {
-        self.is_input_starved || self.session.is_starved()
+    fn is_suspended(&self) -> bool {
+        self.input_lacks_memory || self.session.is_suspended()
     }
 
     /// Drops an idle transaction if others wait for memory. Nothing else would end it, as a client may idle for ever.
@@ -294,7 +294,7 @@ impl Connection {
     fn can_handle_request(&self) -> bool {
         let has_request = self.session.is_busy() || !self.input.is_exhausted();
         has_request
-            && !self.session.is_starved()
+            && !self.session.is_suspended()
             && self.session.has_room(&self.input)
             && self.session.end.is_none()
     }
@@ -325,7 +325,7 @@ impl Connection {
                     return Ok(());
                 }
                 _ => {
-                    self.is_input_starved = true;
+                    self.input_lacks_memory = true;
                     return Ok(());
                 }
             }
@@ -371,8 +371,8 @@ impl Connection {
             .subscriber
             .as_ref()
             .map_or(Some(0), |subscriber| subscriber.waiting_bytes());
-        // A subscriber gets all that is waiting, or many publishers would outrun it with one turn each.
-        let (limit, mut sent) = (TURN_BYTES + waiting.ok_or_else(too_slow)?, 0);
+        // A subscriber gets all that is waiting, or many publishers would outrun it with one slice each.
+        let (limit, mut sent) = (SLICE_BYTES + waiting.ok_or_else(too_slow)?, 0);
         loop {
             if let Some(subscriber) = &client.subscriber
                 && output.is_empty()
@@ -387,7 +387,7 @@ impl Connection {
                 break;
             }
             let bytes = output.next_bytes();
-            let Some(count) = self.stream.write(&bytes[..bytes.len().min(TURN_BYTES)])? else {
+            let Some(count) = self.stream.write(&bytes[..bytes.len().min(SLICE_BYTES)])? else {
                 break;
             };
             output.consume(count);

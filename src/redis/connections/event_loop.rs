@@ -1,6 +1,6 @@
 //! `EventLoop`: serves many connections in one thread, and hands their reads and writes to the store together.
 //!
-//! In each *pass*, the loop collects its events and messages, and lets every connection that is ready handle requests.
+//! In each *pass*, the loop collects its events and messages, and gives every connection that is ready a time *slice*.
 //! It then starts all the calls that those connections need, and sends the replies of the others. The busier the node
 //! is, the more calls share a message to another node or a sync of the disk.
 //!
@@ -8,7 +8,7 @@
 //! in a message. A connection that needs to block or to compute for long travels to a worker in the same way.
 //!
 //! Those hand-overs take longer than a command does, and a few connections make no batches that would pay for them.
-//! Unless many connections are busy, the loop therefore *lends* some to workers. Such a worker takes the same turns,
+//! Unless many connections are busy, the loop therefore *lends* some to workers. Such a worker runs the same code,
 //! but waits for the store and the socket itself.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -21,7 +21,7 @@ use log::debug;
 
 use super::connection::{Connection, Next};
 use super::mailbox::Mailbox;
-use crate::redis::execution::need::{Answer, Need, TURN_BYTES};
+use crate::redis::execution::need::{Answer, Need, SLICE_BYTES, StoreCall};
 use crate::redis::execution::updater::Updater;
 use crate::redis::workers::Workers;
 use crate::rpc::server_state::Closing;
@@ -32,8 +32,8 @@ use crate::sys::{Event, Instant, thread};
 /// How often the deadlines of all connections are checked.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
 
-/// A connection is *busy* once it has had this many turns between two sweeps, and while it is lent.
-const BUSY_TURNS: usize = 32;
+/// A connection is *busy* once it has had this many slices between two sweeps, and while it is lent.
+const BUSY_SLICES: usize = 32;
 
 /// With more busy connections than this, the loop is *crowded* and lends none.
 const MAX_BUSY: usize = 8;
@@ -46,8 +46,8 @@ pub(crate) struct Served {
     connection: Box<Connection>,
     /// The position of its slot.
     token: usize,
-    /// The number of its turns in the interval that ends with the sweep at `counted_until`.
-    turns: usize,
+    /// The number of its slices in the interval that ends with the sweep at `counted_until`.
+    slices: usize,
     counted_until: Instant,
 }
 
@@ -65,7 +65,7 @@ pub(crate) enum Message {
 }
 
 /// What a worker does.
-enum Job {
+enum Work {
     Meet(Served, Need),
     Borrow(Served),
 }
@@ -74,14 +74,14 @@ enum Slot {
     Free,
     /// The connection waits for an event, or for this deadline.
     Waiting(Served, Instant),
-    /// The connection is ready, or is with the store or a worker. This event has arrived since its last turn.
+    /// The connection is ready, or is with the store or a worker. This event has arrived since its last slice.
     Taken(Option<Event>),
 }
 
 struct EventLoop {
     updater: Arc<Updater>,
     mailbox: Arc<Mailbox<Message>>,
-    workers: Arc<Workers<Job>>,
+    workers: Arc<Workers<Work>>,
     slots: Vec<Slot>,
     free_tokens: Vec<usize>,
     ready: Vec<Served>,
@@ -105,7 +105,9 @@ pub(crate) fn start(
         updater: updater.clone(),
         mailbox: mailbox.clone(),
         is_crowded: is_crowded.clone(),
-        workers: Workers::new(max_workers, move |job: Job| home.post(job.run(&is_crowded))),
+        workers: Workers::new(max_workers, move |work: Work| {
+            home.post(work.run(&is_crowded))
+        }),
         slots: Vec::new(),
         free_tokens: Vec::new(),
         ready: Vec::new(),
@@ -120,16 +122,16 @@ pub(crate) fn start(
     Ok(mailbox)
 }
 
-impl Job {
-    /// Does the job, and returns the message that brings the connection back. Blocks.
+impl Work {
+    /// Does the work, and returns the message that brings the connection back. Blocks.
     fn run(self, is_crowded: &AtomicBool) -> Message {
         match self {
-            Job::Meet(mut served, need) => {
+            Work::Meet(mut served, need) => {
                 served.guarded(|connection| connection.work(need));
                 Message::Worked(served)
             }
-            Job::Borrow(mut served) => {
-                served.guarded(|connection| connection.take_turns(|| !is_crowded.load(Relaxed)));
+            Work::Borrow(mut served) => {
+                served.guarded(|connection| connection.serve_alone(|| !is_crowded.load(Relaxed)));
                 Message::Returned(served)
             }
         }
@@ -151,11 +153,11 @@ impl Served {
 impl EventLoop {
     fn run(mut self) {
         // All connections read into this buffer, so that an idle connection needs none.
-        let mut scratch = vec![0; TURN_BYTES];
+        let mut scratch = vec![0; SLICE_BYTES];
         while !self.is_stopped {
             let (mut needs, mut answered) = (Vec::new(), Vec::new());
             for mut served in mem::take(&mut self.ready) {
-                match self.begin_turn(&mut served, &mut scratch) {
+                match self.begin_slice(&mut served, &mut scratch) {
                     Some(need) => needs.push((served, need)),
                     None => answered.push(served),
                 }
@@ -164,18 +166,18 @@ impl EventLoop {
                 self.start_calls(needs);
             }
             for served in answered {
-                self.end_turn(served);
+                self.end_slice(served);
             }
             self.wait();
         }
     }
 
-    fn begin_turn(&mut self, served: &mut Served, scratch: &mut [u8]) -> Option<Need> {
+    fn begin_slice(&mut self, served: &mut Served, scratch: &mut [u8]) -> Option<Need> {
         if served.counted_until != self.next_sweep {
-            (served.turns, served.counted_until) = (0, self.next_sweep);
+            (served.slices, served.counted_until) = (0, self.next_sweep);
         }
-        served.turns += 1;
-        if served.turns == BUSY_TURNS {
+        served.slices += 1;
+        if served.slices == BUSY_SLICES {
             self.count_as_busy();
         }
         if let Slot::Taken(event) = &mut self.slots[served.token]
@@ -183,13 +185,13 @@ impl EventLoop {
         {
             served.connection.stream.on_event(event);
         }
-        served.guarded(|connection| connection.begin_turn(scratch))?
+        served.guarded(|connection| connection.begin_slice(scratch))?
     }
 
     fn start_calls(&mut self, needs: Vec<(Served, Need)>) {
         let service = self.updater.service.clone();
         let writes = |(_, need): &(Served, Need)| match need {
-            Need::Write(writes) => writes.len(),
+            Need::Store(StoreCall::Write(writes)) => writes.len(),
             _ => 0,
         };
         let mut calls = Calls::new(&service.store, needs.iter().map(writes).sum());
@@ -197,29 +199,18 @@ impl EventLoop {
         for (served, need) in needs {
             let mailbox = self.mailbox.clone();
             match need {
-                Need::Read(keys, deadline) => {
-                    let has_room = served.connection.session.begin_read();
-                    calls.read(keys, has_room, move |entries| {
-                        mailbox.post(match entries {
-                            Ok(entries) => Message::Answered(served, Answer::Read(Ok(entries))),
-                            Err(keys) => Message::Unanswered(served, Need::Read(keys, deadline)),
-                        });
+                Need::Store(call) => call.start(&mut calls, move |result| {
+                    mailbox.post(match result {
+                        Ok(answer) => Message::Answered(served, answer),
+                        Err(call) => Message::Unanswered(served, Need::Store(call)),
                     });
-                }
-                Need::Write(writes) if service.store.accepts_at_once(&writes) => {
-                    calls.write(writes, move |results| {
-                        mailbox.post(Message::Answered(served, Answer::Written(results)));
-                    });
-                }
+                }),
                 Need::Update(of_connection) => {
                     updating.push((served, mailbox));
                     jobs.push(of_connection);
                 }
-                Need::Publish(messages) => service.store.bus.send(messages).then(move |answers| {
-                    mailbox.post(Message::Answered(served, Answer::Published(answers)));
-                }),
-                Need::Memory | Need::Login => self.end_turn(served),
-                Need::Write(_) | Need::Worker => self.hand_to_worker(Job::Meet(served, need)),
+                Need::Memory | Need::Login => self.end_slice(served),
+                Need::Worker => self.hand_to_worker(Work::Meet(served, need)),
             }
         }
         calls.start();
@@ -233,12 +224,12 @@ impl EventLoop {
         }
     }
 
-    fn end_turn(&mut self, mut served: Served) {
+    fn end_slice(&mut self, mut served: Served) {
         let token = served.token;
-        match served.guarded(Connection::end_turn) {
-            Some(Next::Event(_) | Next::Turn) if self.should_lend(&served) => self.lend(served),
+        match served.guarded(Connection::end_slice) {
+            Some(Next::Event(_) | Next::Slice) if self.should_lend(&served) => self.lend(served),
             Some(Next::Event(deadline)) => self.slots[token] = Slot::Waiting(served, deadline),
-            Some(Next::Turn) => self.ready.push(served),
+            Some(Next::Slice) => self.ready.push(served),
             Some(Next::Close) | None => {
                 debug!(
                     "the connection from {} has ended",
@@ -257,7 +248,7 @@ impl EventLoop {
 
     fn should_lend(&self, served: &Served) -> bool {
         !self.is_crowded.load(Relaxed)
-            && (self.lent < SPARE_WORKERS || served.turns >= BUSY_TURNS)
+            && (self.lent < SPARE_WORKERS || served.slices >= BUSY_SLICES)
             && served.connection.expects_requests()
     }
 
@@ -267,27 +258,27 @@ impl EventLoop {
             return self.ready.push(served);
         }
         self.lent += 1;
-        if served.turns < BUSY_TURNS {
+        if served.slices < BUSY_SLICES {
             self.count_as_busy();
         }
-        self.hand_to_worker(Job::Borrow(served));
+        self.hand_to_worker(Work::Borrow(served));
     }
 
-    fn hand_to_worker(&mut self, job: Job) {
-        let handed = match job {
-            Job::Meet(..) => self.workers.run(job),
-            Job::Borrow(_) => self.workers.run_at_once(job),
+    fn hand_to_worker(&mut self, work: Work) {
+        let handed = match work {
+            Work::Meet(..) => self.workers.run(work),
+            Work::Borrow(_) => self.workers.run_at_once(work),
         };
         match handed {
-            // Lent connections could keep their workers from a waiting job for ever.
+            // Lent connections could keep their workers from waiting work for ever.
             Ok(()) if self.workers.has_backlog() => self.is_crowded.store(true, Relaxed),
             Ok(()) => (),
-            Err(Job::Meet(mut served, _)) => {
+            Err(Work::Meet(mut served, _)) => {
                 let closing = Closing::new(CloseReason::NoThread, "no thread could be started");
                 served.connection.fail(&closing);
                 self.ready.push(served);
             }
-            Err(Job::Borrow(served)) => {
+            Err(Work::Borrow(served)) => {
                 // This puts off the next attempt until the next sweep.
                 self.is_crowded.store(true, Relaxed);
                 self.on_message(Message::Returned(served));
@@ -327,7 +318,7 @@ impl EventLoop {
                 self.register(Served {
                     connection,
                     token,
-                    turns: 0,
+                    slices: 0,
                     counted_until: self.next_sweep,
                 });
             }
@@ -335,12 +326,12 @@ impl EventLoop {
                 served.guarded(|connection| connection.session.accept(answer));
                 self.ready.push(served);
             }
-            Message::Unanswered(served, need) => self.hand_to_worker(Job::Meet(served, need)),
+            Message::Unanswered(served, need) => self.hand_to_worker(Work::Meet(served, need)),
             Message::Worked(served) => self.ready.push(served),
             Message::Returned(mut served) => {
                 self.lent -= 1;
                 // It has been counted already.
-                (served.turns, served.counted_until) = (BUSY_TURNS, self.next_sweep);
+                (served.slices, served.counted_until) = (BUSY_SLICES, self.next_sweep);
                 self.register(served);
             }
             Message::Wake(token) => self.wake(token),
@@ -369,7 +360,7 @@ impl EventLoop {
         self.slots[event.token] = Slot::Taken(Some(event));
     }
 
-    /// Restarts the count of busy connections, and gives a turn to the connections whose deadlines have passed.
+    /// Restarts the count of busy connections, and gives a slice to the connections whose deadlines have passed.
     fn sweep(&mut self, now: Instant) {
         self.next_sweep = now + SWEEP_INTERVAL;
         self.is_crowded

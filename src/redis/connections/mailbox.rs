@@ -8,10 +8,10 @@ pub(crate) struct Mailbox<T> {
     /// What the event loop waits on.
     pub poller: Poller,
     /// The lock is held only to add or take messages.
-    state: Mutex<State<T>>,
+    contents: Mutex<Contents<T>>,
 }
 
-struct State<T> {
+struct Contents<T> {
     /// At most a few for each connection.
     messages: Vec<T>,
     is_asleep: bool,
@@ -21,7 +21,7 @@ impl<T> Mailbox<T> {
     pub fn new() -> io::Result<Mailbox<T>> {
         Ok(Mailbox {
             poller: Poller::new()?,
-            state: Mutex::new(State {
+            contents: Mutex::new(Contents {
                 messages: Vec::new(),
                 is_asleep: false,
             }),
@@ -29,10 +29,10 @@ impl<T> Mailbox<T> {
     }
 
     pub fn post(&self, message: T) {
-        let mut state = self.state.lock();
-        state.messages.push(message);
-        let was_asleep = mem::take(&mut state.is_asleep);
-        drop(state);
+        let mut contents = self.contents.lock();
+        contents.messages.push(message);
+        let was_asleep = mem::take(&mut contents.is_asleep);
+        drop(contents);
         if was_asleep {
             self.poller.wake();
         }
@@ -40,14 +40,14 @@ impl<T> Mailbox<T> {
 
     /// Arranges for the next message to wake the poller. Returns false if there are messages already.
     pub fn fall_asleep(&self) -> bool {
-        let mut state = self.state.lock();
-        state.is_asleep = state.messages.is_empty();
-        state.is_asleep
+        let mut contents = self.contents.lock();
+        contents.is_asleep = contents.messages.is_empty();
+        contents.is_asleep
     }
 
     pub fn take(&self) -> Vec<T> {
-        let mut state = self.state.lock();
-        state.is_asleep = false;
-        mem::take(&mut state.messages)
+        let mut contents = self.contents.lock();
+        contents.is_asleep = false;
+        mem::take(&mut contents.messages)
     }
 }

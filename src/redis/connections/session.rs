@@ -15,7 +15,7 @@ use crate::redis::commands::operation::Operation;
 use crate::redis::commands::{pubsub, table};
 use crate::redis::execution::batch::Batch;
 use crate::redis::execution::exec::Exec;
-use crate::redis::execution::need::{Answer, Need, TURN_BYTES};
+use crate::redis::execution::need::{Answer, Need, SLICE_BYTES, StoreCall};
 use crate::redis::execution::pipeline::{Handled, MAX_PIPELINE, Pipeline};
 use crate::redis::execution::task::{KeyTask, Task};
 use crate::redis::execution::transaction::Transaction;
@@ -29,7 +29,6 @@ use crate::redis::wire::request::ProtocolError;
 use crate::redis::workers::Effort;
 use crate::rpc::server_state::Closing;
 use crate::rpc::stats::CloseReason;
-use crate::store::access::HasRoom;
 use crate::store::bus::Bus;
 use crate::store::store::Store;
 
@@ -64,7 +63,7 @@ pub(crate) struct Session {
     /// The memory of the commands in the pipeline, the transaction or the batch.
     command_bytes: usize,
     /// True if the last need was [`Need::Memory`] or [`Need::Login`].
-    is_starved: bool,
+    is_suspended: bool,
 }
 
 fn next_command(input: &Input) -> Option<&'static Command> {
@@ -84,7 +83,7 @@ impl Session {
             running: None,
             max_message,
             command_bytes: 0,
-            is_starved: false,
+            is_suspended: false,
         }
     }
 
@@ -99,8 +98,8 @@ impl Session {
         !self.output.is_full() || self.output.len() < input.len()
     }
 
-    pub fn is_starved(&self) -> bool {
-        self.is_starved
+    pub fn is_suspended(&self) -> bool {
+        self.is_suspended
     }
 
     /// Returns true if the commands that wait for `EXEC` are charged to the budget.
@@ -108,11 +107,11 @@ impl Session {
         self.transaction.is_queueing() && self.command_bytes >= UNIT
     }
 
-    /// Adjusts the reserved memory to the commands and replies that are left. A starved session should then try again.
+    /// Adjusts the reserved memory to the commands and replies that are left. A suspended session should then try again.
     pub fn settle(&mut self) {
         let held = self.held_bytes();
         self.client.memory.set(held);
-        self.is_starved = false;
+        self.is_suspended = false;
     }
 
     /// Frees what a connection that has failed no longer needs.
@@ -129,25 +128,21 @@ impl Session {
         self.command_bytes + self.output.memory()
     }
 
-    /// Begins an attempt to meet a [`Need::Read`].
-    pub fn begin_read(&self) -> impl HasRoom + use<> {
-        let (batch, _) = self.running.as_deref().expect("only a batch reads");
-        batch.begin_read()
-    }
-
     /// Handles requests from `input`, until one batch has replies. Returns what is needed to get there, if anything.
     pub fn advance(&mut self, input: &mut Input, effort: Effort) -> Option<Need> {
         let need = self
             .take_requests(input, effort)
             .or_else(|| self.run_commands(input, effort));
-        self.is_starved = matches!(need, Some(Need::Memory | Need::Login));
+        self.is_suspended = matches!(need, Some(Need::Memory | Need::Login));
         need
     }
 
     fn run_commands(&mut self, input: &Input, effort: Effort) -> Option<Need> {
         // A publication keeps the memory for its second copy, which the hub makes.
         if !self.pipeline.publications.is_empty() {
-            return Some(Need::Publish(mem::take(&mut self.pipeline.publications)));
+            return Some(Need::Store(StoreCall::Publish(mem::take(
+                &mut self.pipeline.publications,
+            ))));
         }
         self.settle();
         if !self.pipeline.is_empty() {
@@ -197,15 +192,11 @@ impl Session {
         let mut next = Some(need);
         while let Some(need) = next {
             match need {
-                Need::Read(keys, deadline) => {
-                    let found = self.store().read_some(&keys, self.begin_read(), deadline);
-                    self.accept(Answer::Read(found));
+                Need::Store(call @ StoreCall::Publish(_)) => {
+                    return self.accept(call.wait(self.store()));
                 }
-                Need::Write(writes) => self.accept(Answer::Written(self.store().write_all(writes))),
+                Need::Store(call) => self.accept(call.wait(self.store())),
                 Need::Update(jobs) => self.accept(Answer::Updated(self.updater.run_jobs(jobs))),
-                Need::Publish(messages) => {
-                    return self.accept(Answer::Published(self.store().bus.send(messages).wait()));
-                }
                 Need::Worker => (),
                 Need::Memory | Need::Login => return,
             }
@@ -217,13 +208,13 @@ impl Session {
         &self.client.service.store
     }
 
-    /// Answers requests or adds them to the pipeline, until a batch has to run or the connection's turn is over.
+    /// Answers requests or adds them to the pipeline, until a batch has to run or the connection's slice is over.
     fn take_requests(&mut self, input: &mut Input, effort: Effort) -> Option<Need> {
         let mut bytes = 0;
         while !self.is_busy()
             && self.end.is_none()
             && self.has_room(input)
-            && bytes < TURN_BYTES
+            && bytes < SLICE_BYTES
             && !self.pipeline.is_full()
         {
             let length = match input.peek(self.max_request())? {
@@ -252,7 +243,7 @@ impl Session {
                 let is_slow = next_command(input).is_some_and(Command::is_slow);
                 kept += length + if is_slow { BUFFER } else { 0 };
             }
-            let is_large = length > TURN_BYTES || input.word_count() > MAX_PIPELINE;
+            let is_large = length > SLICE_BYTES || input.word_count() > MAX_PIPELINE;
             if is_large && effort == Effort::Brief {
                 return Some(Need::Worker);
             }

@@ -1,55 +1,45 @@
 //! `Batch`: runs the tasks of one connection. The tasks of one key take effect in order, and different keys proceed
 //! together. A batch never waits. It returns what it [needs](Need), and continues when it has the answer.
 //!
-//! A batch runs in rounds, in each of which every key takes one of these steps:
+//! Again and again, every key takes one of these steps:
 //!
-//! * A **direct write**, if the store has an operation that does the job. Consecutive plain `SET`s or increments
-//!   of a key become one write, because nobody can tell whether the states between them ever existed.
+//! * A **direct write**, if the store has an operation that does the job.
 //! * A **read**, which answers the key's next operations as far as they only read.
 //! * An **update**, in which the `updater` applies the key's tasks between a read and a conditional write.
 //!
-//! Time passes between two steps, which matters for `SET k 0 EX 1 NX` followed by `INCR k`: if the value expired
-//! in between, the increment would create a counter that never expires. Such operations are *joined*. They take an
-//! update, and so are applied at one instant, like a transaction.
-//!
-//! A key whose step lacks memory is *starved* (see `room`). Once no other key can proceed, the batch hands out the
-//! replies that it has, and waits for the memory of its first unanswered task.
+//! A key whose step lacks memory is parked. Once no other key can proceed, the batch hands out the replies that it has,
+//! and waits for the memory of its first unanswered task.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::task::{Poll, ready};
 use std::{iter, mem};
 
 use smallvec::SmallVec;
 
 use super::evaluation::{Evaluation, Interrupt, UNDECLARED_KEY};
-use super::memory::{INCLUDED, Room, Tab, Wanted};
-use super::need::{Answer, Need};
+use super::memory::{BatchMemory, JobMemory, Shortfall};
+use super::need::{Answer, Need, StoreCall};
 use super::task::{Job, KeyTask, Progress, Task};
-use super::writes::{Acknowledgement, direct_write, is_cluster_fault};
-use crate::base::budget::{Reservation, Shortage, UNIT, Use};
+use super::writes::{Direct, is_cluster_fault};
+use crate::base::budget::{Reservation, Shortage, Use};
 use crate::base::refusal::{RefusalKind, StoreError};
 use crate::protocol::placement::KeyBytes;
 use crate::protocol::request::Executed;
-use crate::redis::commands::key_state::{Expiry, KeyState};
-use crate::redis::commands::operation::{OnExpiry, Operation, Put};
+use crate::redis::commands::key_state::KeyState;
+use crate::redis::commands::operation::Operation;
 use crate::redis::scripts::interpreters::BRIEF_RUN;
 use crate::redis::scripts::invocation::NO_KEY;
 use crate::redis::state::service::Service;
-use crate::redis::wire::reply::{MAX_WORKING_BYTES, OK, Reply, TOO_MUCH_DATA};
+use crate::redis::wire::reply::{Reply, TOO_MUCH_DATA};
 use crate::redis::workers::Effort;
 use crate::store::Entry;
-use crate::store::access::{ClientWrite, Found, HasRoom, OPERATION_TIMEOUT};
+use crate::store::access::{ClientWrite, Found, OPERATION_TIMEOUT};
 use crate::store::store::Store;
-use crate::store::work_memory::WRITE_COPIES;
 use crate::sys::Instant;
 
 /// The most keys that are read or updated at once.
 const KEYS_PER_NEED: usize = 128;
-
-/// The most memory that a batch takes beyond what its next command needs, even if the node has plenty.
-const MAX_AHEAD: usize = 128 * 1024 * 1024;
 
 /// A script whose key depends on the time may have to move twice. One that moves more often would never arrive.
 const MAX_MOVES: u32 = 3;
@@ -72,46 +62,34 @@ struct Lane {
     may_merge: bool,
     /// How often the next task, which is then a script, has moved to another key.
     moves: u32,
-    /// The memory to wait for if the lane is starved. It is 0 until the next task has lacked memory.
-    wanted: usize,
 }
 
 impl Lane {
+    fn next(&self) -> usize {
+        self.indexes[self.done]
+    }
+
     fn waiting(&self) -> &[usize] {
         &self.indexes[self.done..]
     }
 }
 
-/// A direct write for this many operations.
-struct Direct {
-    count: usize,
-    acknowledgement: Acknowledgement,
-}
-
 pub(crate) struct Batch {
     tasks: Vec<KeyTask>,
-    /// The lanes that wait for the next round.
+    /// The lanes that wait for their next step to be planned.
     lanes: Vec<Lane>,
-    /// The lanes that have yet to take their step in the present round.
+    /// The lanes that have yet to take their planned step.
     writing: Vec<(Lane, Direct)>,
     reading: Vec<Lane>,
     updating: Vec<Lane>,
     /// The lanes that wait for the answer to a read or an update.
     asking: Vec<Lane>,
     /// The lanes that lack memory, by the positions of their next tasks.
-    starved: BTreeMap<usize, Lane>,
-    /// The most starved lanes that ask for memory together.
-    appetite: usize,
+    parked: BTreeMap<usize, Lane>,
     replies: Vec<Option<Reply>>,
     /// The number of replies that have been taken.
     taken: usize,
-    /// The memory that the other replies keep.
-    reply_bytes: usize,
-    /// The number of tasks of the first command whose replies have not been taken.
-    urgent: usize,
-    room: Arc<Room>,
-    /// The most memory that the connection may have.
-    claim: usize,
+    memory: BatchMemory,
 }
 
 impl Batch {
@@ -126,7 +104,6 @@ impl Batch {
                 done: 0,
                 may_merge: true,
                 moves: 0,
-                wanted: 0,
             });
         }
         Batch {
@@ -137,13 +114,10 @@ impl Batch {
             reading: Vec::new(),
             updating: Vec::new(),
             asking: Vec::new(),
-            starved: BTreeMap::new(),
-            appetite: usize::MAX,
+            parked: BTreeMap::new(),
+
             taken: 0,
-            reply_bytes: 0,
-            urgent: 0,
-            claim: memory.budget().claim(),
-            room: Room::new(memory),
+            memory: BatchMemory::new(memory),
         }
     }
 
@@ -153,9 +127,9 @@ impl Batch {
     /// be [taken](Batch::take). [`Need::Memory`] is met by [`poll_memory`](Batch::poll_memory).
     pub fn advance(&mut self, service: &Service, effort: Effort, urgent: usize) -> Option<Need> {
         let began = Instant::now();
-        self.urgent = urgent;
+        self.memory.next_command = self.taken..self.taken + urgent;
         loop {
-            let is_short = !self.starved.is_empty() || self.reply_bytes > self.max_ahead() / 2;
+            let is_short = !self.parked.is_empty() || self.memory.has_large_replies();
             if is_short && self.has_replies(urgent) {
                 return None;
             }
@@ -165,11 +139,16 @@ impl Batch {
                     .split_off(self.reading.len().saturating_sub(KEYS_PER_NEED));
                 self.asking.reverse();
                 let keys = self.asking.iter().map(|lane| self.key(lane).clone());
-                return Some(Need::Read(keys.collect(), began + OPERATION_TIMEOUT));
+                self.memory.begin_step();
+                return Some(Need::Store(StoreCall::Read {
+                    keys: keys.collect(),
+                    deadline: began + OPERATION_TIMEOUT,
+                    memory: Some(self.memory.step.clone()),
+                }));
             }
             if let Some(lane) = self
                 .updating
-                .pop_if(|lane| *self.tasks[lane.waiting()[0]].0 == *NO_KEY)
+                .pop_if(|lane| *self.tasks[lane.next()].0 == *NO_KEY)
             {
                 let is_slow = !self.run_without_key(service, lane, effort);
                 if is_slow || (effort == Effort::Brief && began.elapsed() > BRIEF_RUN.time) {
@@ -178,48 +157,26 @@ impl Batch {
             } else if !self.updating.is_empty() {
                 return Some(Need::Update(self.next_jobs()));
             } else if self.lanes.is_empty() {
-                return (!self.starved.is_empty()).then_some(Need::Memory);
+                return (!self.parked.is_empty()).then_some(Need::Memory);
             } else {
-                let writes = self.begin_round(&service.store);
+                let writes = self.plan_steps(&service.store);
                 if !writes.is_empty() {
-                    return Some(Need::Write(writes));
+                    return Some(Need::Store(StoreCall::Write(writes)));
                 }
                 self.end_step();
             }
         }
     }
 
-    /// Waits for the memory of the first starved lanes, and lets them take part in the next round.
+    /// Waits for the memory of the first parked lanes, and lets them continue.
     pub fn poll_memory(&mut self) -> Poll<Result<(), Shortage>> {
-        if self.bytes_of(self.urgent) > MAX_WORKING_BYTES {
+        if self.memory.is_next_reply_too_large() {
             self.refuse_first(TOO_MUCH_DATA);
             return Poll::Ready(Ok(()));
         }
-        let (mut count, mut bytes, mut purpose, spare) = (0, 0, Use::Step, self.spare());
-        for lane in self.starved.values().take(self.appetite) {
-            if count > 0 && bytes + lane.wanted > spare {
-                break;
-            }
-            (count, bytes) = (count + 1, bytes + lane.wanted);
-            if self.next_operation(lane).is_some_and(Operation::only_reads) {
-                purpose = Use::Buffer;
-            }
-        }
-        let covered = self.room.poll_cover(self.reply_bytes + bytes, purpose);
-        // Only the first lane is worth a wait or a failure.
-        if count > 1 && covered != Poll::Ready(Ok(())) {
-            self.appetite = count / 2;
-            return self.poll_memory();
-        }
-        // A small command never waits. Its own pipeline may have taken the last of the memory.
-        if self.bytes_of(self.urgent) + bytes < UNIT {
-            self.room.set(self.reply_bytes + bytes);
-        } else {
-            ready!(covered)?;
-        }
-        self.appetite = usize::MAX;
-        let fed = iter::from_fn(|| self.starved.pop_first()).take(count);
-        self.lanes.extend(fed.map(|(_, lane)| lane));
+        let count = ready!(self.memory.poll(self.parked.keys().copied()))?;
+        let resumed = iter::from_fn(|| self.parked.pop_first()).take(count);
+        self.lanes.extend(resumed.map(|(_, lane)| lane));
         Poll::Ready(Ok(()))
     }
 
@@ -227,62 +184,36 @@ impl Batch {
     pub fn refuse(&mut self, shortage: Shortage) {
         match shortage {
             Shortage::TooLarge(_) => self.refuse_first(shortage.into()),
-            Shortage::TimedOut => self.fail_starved(&shortage.into()),
+            Shortage::TimedOut => self.fail_parked(&shortage.into()),
         }
     }
 
     fn refuse_first(&mut self, error: Reply) {
-        let (_, mut lane) = self.starved.pop_first().expect("a lane is starved");
+        let (_, mut lane) = self.parked.pop_first().expect("a lane is parked");
         self.answer(&mut lane, error);
         self.keep_unfinished(lane);
     }
 
-    /// Gives up all starved lanes, because each further attempt could take until its timeout.
-    fn fail_starved(&mut self, error: &Reply) {
-        for mut lane in mem::take(&mut self.starved).into_values() {
+    /// Gives up all parked lanes, because each further attempt could take until its timeout.
+    fn fail_parked(&mut self, error: &Reply) {
+        for mut lane in mem::take(&mut self.parked).into_values() {
             self.fail(&mut lane, 1, error);
         }
     }
 
-    fn starve(&mut self, mut lane: Lane, Wanted(bytes): Wanted) {
-        // A task that keeps growing would otherwise start again for every few bytes.
-        let margin = lane.wanted.min(self.claim.saturating_sub(bytes) / 8);
-        lane.wanted = if bytes > lane.wanted {
-            bytes + margin
+    fn park(&mut self, lane: Lane, shortfall: Shortfall) {
+        let purpose = if self.reads_next(&lane) {
+            Use::Buffer
         } else {
-            lane.wanted
+            Use::Step
         };
-        self.starved.insert(lane.waiting()[0], lane);
-    }
-
-    /// Later commands must leave most of the connection's memory to the next command, whose reply they wait for.
-    fn max_ahead(&self) -> usize {
-        MAX_AHEAD.min(self.claim / 8)
-    }
-
-    /// Returns the memory that a step may take without waiting for it.
-    fn spare(&self) -> usize {
-        let urgent = self.bytes_of(self.urgent);
-        if urgent > MAX_WORKING_BYTES {
-            return 0;
-        }
-        self.max_ahead().saturating_sub(self.reply_bytes - urgent)
-    }
-
-    fn begin_step(&self) {
-        self.room.begin_step(self.reply_bytes, self.spare());
-    }
-
-    /// Begins an attempt to meet a [`Need::Read`].
-    pub fn begin_read(&self) -> impl HasRoom + use<> {
-        self.begin_step();
-        let room = self.room.clone();
-        move |length| room.take(length, Use::Buffer).is_ok()
+        self.memory.add_shortfall(lane.next(), shortfall, purpose);
+        self.parked.insert(lane.next(), lane);
     }
 
     /// Gives back all memory that the replies do not keep.
     pub fn release(&self) {
-        self.room.set(self.reply_bytes);
+        self.memory.release();
     }
 
     /// Takes the answer to the last need.
@@ -292,11 +223,11 @@ impl Batch {
             Answer::Read(Ok(entries)) => {
                 let now = service.store.date();
                 // From here on, only the values that replies keep take memory.
-                self.begin_step();
+                self.memory.begin_step();
                 for (lane, found) in asking.zip(entries) {
                     match found {
                         Found::Entry(entry) => self.finish_read(service, lane, entry, now),
-                        Found::Dropped(length) => self.starve(lane, Wanted(length)),
+                        Found::Dropped(length) => self.park(lane, Shortfall(length)),
                     }
                 }
             }
@@ -306,7 +237,7 @@ impl Batch {
                 for mut lane in asking.chain(mem::take(&mut self.reading)) {
                     self.fail(&mut lane, usize::MAX, &error);
                 }
-                self.fail_starved(&NOT_EXECUTED);
+                self.fail_parked(&NOT_EXECUTED);
             }
             Answer::Written(results) => {
                 for ((lane, direct), result) in
@@ -328,7 +259,7 @@ impl Batch {
         self.end_step();
     }
 
-    /// Gives back memory, unless the batch may have waited for it on behalf of the round's other steps.
+    /// Gives back memory, unless the batch may have waited for it on behalf of the other planned steps.
     fn end_step(&self) {
         if self.reading.is_empty() && self.updating.is_empty() {
             self.release();
@@ -340,7 +271,8 @@ impl Batch {
         if !self.has_replies(count) {
             return None;
         }
-        self.reply_bytes -= self.bytes_of(count);
+        self.memory
+            .remove_replies(&(self.taken..self.taken + count));
         self.taken += count;
         Some(
             self.replies[self.taken - count..self.taken]
@@ -356,50 +288,28 @@ impl Batch {
             .all(Option::is_some)
     }
 
-    fn bytes_of(&self, count: usize) -> usize {
-        if self.taken + count == self.tasks.len() {
-            return self.reply_bytes;
-        }
-        let indexes = self.taken..self.taken + count;
-        indexes.map(|index| self.memory_of(index)).sum()
-    }
-
-    /// Returns the memory that a task keeps once it has its reply, unless its command has paid for that already.
-    fn memory_of(&self, index: usize) -> usize {
-        let Some(reply) = &self.replies[index] else {
-            return 0;
-        };
-        let bytes = reply.stored_bytes() + self.tasks[index].1.published_bytes();
-        if bytes > INCLUDED { bytes } else { 0 }
-    }
-
     fn key(&self, lane: &Lane) -> &KeyBytes {
-        &self.tasks[lane.waiting()[0]].0
+        &self.tasks[lane.next()].0
     }
 
     fn next_operation(&self, lane: &Lane) -> Option<&Operation> {
         self.tasks[*lane.waiting().first()?].1.operation()
     }
 
+    fn reads_next(&self, lane: &Lane) -> bool {
+        self.next_operation(lane).is_some_and(Operation::only_reads)
+    }
+
     /// Decides the step of each lane, and returns the direct writes.
-    fn begin_round(&mut self, store: &Store) -> Vec<ClientWrite> {
+    fn plan_steps(&mut self, store: &Store) -> Vec<ClientWrite> {
         let (mut writes, lanes) = (Vec::new(), self.lanes.len());
-        self.begin_step();
+        self.memory.begin_step();
         for lane in mem::take(&mut self.lanes) {
-            if self
-                .next_operation(&lane)
-                .is_some_and(Operation::only_reads)
-            {
+            if self.reads_next(&lane) {
                 self.reading.push(lane);
             } else if let Some((write, direct)) = self.plan_direct_write(store, &lane) {
-                // The store rewrites a value to change its expiry. Any other value has been paid for once.
-                let copies = match (&write.value, self.next_operation(&lane)) {
-                    (Some(value), _) => (WRITE_COPIES - 1) * value.len(),
-                    (_, Some(Operation::Touch(_))) => WRITE_COPIES * store.local_length(&write.key),
-                    _ => 0,
-                };
-                if let Err(wanted) = self.room.take(copies, Use::Step) {
-                    self.starve(lane, wanted);
+                if let Err(shortfall) = self.memory.step.take(direct.bytes, Use::Step) {
+                    self.park(lane, shortfall);
                     continue;
                 }
                 writes.reserve_exact(lanes - writes.len());
@@ -412,19 +322,19 @@ impl Batch {
         }
         // The lanes are taken from the end. The first commands go first, so that their replies can leave early.
         self.reading
-            .sort_unstable_by_key(|lane| Reverse(lane.waiting()[0]));
+            .sort_unstable_by_key(|lane| Reverse(lane.next()));
         self.updating
-            .sort_unstable_by_key(|lane| Reverse(lane.waiting()[0]));
+            .sort_unstable_by_key(|lane| Reverse(lane.next()));
         writes
     }
 
     fn next_jobs(&mut self) -> Vec<Job> {
-        self.begin_step();
+        self.memory.begin_step();
         let mut jobs = Vec::new();
         while jobs.len() < KEYS_PER_NEED
             && let Some(lane) = self
                 .updating
-                .pop_if(|lane| *self.tasks[lane.waiting()[0]].0 != *NO_KEY)
+                .pop_if(|lane| *self.tasks[lane.next()].0 != *NO_KEY)
         {
             let key = self.key(&lane).clone();
             // A script that has moved goes alone.
@@ -434,8 +344,8 @@ impl Batch {
                 .map(|index| &self.tasks[*index])
                 .take_while(|(other, _)| *other == key);
             let tasks: Vec<Task> = of_key.map(|(_, task)| task.clone()).collect();
-            let tab = Tab::new(&self.room);
-            jobs.push(Job { key, tasks, tab });
+            let memory = JobMemory::new(&self.memory.step);
+            jobs.push(Job { key, tasks, memory });
             self.asking.push(lane);
         }
         jobs
@@ -443,15 +353,18 @@ impl Batch {
 
     /// Runs a script that has declared no key. Returns false if it needs more effort.
     fn run_without_key(&mut self, service: &Service, lane: Lane, effort: Effort) -> bool {
-        self.begin_step();
-        let (task, tab) = (&self.tasks[lane.waiting()[0]].1, Tab::new(&self.room));
-        match Evaluation::new(service, NO_KEY, None, effort).apply_patiently(task, &tab) {
+        self.memory.begin_step();
+        let (task, memory) = (
+            &self.tasks[lane.next()].1,
+            JobMemory::new(&self.memory.step),
+        );
+        match Evaluation::new(service, NO_KEY, None, effort).apply_patiently(task, &memory) {
             Ok(reply) => {
                 task.commit(&reply);
                 self.finish_update(lane, Progress::Answered(vec![reply]));
             }
             Err(Interrupt::Moved(key)) => self.finish_update(lane, Progress::Moved(key)),
-            Err(Interrupt::Starved(wanted)) => self.starve(lane, wanted),
+            Err(Interrupt::NeedsMemory(shortfall)) => self.park(lane, shortfall),
             Err(Interrupt::Slow) => {
                 self.updating.push(lane);
                 return false;
@@ -467,60 +380,14 @@ impl Batch {
         }
     }
 
-    /// Returns the direct write for the lane's next operations, if there is one.
     fn plan_direct_write(&self, store: &Store, lane: &Lane) -> Option<(ClientWrite, Direct)> {
-        let mut waiting = lane
-            .waiting()
-            .iter()
-            .map_while(|index| self.tasks[*index].1.operation());
-        let (mut merged, mut count) = (waiting.next()?, 1);
-        let mut sum: Operation;
-        for next in waiting {
-            match (merged, next) {
-                _ if !lane.may_merge => break,
-                (Operation::Put(earlier), Operation::Put(later))
-                    if is_plain(store, earlier) && is_plain(store, later) =>
-                {
-                    merged = next;
-                }
-                // With amounts of one sign, no number on the way overflows unless the last one does.
-                (&Operation::Increment(total), &Operation::Increment(amount))
-                    if total.signum() == amount.signum() && total.checked_add(amount).is_some() =>
-                {
-                    sum = Operation::Increment(total + amount);
-                    merged = &sum;
-                }
-                _ => break,
-            }
-            count += 1;
-        }
-        if self.is_joined(lane, count - 1) {
-            return None;
-        }
-        let (write, acknowledgement) = direct_write(store, self.key(lane), merged)?;
-        Some((
-            write,
-            Direct {
-                count,
-                acknowledgement,
-            },
-        ))
-    }
-
-    /// Returns true if the lane's waiting operation at `first` sets an expiry that a later operation would inherit.
-    fn is_joined(&self, lane: &Lane, first: usize) -> bool {
-        let mut operations = lane.waiting()[first..]
-            .iter()
-            .filter_map(|index| self.tasks[*index].1.operation())
-            .map(Operation::on_expiry);
-        if !lane.may_merge || !operations.next().is_some_and(OnExpiry::may_set) {
-            return false;
-        }
-        // A rate limiter that follows each increment with `EXPIRE` keeps its direct writes.
-        operations
-            .rev()
-            .take_while(|later| *later != OnExpiry::Ensures)
-            .any(|later| later == OnExpiry::Inherits)
+        let count = if lane.may_merge { usize::MAX } else { 1 };
+        let indexes = lane.waiting().iter().take(count);
+        Direct::plan(
+            store,
+            self.key(lane),
+            indexes.map(|index| &self.tasks[*index].1),
+        )
     }
 
     fn finish_read(&mut self, service: &Service, mut lane: Lane, entry: Option<Entry>, now: i64) {
@@ -529,8 +396,8 @@ impl Batch {
             && operation.only_reads()
         {
             let reply = operation.apply(&mut state);
-            if let Err(wanted) = self.room.take(reply.stored_bytes(), Use::Buffer) {
-                return self.starve(lane, wanted);
+            if let Err(shortfall) = self.memory.step.take(reply.stored_bytes(), Use::Buffer) {
+                return self.park(lane, shortfall);
             }
             service
                 .statistics
@@ -552,13 +419,14 @@ impl Batch {
             }
             Err(e) if is_cluster_fault(&e) => {
                 self.fail(&mut lane, direct.count, &e.into());
-                self.fail_starved(&NOT_EXECUTED);
+                self.fail_parked(&NOT_EXECUTED);
             }
-            result => self.answer_merged(
-                &mut lane,
-                direct.count,
-                direct.acknowledgement.reply(result),
-            ),
+            result => {
+                let indexes = lane.waiting()[..direct.count].iter();
+                for reply in direct.replies(indexes.map(|index| &self.tasks[*index].1), result) {
+                    self.answer(&mut lane, reply);
+                }
+            }
         }
         self.keep_unfinished(lane);
     }
@@ -574,15 +442,15 @@ impl Batch {
                 for mut other in mem::take(&mut self.updating) {
                     self.fail(&mut other, 0, &error);
                 }
-                self.fail_starved(&NOT_EXECUTED);
+                self.fail_parked(&NOT_EXECUTED);
             }
-            Progress::Starved(wanted) => return self.starve(lane, wanted),
+            Progress::NeedsMemory(shortfall) => return self.park(lane, shortfall),
             Progress::Moved(_) if lane.moves == MAX_MOVES => self.answer(&mut lane, UNDECLARED_KEY),
-            Progress::Moved(key) if !self.is_next_for(&key, lane.waiting()[0]) => {
+            Progress::Moved(key) if !self.is_next_for(&key, lane.next()) => {
                 self.answer(&mut lane, OUT_OF_ORDER)
             }
             Progress::Moved(key) => {
-                self.tasks[lane.waiting()[0]].0 = key;
+                self.tasks[lane.next()].0 = key;
                 lane.moves += 1;
             }
         }
@@ -596,30 +464,13 @@ impl Batch {
         of_key.all(|other| other < index && self.replies[other].is_some())
     }
 
-    /// Answers the `count` operations that have become one write, of which the last has the reply `last`.
-    fn answer_merged(&mut self, lane: &mut Lane, count: usize, last: Reply) {
-        let mut reply = last;
-        for index in lane.waiting()[..count].iter().rev() {
-            let previous = match (&reply, self.tasks[*index].1.operation()) {
-                (Reply::Integer(number), Some(Operation::Increment(amount))) => {
-                    Reply::Integer(number.wrapping_sub(*amount))
-                }
-                (Reply::Error(_), _) => reply.clone(),
-                _ => OK,
-            };
-            self.replies[*index] = Some(mem::replace(&mut reply, previous));
-            self.reply_bytes += self.memory_of(*index);
-        }
-        lane.wanted = 0;
-        lane.done += count;
-    }
-
     fn answer(&mut self, lane: &mut Lane, reply: Reply) {
         let index = lane.indexes[lane.done];
+        let bytes = reply.stored_bytes() + self.tasks[index].1.published_bytes();
+        self.memory.add_reply(index, bytes);
         self.replies[index] = Some(reply);
-        self.reply_bytes += self.memory_of(index);
         lane.done += 1;
-        (lane.moves, lane.wanted) = (0, 0);
+        lane.moves = 0;
     }
 
     /// Answers up to `count` tasks with an error, and gives up the rest of the lane. A later task could be overtaken by
@@ -636,9 +487,4 @@ impl Batch {
             );
         }
     }
-}
-
-/// Returns true if a write replaces the whole entry, and its reply does not depend on that entry.
-fn is_plain(store: &Store, put: &Put) -> bool {
-    !put.only_if_absent && put.expiry != Expiry::Keep && put.value.len() <= store.max_value()
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use super::memory::{INCLUDED, Tab, Wanted};
+use super::memory::{INCLUDED, JobMemory, Shortfall};
 use super::script_host::{Halt, Receivers, ScriptHost, Trace};
 use super::task::Task;
 use crate::diststore::{BusMessage, BusTopic};
@@ -43,18 +43,18 @@ pub(crate) enum Interrupt {
     Slow,
     /// It is a script that wants this other key.
     Moved(KeyBytes),
-    Starved(Wanted),
+    NeedsMemory(Shortfall),
 }
 
-impl From<Wanted> for Interrupt {
-    fn from(wanted: Wanted) -> Interrupt {
-        Interrupt::Starved(wanted)
+impl From<Shortfall> for Interrupt {
+    fn from(wanted: Shortfall) -> Interrupt {
+        Interrupt::NeedsMemory(wanted)
     }
 }
 
 /// What the scripts of one task may still take.
 struct Run<'a> {
-    tab: &'a Tab,
+    memory: &'a JobMemory,
     effort: Effort,
     limits: Limits,
 }
@@ -88,27 +88,27 @@ impl<'a> Evaluation<'a> {
     }
 
     /// Applies a task, and gives its scripts a brief run.
-    pub fn apply(&mut self, task: &Task, tab: &Tab) -> Result<Reply, Interrupt> {
-        self.apply_and_pay(task, tab, Effort::Brief)
+    pub fn apply(&mut self, task: &Task, memory: &JobMemory) -> Result<Reply, Interrupt> {
+        self.apply_and_pay(task, memory, Effort::Brief)
     }
 
     /// Applies a task, and gives its scripts a long run if they need one and the thread can afford it.
-    pub fn apply_patiently(&mut self, task: &Task, tab: &Tab) -> Result<Reply, Interrupt> {
+    pub fn apply_patiently(&mut self, task: &Task, memory: &JobMemory) -> Result<Reply, Interrupt> {
         // While runaway scripts load the host, a short script can run out of time because its thread was not running.
         // It then gets more attempts before it queues up behind them.
-        let memory = self.long_run().memory;
+        let long_run = self.long_run().memory;
         for _ in 0..MAX_BRIEF_RUNS {
-            match self.apply(task, tab) {
+            match self.apply(task, memory) {
                 Err(Interrupt::Slow) if self.effort == Effort::Unlimited => (),
                 result => return result,
             }
-            if !self.service.interpreters.are_busy() && tab.cover(memory).is_ok() {
+            if !self.service.interpreters.are_busy() && memory.cover(long_run).is_ok() {
                 break;
             }
         }
-        tab.cover(memory)?;
+        memory.cover(long_run)?;
         match self.service.interpreters.permit() {
-            Ok(_permit) => self.apply_and_pay(task, tab, Effort::Unlimited),
+            Ok(_permit) => self.apply_and_pay(task, memory, Effort::Unlimited),
             Err(busy) => Ok(busy),
         }
     }
@@ -128,7 +128,7 @@ impl<'a> Evaluation<'a> {
     fn apply_and_pay(
         &mut self,
         task: &Task,
-        tab: &Tab,
+        memory: &JobMemory,
         effort: Effort,
     ) -> Result<Reply, Interrupt> {
         // A brief run is not charged, so that short scripts never wait.
@@ -136,22 +136,22 @@ impl<'a> Evaluation<'a> {
             Effort::Brief => (BRIEF_RUN, 0),
             Effort::Unlimited => (self.long_run(), self.long_run().memory),
         };
-        tab.cover_value(self.state.len())?;
-        tab.keep(charged)?;
+        memory.cover_value(self.state.len())?;
+        memory.keep(charged)?;
         let before = self.state.clone();
         let result = self.apply_within(
             task,
             &mut Run {
-                tab,
+                memory,
                 effort,
                 limits,
             },
         );
-        tab.free(charged);
+        memory.free(charged);
         let reply = result?;
         let bytes = reply.stored_bytes() + task.published_bytes();
         if bytes > INCLUDED {
-            tab.keep(bytes).inspect_err(|_| self.state = before)?;
+            memory.keep(bytes).inspect_err(|_| self.state = before)?;
         }
         Ok(reply)
     }
@@ -160,7 +160,7 @@ impl<'a> Evaluation<'a> {
         match task {
             Task::Plain(operation) => {
                 let length = operation.written_length(&self.state);
-                run.tab.cover_value(length)?;
+                run.memory.cover_value(length)?;
                 let bytes = self.state.computed_bytes + length;
                 if self.effort == Effort::Brief && bytes > BRIEF_RUN.memory {
                     return Err(Interrupt::Slow);
@@ -197,7 +197,7 @@ impl<'a> Evaluation<'a> {
             if self.state.computed_bytes > MAX_COPIED {
                 return Ok(TOO_MUCH_WORK);
             }
-            run.tab.cover(bytes)?;
+            run.memory.cover(bytes)?;
             replies.push(reply);
         }
         Ok(Reply::Array(replies))
@@ -207,7 +207,7 @@ impl<'a> Evaluation<'a> {
     fn try_script(
         &self,
         invocation: &Invocation,
-        Run { tab, limits, .. }: &mut Run<'_>,
+        Run { memory, limits, .. }: &mut Run<'_>,
     ) -> (Result<Reply, Stopped>, Trace) {
         let arguments = Arguments {
             keys: &invocation.keys,
@@ -223,7 +223,7 @@ impl<'a> Evaluation<'a> {
             self.state.clone(),
             limits.memory,
             receivers,
-            tab,
+            memory,
         );
         let result = self.service.interpreters.with(|interpreter| {
             let began = Instant::now();
@@ -280,7 +280,7 @@ impl<'a> Evaluation<'a> {
                 *invocation.effects.lock() = trace.effects;
                 Ok(reply)
             }
-            (_, Some(Halt::Starved(wanted))) => Err(wanted.into()),
+            (_, Some(Halt::NeedsMemory(wanted))) => Err(wanted.into()),
             (_, Some(Halt::SecondKey)) => Ok(SECOND_KEY),
             (_, Some(Halt::OtherKey(key))) => {
                 cached.has_strayed.store(true, Relaxed);

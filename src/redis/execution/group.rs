@@ -9,7 +9,8 @@ use std::mem;
 use std::time::Duration;
 
 use super::evaluation::{Evaluation, Interrupt};
-use super::memory::Tab;
+use super::memory::JobMemory;
+use super::need::StoreCall;
 use super::task::{Progress, Task};
 use super::writes::{client_write, is_cluster_fault};
 use crate::base::collector::Slot;
@@ -22,7 +23,7 @@ use crate::redis::state::service::Service;
 use crate::redis::wire::reply::Reply;
 use crate::redis::workers::Effort;
 use crate::store::Entry;
-use crate::store::access::{ClientWrite, OPERATION_TIMEOUT};
+use crate::store::access::{ClientWrite, OPERATION_TIMEOUT, Turn};
 use crate::sys::Instant;
 
 /// A round begins no further job, script or transaction once its scripts have run for this long.
@@ -43,7 +44,7 @@ const CONTENDED: Reply =
 /// A job that waits for its round.
 pub(crate) struct Waiting {
     pub tasks: Vec<Task>,
-    pub tab: Tab,
+    pub memory: JobMemory,
     pub since: Instant,
     pub progress: Slot<Progress>,
 }
@@ -63,6 +64,10 @@ pub(crate) struct Group {
     pub late_jobs: usize,
     /// The number of rounds in a row that have been lost against other writers.
     pub losses: u32,
+    /// The turn of the present round, if it needs one.
+    pub turn: Option<Turn>,
+    /// The version that the present round has read.
+    pub read_version: i64,
     /// How long the tasks of the last round took to apply.
     pub computing_time: Duration,
     /// The progress that the first jobs make if the round's write succeeds, and the state without its value.
@@ -78,21 +83,29 @@ impl Group {
             jobs: VecDeque::new(),
             late_jobs: 0,
             losses: 0,
+            turn: None,
+            read_version: 0,
             computing_time: Duration::ZERO,
             tentative: None,
             single_rounds: 0,
         }
     }
 
-    pub fn read_deadline(&self) -> Instant {
+    /// Returns the read with which a round begins. The jobs pay for the value when they are applied.
+    pub fn read(&self) -> StoreCall {
         let deadlines = self.jobs.iter().map(|job| job.since + OPERATION_TIMEOUT);
-        deadlines.fold(Instant::now() + MIN_READ_TIME, Instant::max)
+        StoreCall::Read {
+            keys: vec![self.key.clone()],
+            deadline: deadlines.fold(Instant::now() + MIN_READ_TIME, Instant::max),
+            memory: None,
+        }
     }
 
     /// Applies as many tasks as fit into a round to the entry that has been read.
     pub fn apply(&mut self, service: &Service, entry: Option<Entry>, effort: Effort) -> Applied {
         let (condition, began) = (self.condition(entry.as_ref()), Instant::now());
         let mut evaluation = Evaluation::new(service, &self.key, entry, effort);
+        self.read_version = evaluation.state.version;
         let early_jobs = self.jobs.len() - mem::take(&mut self.late_jobs);
         // The condition does not notice that the value has expired since the read.
         let jobs = if evaluation.state.has_expired() {
@@ -117,7 +130,8 @@ impl Group {
             ..Terms::default()
         };
         let value = state.take_value(&self.key);
-        let write = client_write(&service.store, &self.key, value, terms, state.expiry);
+        let mut write = client_write(&service.store, &self.key, value, terms, state.expiry);
+        write.id = self.turn.map_or(write.id, |turn| turn.write);
         self.tentative = Some((progress, state));
         Applied::Write(write)
     }
@@ -184,20 +198,20 @@ impl Group {
         for job in self.jobs.iter().take(jobs) {
             let (mut replies, mut interrupt) = (Vec::with_capacity(job.tasks.len()), None);
             let before = evaluation.state.clone();
-            job.tab.begin_run();
+            job.memory.begin_run();
             for task in &job.tasks {
                 // A long run comes first in its round, so that a runaway script holds up no task that is complete.
                 let result = if progress.is_empty() && replies.is_empty() {
-                    evaluation.apply_patiently(task, &job.tab)
+                    evaluation.apply_patiently(task, &job.memory)
                 } else {
-                    // Time does not separate the operations of a job, because they may be joined (see `batch`).
+                    // Time does not separate the operations of a job, because they may be joined (see `writes`).
                     let may_pause = replies.is_empty() || task.operation().is_none();
                     let is_full =
                         evaluation.state.computed_bytes > BYTES_PER_ROUND || self.single_rounds > 0;
                     if is_full || (may_pause && evaluation.script_time > ROUND_TIME) {
                         break;
                     }
-                    evaluation.apply(task, &job.tab)
+                    evaluation.apply(task, &job.memory)
                 };
                 match result {
                     Ok(reply) => replies.push(reply),
@@ -210,16 +224,18 @@ impl Group {
             match interrupt {
                 Some(Interrupt::Slow) if effort == Effort::Brief => return None,
                 // A wait for memory does not separate joined operations, unless they may never fit together.
-                Some(Interrupt::Starved(wanted))
+                Some(Interrupt::NeedsMemory(wanted))
                     if wanted.0 <= evaluation.claim() / 2
                         && are_joined(job.tasks.split_at(replies.len())) =>
                 {
                     evaluation.state = before;
-                    progress.push(Progress::Starved(wanted));
+                    progress.push(Progress::NeedsMemory(wanted));
                 }
                 _ if !replies.is_empty() => progress.push(Progress::Answered(replies)),
                 Some(Interrupt::Moved(key)) => progress.push(Progress::Moved(key)),
-                Some(Interrupt::Starved(wanted)) => progress.push(Progress::Starved(wanted)),
+                Some(Interrupt::NeedsMemory(wanted)) => {
+                    progress.push(Progress::NeedsMemory(wanted))
+                }
                 _ => break,
             }
         }
@@ -275,6 +291,6 @@ fn are_joined((earlier, later): (&[Task], &[Task])) -> bool {
 fn replies_of(progress: &Progress) -> &[Reply] {
     match progress {
         Progress::Answered(replies) => replies,
-        Progress::Failed(..) | Progress::Moved(_) | Progress::Starved(_) => &[],
+        Progress::Failed(..) | Progress::Moved(_) | Progress::NeedsMemory(_) => &[],
     }
 }

@@ -1,14 +1,17 @@
-//! `Room`: the memory of one batch, for the values that it reads, computes and writes.
+//! Reserves the memory for the values that a batch reads, computes and writes.
 //!
 //! The size of a value is known only once its key has been read, on a thread that must not wait. Such a thread takes
 //! memory if there is some. Otherwise it drops the value and reports how much it wanted. The connection then waits for
 //! that amount and tries again, so a wait for memory holds up neither a thread nor a key.
 
 use std::cell::Cell;
+use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
-use std::task::Poll;
+use std::task::{Poll, ready};
 
-use crate::base::budget::{Reservation, Shortage, Use};
+use crate::base::budget::{Reservation, Shortage, UNIT, Use};
+use crate::redis::wire::reply::MAX_WORKING_BYTES;
 use crate::store::work_memory::WRITE_COPIES;
 use crate::sys::Mutex;
 
@@ -17,62 +20,181 @@ pub(crate) const INCLUDED: usize = 256;
 
 /// The bytes that a task needs and has not got. The task has changed nothing.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Wanted(pub usize);
+pub(crate) struct Shortfall(pub usize);
 
-/// The lock is held only to change the numbers.
-pub(crate) struct Room(Mutex<State>);
+/// The most memory that a batch takes beyond what its next command needs, even if the node has plenty.
+const MAX_AHEAD: usize = 128 * 1024 * 1024;
 
-struct State {
-    memory: Reservation,
-    /// The bytes of the replies and of the present step.
+/// The memory of one batch. It knows the batch's tasks by their positions.
+pub(super) struct BatchMemory {
+    pub step: Arc<StepMemory>,
+    /// The tasks of the first command whose reply has not been handed out.
+    pub next_command: Range<usize>,
+    /// The bytes that each reply keeps, up to the last reply that keeps any.
+    replies: Vec<usize>,
+    /// The bytes of the replies that have not been handed out.
+    reply_bytes: usize,
+    /// What the unanswered tasks have lacked.
+    shortfalls: BTreeMap<usize, (usize, Use)>,
+    /// The most tasks that ask for memory together.
+    max_askers: usize,
+    /// The most memory that the connection may have.
+    claim: usize,
+}
+
+impl BatchMemory {
+    pub fn new(reservation: Reservation) -> BatchMemory {
+        BatchMemory {
+            claim: reservation.budget().claim(),
+            step: Arc::new(StepMemory(Mutex::new(Usage {
+                reservation,
+                replies: 0,
+                taken: 0,
+                ceiling: 0,
+            }))),
+            next_command: 0..0,
+            replies: Vec::new(),
+            reply_bytes: 0,
+            shortfalls: BTreeMap::new(),
+            max_askers: usize::MAX,
+        }
+    }
+
+    pub fn add_reply(&mut self, task: usize, bytes: usize) {
+        self.shortfalls.remove(&task);
+        if bytes > INCLUDED {
+            self.replies.resize(self.replies.len().max(task + 1), 0);
+            self.replies[task] = bytes;
+            self.reply_bytes += bytes;
+        }
+    }
+
+    pub fn remove_replies(&mut self, tasks: &Range<usize>) {
+        self.reply_bytes -= self.bytes_of(tasks);
+    }
+
+    /// Returns true if the replies should be handed out before the batch continues.
+    pub fn has_large_replies(&self) -> bool {
+        self.reply_bytes > self.max_ahead() / 2
+    }
+
+    pub fn is_next_reply_too_large(&self) -> bool {
+        self.bytes_of(&self.next_command) > MAX_WORKING_BYTES
+    }
+
+    /// Begins a step. It may take what has been reserved for it, and some more if there is room at once.
+    pub fn begin_step(&self) {
+        let mut usage = self.step.0.lock();
+        (usage.replies, usage.taken) = (self.reply_bytes, 0);
+        usage.ceiling = usage
+            .reservation
+            .bytes()
+            .max(self.reply_bytes + self.spare());
+    }
+
+    /// Gives back all memory that the replies do not keep.
+    pub fn release(&self) {
+        self.step.0.lock().reservation.set(self.reply_bytes);
+    }
+
+    pub fn add_shortfall(&mut self, task: usize, Shortfall(bytes): Shortfall, purpose: Use) {
+        let (wanted, _) = self.shortfalls.entry(task).or_insert((0, purpose));
+        if bytes > *wanted {
+            // A task that keeps growing would otherwise start again for every few bytes.
+            *wanted = bytes + (*wanted).min(self.claim.saturating_sub(bytes) / 8);
+        }
+    }
+
+    /// Waits for the memory that the first of these tasks have lacked, and returns how many have got it.
+    pub fn poll(
+        &mut self,
+        tasks: impl Iterator<Item = usize> + Clone,
+    ) -> Poll<Result<usize, Shortage>> {
+        let (mut count, mut bytes, mut purpose, spare) = (0, 0, Use::Step, self.spare());
+        for task in tasks.clone().take(self.max_askers) {
+            let (wanted, wanted_for) = self.shortfalls[&task];
+            if count > 0 && bytes + wanted > spare {
+                break;
+            }
+            (count, bytes) = (count + 1, bytes + wanted);
+            if wanted_for == Use::Buffer {
+                purpose = Use::Buffer;
+            }
+        }
+        let total = self.reply_bytes + bytes;
+        let covered = self.step.0.lock().reservation.poll_cover(total, purpose);
+        // Only the first task is worth a wait or a failure.
+        if count > 1 && covered != Poll::Ready(Ok(())) {
+            self.max_askers = count / 2;
+            return self.poll(tasks);
+        }
+        // A small command never waits. Its own pipeline may have taken the last of the memory.
+        if self.bytes_of(&self.next_command) + bytes < UNIT {
+            self.step.0.lock().reservation.set(total);
+        } else {
+            ready!(covered)?;
+        }
+        self.max_askers = usize::MAX;
+        Poll::Ready(Ok(count))
+    }
+
+    /// Later commands must leave most of the connection's memory to the next command, whose reply they wait for.
+    fn max_ahead(&self) -> usize {
+        MAX_AHEAD.min(self.claim / 8)
+    }
+
+    /// Returns the memory that a step may take without waiting for it.
+    fn spare(&self) -> usize {
+        let next = self.bytes_of(&self.next_command);
+        if next > MAX_WORKING_BYTES {
+            return 0;
+        }
+        self.max_ahead().saturating_sub(self.reply_bytes - next)
+    }
+
+    /// Returns the bytes of these replies, which are the next to be handed out.
+    fn bytes_of(&self, tasks: &Range<usize>) -> usize {
+        if tasks.end >= self.replies.len() {
+            return self.reply_bytes;
+        }
+        self.replies[tasks.clone()].iter().sum()
+    }
+}
+
+/// The memory of a batch's present step, which other threads take. The lock is held only to change the numbers.
+pub(crate) struct StepMemory(Mutex<Usage>);
+
+struct Usage {
+    reservation: Reservation,
+    replies: usize,
     taken: usize,
     /// The reservation grows beyond this only by a wait.
     ceiling: usize,
 }
 
-impl Room {
-    pub fn new(memory: Reservation) -> Arc<Room> {
-        Arc::new(Room(Mutex::new(State {
-            memory,
-            taken: 0,
-            ceiling: 0,
-        })))
+impl StepMemory {
+    /// Forgets what a failed attempt at the step has taken.
+    pub fn restart(&self) {
+        self.0.lock().taken = 0;
     }
 
-    /// Begins a step while replies keep `kept` bytes. The step may take `spare` bytes, or all that has been reserved.
-    pub fn begin_step(&self, kept: usize, spare: usize) {
-        let mut state = self.0.lock();
-        state.taken = kept;
-        state.ceiling = state.memory.bytes().max(kept + spare);
-    }
-
-    /// Takes memory for the present step, if there is room at once.
-    pub fn take(&self, bytes: usize, purpose: Use) -> Result<(), Wanted> {
+    /// Takes memory if there is room at once.
+    pub fn take(&self, bytes: usize, purpose: Use) -> Result<(), Shortfall> {
         if bytes > INCLUDED {
-            let mut state = self.0.lock();
-            let total = state.taken + bytes;
-            if total > state.ceiling || !state.memory.try_cover(total, purpose) {
-                return Err(Wanted(bytes));
+            let mut usage = self.0.lock();
+            let total = usage.replies + usage.taken + bytes;
+            if total > usage.ceiling || !usage.reservation.try_cover(total, purpose) {
+                return Err(Shortfall(bytes));
             }
-            state.taken = total;
+            usage.taken += bytes;
         }
         Ok(())
     }
-
-    /// Works like [`Reservation::poll_cover`].
-    pub fn poll_cover(&self, bytes: usize, purpose: Use) -> Poll<Result<(), Shortage>> {
-        self.0.lock().memory.poll_cover(bytes, purpose)
-    }
-
-    /// Works like [`Reservation::set`].
-    pub fn set(&self, bytes: usize) {
-        self.0.lock().memory.set(bytes);
-    }
 }
 
-/// What one job has taken from its room. A job that runs again after a lost round uses the same memory.
-pub(crate) struct Tab {
-    room: Arc<Room>,
+/// What one job has taken from its step. A job that runs again after a lost round uses the same memory.
+pub(crate) struct JobMemory {
+    step: Arc<StepMemory>,
     paid: Cell<usize>,
     /// The length of the longest value in this run.
     longest: Cell<usize>,
@@ -80,10 +202,10 @@ pub(crate) struct Tab {
     kept: Cell<usize>,
 }
 
-impl Tab {
-    pub fn new(room: &Arc<Room>) -> Tab {
-        Tab {
-            room: room.clone(),
+impl JobMemory {
+    pub fn new(step: &Arc<StepMemory>) -> JobMemory {
+        JobMemory {
+            step: step.clone(),
             paid: Cell::new(0),
             longest: Cell::new(0),
             kept: Cell::new(0),
@@ -96,13 +218,13 @@ impl Tab {
     }
 
     /// Pays for computing and writing a value of this length.
-    pub fn cover_value(&self, length: usize) -> Result<(), Wanted> {
+    pub fn cover_value(&self, length: usize) -> Result<(), Shortfall> {
         self.longest.set(self.longest.get().max(length));
         self.cover(0)
     }
 
-    /// Pays for bytes that stay until the job ends, or until they are [freed](Tab::free).
-    pub fn keep(&self, bytes: usize) -> Result<(), Wanted> {
+    /// Pays for bytes that stay until the job ends, or until they are [freed](JobMemory::free).
+    pub fn keep(&self, bytes: usize) -> Result<(), Shortfall> {
         self.cover(bytes)?;
         self.kept.set(self.kept.get() + bytes);
         Ok(())
@@ -113,11 +235,11 @@ impl Tab {
     }
 
     /// Pays for bytes that are needed only for the moment.
-    pub fn cover(&self, bytes: usize) -> Result<(), Wanted> {
+    pub fn cover(&self, bytes: usize) -> Result<(), Shortfall> {
         let needed = WRITE_COPIES * self.longest.get() + self.kept.get() + bytes;
         if needed > self.paid.get() + INCLUDED {
-            let taken = self.room.take(needed - self.paid.get(), Use::Step);
-            taken.map_err(|_| Wanted(needed))?;
+            let taken = self.step.take(needed - self.paid.get(), Use::Step);
+            taken.map_err(|_| Shortfall(needed))?;
             self.paid.set(needed);
         }
         Ok(())

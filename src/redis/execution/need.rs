@@ -1,23 +1,29 @@
-//! `Need`: what a connection waits for. The event loop and the workers each meet needs in their own way.
+//! `Need`: what a connection waits for, and the two ways to wait for the store.
+//!
+//! The code that runs commands never waits. It returns a [`StoreCall`], and continues when it gets the [`Answer`]. A
+//! thread that serves many connections or keys starts their calls together. A thread that serves only one waits for its
+//! call, which saves the hand-overs, and can retry through a failover.
 
+use std::sync::Arc;
+
+use super::memory::StepMemory;
 use super::task::{Job, Progress};
+use crate::base::budget::Use;
 use crate::base::refusal::StoreError;
 use crate::diststore::{BusAnswer, BusMessage};
 use crate::protocol::placement::KeyBytes;
 use crate::protocol::request::Executed;
-use crate::store::access::{ClientWrite, Found};
+use crate::store::access::{Calls, ClientWrite, Found, HasRoom};
+use crate::store::store::Store;
 use crate::sys::Instant;
 
 /// About the most bytes that an event loop handles for one connection before it turns to the next.
-pub(crate) const TURN_BYTES: usize = 128 * 1024;
+pub(crate) const SLICE_BYTES: usize = 128 * 1024;
 
 /// What a connection needs before it can continue.
 pub(crate) enum Need {
-    /// The entries of these keys, by this deadline.
-    Read(Vec<KeyBytes>, Instant),
-    Write(Vec<ClientWrite>),
+    Store(StoreCall),
     Update(Vec<Job>),
-    Publish(Vec<BusMessage>),
     Worker,
     /// Memory that others are using. The connection is woken once it has the memory.
     Memory,
@@ -25,11 +31,81 @@ pub(crate) enum Need {
     Login,
 }
 
-/// What the store has returned for a [`Need`].
+pub(crate) enum StoreCall {
+    Read {
+        keys: Vec<KeyBytes>,
+        deadline: Instant,
+        /// Pays for the values. Without it, no value is dropped for lack of memory.
+        memory: Option<Arc<StepMemory>>,
+    },
+    Write(Vec<ClientWrite>),
+    Publish(Vec<BusMessage>),
+}
+
+/// The result of a call or an update.
 pub(crate) enum Answer {
     Read(Result<Vec<Found>, StoreError>),
     Written(Vec<Result<Executed, StoreError>>),
     /// A job has no progress if its group has panicked.
     Updated(Vec<Option<Progress>>),
     Published(Vec<Option<(usize, BusAnswer)>>),
+}
+
+impl StoreCall {
+    /// Adds the call to `calls`. `on_done` gets the answer, or the call if only [`wait`](StoreCall::wait) can make it.
+    pub fn start(
+        self,
+        calls: &mut Calls<'_>,
+        on_done: impl FnOnce(Result<Answer, StoreCall>) + Send + 'static,
+    ) {
+        match self {
+            StoreCall::Read {
+                keys,
+                deadline,
+                memory,
+            } => calls.read(keys, has_room(memory.clone()), move |found| {
+                on_done(match found {
+                    Ok(found) => Ok(Answer::Read(Ok(found))),
+                    Err(keys) => Err(StoreCall::Read {
+                        keys,
+                        deadline,
+                        memory,
+                    }),
+                });
+            }),
+            StoreCall::Write(writes) if calls.store.accepts_at_once(&writes) => {
+                calls.write(writes, |results| on_done(Ok(Answer::Written(results))));
+            }
+            StoreCall::Write(_) => on_done(Err(self)),
+            StoreCall::Publish(messages) => {
+                let sent = calls.store.bus.send(messages);
+                sent.then(|answers| on_done(Ok(Answer::Published(answers))));
+            }
+        }
+    }
+
+    /// Makes the call on this thread. Blocks.
+    pub fn wait(self, store: &Store) -> Answer {
+        match self {
+            StoreCall::Read {
+                keys,
+                deadline,
+                memory,
+            } => {
+                if let Some(memory) = &memory {
+                    memory.restart();
+                }
+                Answer::Read(store.read_some(&keys, has_room(memory), deadline))
+            }
+            StoreCall::Write(writes) => Answer::Written(store.write_all(writes)),
+            StoreCall::Publish(messages) => Answer::Published(store.bus.send(messages).wait()),
+        }
+    }
+}
+
+fn has_room(memory: Option<Arc<StepMemory>>) -> impl HasRoom {
+    move |length| match &memory {
+        Some(memory) => memory.take(length, Use::Buffer).is_ok(),
+        None => true,
+    }
 }

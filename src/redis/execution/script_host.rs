@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use smallvec::SmallVec;
 
-use super::memory::{Tab, Wanted};
+use super::memory::{JobMemory, Shortfall};
 use crate::auth::Principal;
 use crate::protocol::databases::Database;
 use crate::protocol::placement::KeyBytes;
@@ -32,7 +32,7 @@ pub(crate) enum Halt {
     OtherKey(KeyBytes),
     SecondKey,
     Memory,
-    Starved(Wanted),
+    NeedsMemory(Shortfall),
 }
 
 /// Why a command has no ordinary reply. A script can catch only an error.
@@ -47,9 +47,9 @@ impl From<Reply> for Failure {
     }
 }
 
-impl From<Wanted> for Failure {
-    fn from(wanted: Wanted) -> Failure {
-        Failure::Halt(Halt::Starved(wanted))
+impl From<Shortfall> for Failure {
+    fn from(wanted: Shortfall) -> Failure {
+        Failure::Halt(Halt::NeedsMemory(wanted))
     }
 }
 
@@ -72,7 +72,7 @@ pub(crate) struct ScriptHost<'a> {
     has_touched_key: bool,
     /// None if this thread must not block, and so cannot count receivers.
     receivers: Option<&'a Receivers>,
-    tab: &'a Tab,
+    memory: &'a JobMemory,
 }
 
 impl Host for ScriptHost<'_> {
@@ -101,7 +101,7 @@ impl<'a> ScriptHost<'a> {
         state: KeyState,
         max_bytes: usize,
         receivers: Option<&'a Receivers>,
-        tab: &'a Tab,
+        memory: &'a JobMemory,
     ) -> ScriptHost<'a> {
         ScriptHost {
             trace: Trace {
@@ -117,7 +117,7 @@ impl<'a> ScriptHost<'a> {
             database: invocation.database,
             has_touched_key: false,
             receivers,
-            tab,
+            memory,
         }
     }
 
@@ -187,7 +187,7 @@ impl<'a> ScriptHost<'a> {
             if length > self.max_bytes {
                 return Err(Failure::Halt(Halt::Memory));
             }
-            self.tab.cover_value(length)?;
+            self.memory.cover_value(length)?;
             self.has_touched_key = true;
             replies.push(operation.apply(&mut self.trace.state));
         }
@@ -202,7 +202,7 @@ impl<'a> ScriptHost<'a> {
         if self.trace.effects.bytes > self.max_bytes {
             return Err(Failure::Halt(Halt::Memory));
         }
-        self.tab.cover(self.trace.effects.bytes)?;
+        self.memory.cover(self.trace.effects.bytes)?;
         let count = receivers.get(&message.name).cloned();
         self.trace.effects.publications.push(message);
         Ok(count.unwrap_or(Reply::Integer(0)))

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use super::memory::{Tab, Wanted};
+use super::memory::{JobMemory, Shortfall};
 use crate::protocol::placement::KeyBytes;
 use crate::redis::commands::operation::Operation;
 use crate::redis::scripts::invocation::Invocation;
@@ -54,7 +54,7 @@ impl Task {
 pub(crate) struct Job {
     pub key: KeyBytes,
     pub tasks: Vec<Task>,
-    pub tab: Tab,
+    pub memory: JobMemory,
 }
 
 /// What has become of a job.
@@ -66,5 +66,5 @@ pub(crate) enum Progress {
     /// Its first task is a script that wants this other key.
     Moved(KeyBytes),
     /// Its first task lacks memory.
-    Starved(Wanted),
+    NeedsMemory(Shortfall),
 }

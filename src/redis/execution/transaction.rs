@@ -4,7 +4,7 @@
 //! watches. If the operator agrees, a transaction without `WATCH` may touch more, and is then atomic for each of them.
 
 use super::exec::{Exec, Queued};
-use super::need::TURN_BYTES;
+use super::need::SLICE_BYTES;
 use super::task::KeyTask;
 use crate::protocol::databases::Database;
 use crate::protocol::placement::KeyBytes;
@@ -107,7 +107,7 @@ impl Transaction {
 
     /// Returns true if `EXEC` may block or compute for long.
     pub fn is_slow(&self) -> bool {
-        matches!(&self.stage, Stage::Open(queue) if queue.is_slow || queue.bytes > TURN_BYTES)
+        matches!(&self.stage, Stage::Open(queue) if queue.is_slow || queue.bytes > SLICE_BYTES)
     }
 
     /// Returns true if a `WATCH` has failed, and the client has no reason to send `UNWATCH` once it knows.

@@ -1,27 +1,128 @@
 //! Turns operations into writes of the store, and the results of those writes into replies.
 
+use std::mem;
 use std::time::Duration;
 
+use smallvec::SmallVec;
+
+use super::task::Task;
 use crate::base::refusal::{RefusalKind, StoreError};
 use crate::protocol::lifetime::Lifetime;
 use crate::protocol::request::{Executed, Terms, WriteId};
 use crate::redis::commands::key_state::Expiry;
-use crate::redis::commands::operation::Operation;
+use crate::redis::commands::operation::{OnExpiry, Operation, Put};
 use crate::redis::wire::reply::{Reply, flag};
 use crate::store::Value;
 use crate::store::access::ClientWrite;
 use crate::store::store::Store;
+use crate::store::work_memory::WRITE_COPIES;
+
+/// The consecutive operations of a key that one write performs without a read.
+pub(super) struct Direct {
+    pub count: usize,
+    /// The memory that the write needs in addition to its commands.
+    pub bytes: usize,
+    acknowledgement: Acknowledgement,
+}
+
+impl Direct {
+    /// Returns the write for the first of a key's tasks, if there is one. Consecutive plain `SET`s or increments become
+    /// one write, because nobody can tell whether the states between them ever existed.
+    pub fn plan<'a>(
+        store: &Store,
+        key: &[u8],
+        tasks: impl DoubleEndedIterator<Item = &'a Task> + ExactSizeIterator + Clone,
+    ) -> Option<(ClientWrite, Direct)> {
+        let mut waiting = tasks.clone().map_while(Task::operation);
+        let (mut merged, mut count) = (waiting.next()?, 1);
+        let mut sum: Operation;
+        for next in waiting {
+            match (merged, next) {
+                (Operation::Put(earlier), Operation::Put(later))
+                    if is_plain(store, earlier) && is_plain(store, later) =>
+                {
+                    merged = next;
+                }
+                // With amounts of one sign, no number on the way overflows unless the last one does.
+                (&Operation::Increment(total), &Operation::Increment(amount))
+                    if total.signum() == amount.signum() && total.checked_add(amount).is_some() =>
+                {
+                    sum = Operation::Increment(total + amount);
+                    merged = &sum;
+                }
+                _ => break,
+            }
+            count += 1;
+        }
+
+        if is_joined(tasks.skip(count - 1)) {
+            return None;
+        }
+        let (write, acknowledgement) = direct_write(store, key, merged)?;
+        // The store rewrites a value to change its expiry. Any other value has been paid for once.
+        let bytes = match merged {
+            Operation::Put(put) => (WRITE_COPIES - 1) * put.value.len(),
+            Operation::Touch(_) => WRITE_COPIES * store.local_length(key),
+            _ => 0,
+        };
+        Some((
+            write,
+            Direct {
+                count,
+                bytes,
+                acknowledgement,
+            },
+        ))
+    }
+
+    /// Returns the replies to the tasks that the write has performed.
+    pub fn replies<'a>(
+        &self,
+        tasks: impl DoubleEndedIterator<Item = &'a Task>,
+        result: Result<Executed, StoreError>,
+    ) -> SmallVec<[Reply; 1]> {
+        let (mut replies, mut reply) = (SmallVec::new(), self.acknowledgement.reply(result));
+        for task in tasks.rev() {
+            let previous = match (&reply, task.operation()) {
+                (Reply::Integer(number), Some(Operation::Increment(amount))) => {
+                    Reply::Integer(number.wrapping_sub(*amount))
+                }
+                _ => reply.clone(),
+            };
+            replies.push(mem::replace(&mut reply, previous));
+        }
+        replies.reverse();
+        replies
+    }
+}
+
+/// Returns true if the first task sets an expiry that a later task would inherit.
+///
+/// Time passes between two writes, which matters for `SET k 0 EX 1 NX` followed by `INCR k`: if the value expired in
+/// between, the increment would create a counter that never expires. Such *joined* tasks are applied at one instant.
+fn is_joined<'a>(tasks: impl DoubleEndedIterator<Item = &'a Task>) -> bool {
+    let mut effects = tasks.filter_map(Task::operation).map(Operation::on_expiry);
+    // A rate limiter that follows each increment with `EXPIRE` keeps its direct writes.
+    let is_decisive = |later: &OnExpiry| matches!(later, OnExpiry::Inherits | OnExpiry::Ensures);
+    effects.next().is_some_and(OnExpiry::may_set)
+        && effects.rfind(is_decisive) == Some(OnExpiry::Inherits)
+}
+
+/// Returns true if a write replaces the whole entry, and its reply does not depend on that entry.
+fn is_plain(store: &Store, put: &Put) -> bool {
+    !put.only_if_absent && put.expiry != Expiry::Keep && put.value.len() <= store.max_value()
+}
 
 /// How the result of a direct write becomes the reply.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Acknowledgement {
+enum Acknowledgement {
     Put(fn(bool) -> Reply),
     Existed,
     Number,
 }
 
 impl Acknowledgement {
-    pub fn reply(self, result: Result<Executed, StoreError>) -> Reply {
+    fn reply(self, result: Result<Executed, StoreError>) -> Reply {
         let reply = result.and_then(|executed| match self {
             Acknowledgement::Put(reply) => Ok(reply(!executed.outcome.is_unmet)),
             Acknowledgement::Existed => Ok(flag(executed.outcome.existed)),
@@ -32,7 +133,7 @@ impl Acknowledgement {
 }
 
 /// Returns the write of the store that performs an operation without a read, if there is one.
-pub(crate) fn direct_write(
+fn direct_write(
     store: &Store,
     key: &[u8],
     operation: &Operation,

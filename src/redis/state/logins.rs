@@ -55,7 +55,7 @@ type Source = (IpAddr, Vec<u8>);
 struct Queue {
     attempts: BTreeMap<Source, VecDeque<Weak<Attempt>>>,
     /// The keys of `attempts`, in the order in which they are served.
-    turns: VecDeque<Source>,
+    order: VecDeque<Source>,
     len: usize,
 }
 
@@ -185,7 +185,7 @@ impl Queue {
         let source = (attempt.login.peer.ip(), attempt.user.clone());
         let attempts = self.attempts.entry(source.clone()).or_default();
         if attempts.is_empty() {
-            self.turns.push_back(source);
+            self.order.push_back(source);
         }
         attempts.push_back(Arc::downgrade(attempt));
         self.len += 1;
@@ -193,14 +193,14 @@ impl Queue {
 
     /// Removes the next attempt. Returns None if its connection no longer waits for it.
     fn pop(&mut self) -> Option<Arc<Attempt>> {
-        let source = self.turns.pop_front()?;
+        let source = self.order.pop_front()?;
         let attempts = self.attempts.get_mut(&source)?;
         let next = attempts.pop_front()?;
         self.len -= 1;
         if attempts.is_empty() {
             self.attempts.remove(&source);
         } else {
-            self.turns.push_back(source);
+            self.order.push_back(source);
         }
         next.upgrade()
     }
