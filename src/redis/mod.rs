@@ -46,7 +46,7 @@ use crate::store::thrift_port::StoreHandler;
 use crate::sys::{processors, thread};
 
 pub(crate) use self::state::password::Password;
-pub(crate) use self::state::service::{Settings, Transactions};
+pub(crate) use self::state::service::{Pipelines, Settings, Transactions};
 pub use self::wire::request;
 
 /// The most event loops of a port.

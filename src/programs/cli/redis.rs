@@ -14,7 +14,7 @@ use super::options::listen_address;
 use crate::auth::{MAX_PASSWORD, Users};
 use crate::base::error::Error;
 use crate::node::endpoint::BindOptions;
-use crate::redis::{Password, RedisServer, Settings, Transactions, port_limits};
+use crate::redis::{Password, Pipelines, RedisServer, Settings, Transactions, port_limits};
 use crate::rpc::tls::identity::ClientCertificates;
 
 /// The variable that holds the password. It is not an option, because every user can see a command line.
@@ -65,6 +65,18 @@ pub(crate) struct RedisOptions {
         requires = "redis"
     )]
     redis_transactions: Transactions,
+
+    /// In which order the commands of a Redis pipeline take effect
+    ///
+    /// The kinds of command are reads, writes, deletions and each script. The commands of one key always keep their
+    /// order. Use `ordered` if a write must not overtake an earlier write of another key.
+    #[arg(
+        long,
+        value_name = "MODE",
+        default_value = "by-kind",
+        requires = "redis"
+    )]
+    redis_pipelines: Pipelines,
 }
 
 impl RedisOptions {
@@ -93,6 +105,7 @@ impl RedisOptions {
         let settings = Settings {
             password,
             transactions: self.redis_transactions,
+            pipelines: self.redis_pipelines,
             client_certificates: self.redis_client_certs,
         };
         RedisServer::bind(address, limits, identity, settings).map(Some)

@@ -102,21 +102,22 @@ impl ExpireIf {
 fn expire(call: &Call<'_>, form: TimeForm) -> Parsed {
     let only = ExpireIf::parse(&call.rest[1..])?;
     let expiry = timed(call, integer(call.rest[0])?, form)?;
-    if only == ExpireIf::default() {
-        return Ok(Operation::Touch(expiry));
-    }
-    let on_expiry = if only.accepts_lasting() {
-        OnExpiry::Ensures
-    } else {
-        OnExpiry::Sets
-    };
-    Operation::update(Growth::None, on_expiry, move |state| {
+    let change = move |state: &mut KeyState| {
         let is_met = only.is_met(state, expiry);
         if is_met {
             state.set_expiry(expiry);
         }
         Ok(flag(is_met))
-    })
+    };
+    if expiry.date(call.now) <= Some(call.now) {
+        Operation::deletion(change)
+    } else if only == ExpireIf::default() {
+        Ok(Operation::Touch(expiry))
+    } else if only.accepts_lasting() {
+        Operation::update(Growth::None, OnExpiry::Ensures, change)
+    } else {
+        Operation::update(Growth::None, OnExpiry::Sets, change)
+    }
 }
 
 /// Reports the expiry in the given form, -1 if there is none, and -2 if there is no value.

@@ -3,9 +3,9 @@
 //! Consecutive commands on keys are collected in a [`Pipeline`], and run as one batch. Any other command first waits
 //! for that batch. A `GET` that this node can answer at once needs no batch.
 
-use std::mem;
 use std::sync::Arc;
 use std::task::Poll;
+use std::{iter, mem};
 
 use crate::auth::Principal;
 use crate::base::budget::{Shortage, UNIT, Use};
@@ -147,7 +147,8 @@ impl Session {
         self.settle();
         if !self.pipeline.is_empty() {
             let mut pipeline = mem::take(&mut self.pipeline);
-            self.start(mem::take(&mut pipeline.tasks), Purpose::Pipeline(pipeline));
+            let batch = pipeline.start(&self.client);
+            self.running = Some(Box::new((batch, Purpose::Pipeline(pipeline))));
         }
         let has_room = self.has_room(input);
         let (batch, purpose) = self.running.as_deref_mut()?;
@@ -459,7 +460,8 @@ impl Session {
     }
 
     fn start(&mut self, tasks: Vec<KeyTask>, purpose: Purpose) {
-        let batch = Batch::new(tasks, self.client.memory.sibling());
+        let commands = iter::repeat_n(1, tasks.len());
+        let batch = Batch::new(&self.client, tasks, commands);
         self.running = Some(Box::new((batch, purpose)));
     }
 

@@ -1,4 +1,4 @@
-//! `Batch`: runs the tasks of one connection. The tasks of one key take effect in order, and different keys proceed
+//! `Batch`: runs the tasks of one connection, one [stage](super::order) after another. The keys of a stage proceed
 //! together. A batch never waits. It returns what it [needs](Need), and continues when it has the answer.
 //!
 //! Again and again, every key takes one of these steps:
@@ -12,6 +12,7 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::task::{Poll, ready};
 use std::{iter, mem};
 
@@ -20,9 +21,10 @@ use smallvec::SmallVec;
 use super::evaluation::{Evaluation, Interrupt, UNDECLARED_KEY};
 use super::memory::{BatchMemory, JobMemory, Shortfall};
 use super::need::{Answer, Need, StoreCall};
+use super::order::{self, Stages};
 use super::task::{Job, KeyTask, Progress, Task};
 use super::writes::{Direct, is_cluster_fault};
-use crate::base::budget::{Reservation, Shortage, Use};
+use crate::base::budget::{Shortage, Use};
 use crate::base::refusal::{RefusalKind, StoreError};
 use crate::protocol::placement::KeyBytes;
 use crate::protocol::request::Executed;
@@ -30,6 +32,7 @@ use crate::redis::commands::key_state::KeyState;
 use crate::redis::commands::operation::Operation;
 use crate::redis::scripts::interpreters::BRIEF_RUN;
 use crate::redis::scripts::invocation::NO_KEY;
+use crate::redis::state::client::Client;
 use crate::redis::state::service::Service;
 use crate::redis::wire::reply::{Reply, TOO_MUCH_DATA};
 use crate::redis::workers::Effort;
@@ -52,7 +55,7 @@ const OUT_OF_ORDER: Reply = Reply::error(
 const PANICKED: Reply =
     Reply::error("OUTCOMEUNKNOWN a command for this key has panicked; see the node's log");
 
-/// The tasks of one key.
+/// The tasks of one key in one stage.
 struct Lane {
     /// The positions of the tasks in the batch.
     indexes: SmallVec<[usize; 2]>,
@@ -76,6 +79,11 @@ impl Lane {
 
 pub(crate) struct Batch {
     tasks: Vec<KeyTask>,
+    /// The positions of the tasks of the present stage.
+    stage: Range<usize>,
+    later_stages: <Stages as IntoIterator>::IntoIter,
+    /// True once a lane has been given up. The later stages are then given up too.
+    has_failed: bool,
     /// The lanes that wait for their next step to be planned.
     lanes: Vec<Lane>,
     /// The lanes that have yet to take their planned step.
@@ -93,23 +101,20 @@ pub(crate) struct Batch {
 }
 
 impl Batch {
-    pub fn new(tasks: Vec<KeyTask>, memory: Reservation) -> Batch {
-        let key_of = |index: &usize| &tasks[*index].0[..];
-        let mut by_key: SmallVec<[usize; 16]> = (0..tasks.len()).collect();
-        by_key.sort_by_key(key_of);
-        let mut lanes = Vec::with_capacity(tasks.len());
-        for indexes in by_key.chunk_by(|one, next| key_of(one) == key_of(next)) {
-            lanes.push(Lane {
-                indexes: SmallVec::from_slice(indexes),
-                done: 0,
-                may_merge: true,
-                moves: 0,
-            });
-        }
+    /// Creates a batch. `commands` yields the number of tasks of each command.
+    pub fn new(
+        client: &Client,
+        tasks: Vec<KeyTask>,
+        commands: impl Iterator<Item = usize>,
+    ) -> Batch {
+        let stages = order::stages(client.service.settings.pipelines, &tasks, commands);
         Batch {
             replies: vec![None; tasks.len()],
             tasks,
-            lanes,
+            stage: 0..0,
+            later_stages: stages.into_iter(),
+            has_failed: false,
+            lanes: Vec::new(),
             writing: Vec::new(),
             reading: Vec::new(),
             updating: Vec::new(),
@@ -117,7 +122,7 @@ impl Batch {
             parked: BTreeMap::new(),
 
             taken: 0,
-            memory: BatchMemory::new(memory),
+            memory: BatchMemory::new(client.memory.sibling()),
         }
     }
 
@@ -156,14 +161,38 @@ impl Batch {
                 }
             } else if !self.updating.is_empty() {
                 return Some(Need::Update(self.next_jobs()));
-            } else if self.lanes.is_empty() {
-                return (!self.parked.is_empty()).then_some(Need::Memory);
-            } else {
+            } else if !self.lanes.is_empty() {
                 let writes = self.plan_steps(&service.store);
                 if !writes.is_empty() {
                     return Some(Need::Store(StoreCall::Write(writes)));
                 }
                 self.end_step();
+            } else if !self.parked.is_empty() {
+                return Some(Need::Memory);
+            } else {
+                let length = self.later_stages.next()?;
+                self.begin_stage(length);
+            }
+        }
+    }
+
+    fn begin_stage(&mut self, length: usize) {
+        self.stage = self.stage.end..self.stage.end + length;
+        let key_of = |index: &usize| &self.tasks[*index].0[..];
+        let mut by_key: SmallVec<[usize; 16]> = self.stage.clone().collect();
+        by_key.sort_by_key(key_of);
+        self.lanes.reserve(length);
+        for indexes in by_key.chunk_by(|one, next| key_of(one) == key_of(next)) {
+            self.lanes.push(Lane {
+                indexes: SmallVec::from_slice(indexes),
+                done: 0,
+                may_merge: true,
+                moves: 0,
+            });
+        }
+        if self.has_failed {
+            for mut lane in mem::take(&mut self.lanes) {
+                self.fail(&mut lane, 0, &NOT_EXECUTED);
             }
         }
     }
@@ -459,8 +488,7 @@ impl Batch {
 
     /// Returns true if the task at `index` can move to `key` without overtaking another task or being overtaken.
     fn is_next_for(&self, key: &KeyBytes, index: usize) -> bool {
-        let mut of_key =
-            (self.taken..self.tasks.len()).filter(|other| self.tasks[*other].0 == *key);
+        let mut of_key = (self.taken..self.stage.end).filter(|other| self.tasks[*other].0 == *key);
         of_key.all(|other| other < index && self.replies[other].is_some())
     }
 
@@ -476,6 +504,7 @@ impl Batch {
     /// Answers up to `count` tasks with an error, and gives up the rest of the lane. A later task could be overtaken by
     /// a write that has timed out, and would probably time out as well.
     fn fail(&mut self, lane: &mut Lane, count: usize, error: &Reply) {
+        self.has_failed = true;
         for nth in 0..lane.waiting().len() {
             self.answer(
                 lane,

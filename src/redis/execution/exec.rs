@@ -2,9 +2,11 @@
 //!
 //! The commands that touch no key, such as `PUBLISH`, run after the tasks.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::vec;
 
+use super::order::position_of_part;
 use super::task::{KeyTask, Task};
 use crate::protocol::databases::Database;
 use crate::protocol::placement::KeyBytes;
@@ -143,36 +145,38 @@ impl Exec {
     }
 }
 
-/// Combines the tasks of each key into one part. Returns the number of each task's part, and the parts.
+/// Combines the tasks of each key into one part. Returns the number of each task's part, and the parts in order.
 fn by_key(tasks: Vec<KeyTask>, watched: Option<(KeyBytes, i64)>) -> (Vec<usize>, Vec<KeyTask>) {
     let (watched_key, version) = watched.unzip();
-    let mut keys: Vec<KeyBytes> = tasks
-        .iter()
-        .map(|(key, _)| key.clone())
-        .chain(watched_key)
-        .collect();
-    keys.sort_unstable();
-    keys.dedup();
-    // A script that declares no key joins the first part, so that it shares the fate of a transaction on one key.
-    if keys.len() > 1 {
-        keys.retain(|key| **key != *NO_KEY);
+    // A task without a key joins the first key, so that it shares the fate of a transaction on one key.
+    let mut keys = watched_key.iter().chain(tasks.iter().map(|(key, _)| key));
+    let first_key = keys.find(|key| ***key != *NO_KEY).cloned();
+    let mut parts = BTreeMap::from_iter(watched_key.map(|key| (key, Vec::new())));
+    let mut part_of = vec![0; tasks.len()];
+    for (position, (key, task)) in tasks.into_iter().enumerate() {
+        let key = match &first_key {
+            Some(first) if *key == *NO_KEY => first.clone(),
+            _ => key,
+        };
+        parts.entry(key).or_default().push((position, task));
     }
-    let (mut part_of, mut parts) = (
-        Vec::with_capacity(tasks.len()),
-        vec![Vec::new(); keys.len()],
-    );
-    for (key, task) in tasks {
-        let number = keys.binary_search(&key).unwrap_or(0);
-        parts[number].push(task);
-        part_of.push(number);
-    }
-    let has_several = parts.len() > 1;
-    let combined = parts.into_iter().map(|mut tasks| match tasks[..] {
-        // These can do without an update, and any error of theirs is a failure of the part.
-        [Task::Plain(Operation::Get | Operation::Put(_) | Operation::Delete)] if has_several => {
-            tasks.swap_remove(0)
+    let mut parts = Vec::from_iter(parts);
+    parts.sort_by_cached_key(|(_, tasks)| position_of_part(tasks));
+    let (has_several, mut combined) = (parts.len() > 1, Vec::with_capacity(parts.len()));
+    for (key, mut tasks) in parts {
+        for (position, _) in &tasks {
+            part_of[*position] = combined.len();
         }
-        _ => Task::Transaction(tasks.into(), version),
-    });
-    (part_of, keys.into_iter().zip(combined).collect())
+        let task = match tasks[..] {
+            // These can do without an update, and any error of theirs is a failure of the part.
+            [(_, Task::Plain(Operation::Get | Operation::Put(_) | Operation::Delete))]
+                if has_several =>
+            {
+                tasks.swap_remove(0).1
+            }
+            _ => Task::Transaction(tasks.into_iter().map(|(_, task)| task).collect(), version),
+        };
+        combined.push((key, task));
+    }
+    (part_of, combined)
 }

@@ -8,7 +8,7 @@
 //! | `pipeline`, `transaction` | Collect consecutive commands, and the commands between `MULTI` and `EXEC`. |
 //! | `batch`, `exec` | Run a connection's tasks in order, and split a transaction by its keys. |
 //! | `updater` | Runs the tasks of all connections that must read a key before they write it. |
-//! | `contention` | Decides when to take turns with other nodes. |
+//! | `order`, `contention` | Decide which tasks may run together, and when to take turns with other nodes. |
 //! | `group` | Combines the tasks that wait for one key into one write. |
 //! | `evaluation` | Applies a task to a key's entry. |
 //! | `script_host`, `writes`, `need` | Run a script's commands, turn operations into writes, and call the store. |
@@ -22,6 +22,7 @@ pub(super) mod exec;
 pub(super) mod group;
 pub(super) mod memory;
 pub(super) mod need;
+pub(super) mod order;
 pub(super) mod pipeline;
 pub(super) mod script_host;
 pub(super) mod task;

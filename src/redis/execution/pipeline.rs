@@ -38,7 +38,7 @@ struct Planned {
 #[derive(Default)]
 pub(crate) struct Pipeline {
     commands: VecDeque<Planned>,
-    pub tasks: Vec<KeyTask>,
+    tasks: Vec<KeyTask>,
     pub publications: Vec<BusMessage>,
     /// True if it holds a script whose key is uncertain, so that a later command could overtake the script.
     is_closed: bool,
@@ -94,6 +94,12 @@ impl Pipeline {
             script,
         });
         Ok(Handled::Taken)
+    }
+
+    /// Returns the batch that runs the pipeline's tasks.
+    pub fn start(&mut self, client: &Client) -> Batch {
+        let counts = self.commands.iter().map(|planned| planned.count);
+        Batch::new(client, mem::take(&mut self.tasks), counts)
     }
 
     /// Returns the number of tasks of the first command that has no reply yet.

@@ -28,10 +28,20 @@ pub(crate) enum Transactions {
     PerKey,
 }
 
+/// Which commands of a connection may take effect out of order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum Pipelines {
+    /// Run commands on different keys together if they are of one kind, or repeat for key after key
+    ByKind,
+    /// Run one command after another, as Redis does. Each takes a round trip between nodes
+    Ordered,
+}
+
 /// What the operator has chosen.
 pub(crate) struct Settings {
     pub password: Option<Password>,
     pub transactions: Transactions,
+    pub pipelines: Pipelines,
     pub client_certificates: ClientCertificates,
 }
 
