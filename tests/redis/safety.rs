@@ -96,7 +96,7 @@ fn a_transaction_cannot_keep_its_key_busy_without_end() {
     let node = start(&[]);
     let mut client = connect(&node);
     client.call("MULTI");
-    client.pipeline(&["SETRANGE k 100000 x"].repeat(40_000));
+    client.pipeline(&["DEL k", "SETRANGE k 100000 x"].repeat(40_000));
     assert!(client.call("EXEC").contains("too often"));
     assert_eq!(client.call("EXISTS k"), ":0");
 }

@@ -92,3 +92,26 @@ fn a_flood_of_scripts_pushes_out_no_loaded_script() {
     );
     assert_eq!(client.call(&format!("EVALSHA {} 0", &sha[1..])), ":-1");
 }
+
+#[test]
+fn scripts_and_transactions_change_a_large_value_without_copying_it_each_time() {
+    let node = start(&[]);
+    let mut client = connect(&node);
+    client.call("SETRANGE k 12000000 x");
+    let script = "for i = 1, 3000 do redis.call('setbit', KEYS[1], i, 1) end return redis.call('getbit', KEYS[1], 9)";
+    assert_eq!(client.call(&eval(script, "1 k")), ":1");
+    client.call("MULTI");
+    client.pipeline(&["APPEND k x"].repeat(999));
+    assert!(client.call("EXEC").ends_with(":12001000]"));
+}
+
+#[test]
+fn a_script_sees_one_instant_and_can_ask_about_the_server() {
+    let node = start(&[]);
+    for script in [
+        "local t = redis.call('time') while os.clock() < 0.01 do end return t[2] == redis.call('time')[2]",
+        "return redis.call('pubsub', 'numsub', 'c')[2] == 0 and #redis.call('info') > 0",
+    ] {
+        assert_eq!(connect(&node).call(&eval(script, "0")), ":1");
+    }
+}

@@ -1,6 +1,7 @@
 //! `KeyState`: a key's value and expiry while commands read and change them.
 
 use std::ops::Range;
+use std::sync::Arc;
 
 use crate::redis::wire::reply::Reply;
 use crate::store::{Entry, Value};
@@ -26,16 +27,24 @@ impl Expiry {
     }
 }
 
+#[derive(Debug, Clone)]
+enum Content {
+    /// Replies can share this form.
+    Stored(Value),
+    /// This form is changed in place. It is copied only while an earlier state is kept for a rollback.
+    Edited(Arc<Vec<u8>>),
+}
+
 /// A key's entry while operations are applied to it.
 #[derive(Debug, Clone)]
 pub(crate) struct KeyState {
     /// The value. Its own expiry is out of date, and `expiry` replaces it.
-    value: Option<Value>,
+    value: Option<Content>,
     /// This is never `Keep`.
     pub expiry: Expiry,
     /// True if the entry must be written back.
     pub is_changed: bool,
-    /// The total size of the values that the operations have computed.
+    /// The bytes that the operations have copied or added.
     pub computed_bytes: usize,
     pub hits: u64,
     pub misses: u64,
@@ -52,7 +61,7 @@ impl KeyState {
         KeyState {
             expiry: entry.expires_at().map_or(Expiry::Never, Expiry::At),
             version: entry.version,
-            value: entry.value,
+            value: entry.value.map(Content::Stored),
             is_changed: false,
             computed_bytes: 0,
             hits: 0,
@@ -63,7 +72,10 @@ impl KeyState {
     }
 
     pub fn bytes(&self) -> Option<&[u8]> {
-        self.value.as_deref()
+        Some(match self.value.as_ref()? {
+            Content::Stored(value) => value,
+            Content::Edited(bytes) => bytes,
+        })
     }
 
     pub fn exists(&self) -> bool {
@@ -95,30 +107,52 @@ impl KeyState {
     /// Returns the value as a reply, and counts the lookup.
     pub fn get(&mut self) -> Reply {
         self.count_lookup();
-        Reply::value(self.value.clone())
+        if let Some(Content::Edited(bytes)) = &self.value {
+            self.computed_bytes += bytes.len();
+            self.value = Some(Content::Stored(Value::of(&[], bytes)));
+        }
+        if self.exists() {
+            self.slice(0..self.len())
+        } else {
+            Reply::Nil
+        }
     }
 
     /// Returns a part of the value as a reply.
     pub fn slice(&self, range: Range<usize>) -> Reply {
         match &self.value {
-            Some(value) => Reply::Stored(value.clone(), range),
+            Some(Content::Stored(value)) => Reply::Stored(value.clone(), range),
+            Some(Content::Edited(bytes)) => Reply::Bytes(bytes[range].to_vec()),
             None => Reply::string(""),
         }
     }
 
     /// Takes the value out, in the form in which it is written to `key`.
     pub fn take_value(&mut self, key: &[u8]) -> Option<Value> {
-        self.value.take().map(|value| Value::of(key, &value))
+        let value = self.bytes().map(|bytes| Value::of(key, bytes));
+        self.value = None;
+        value
     }
 
     /// Writes `part` into the value at `offset`, and fills any gap with zeros.
     pub fn overwrite(&mut self, offset: usize, part: &[u8]) -> Result<(), Reply> {
         let end = offset.saturating_add(part.len());
         self.check_length(end)?;
-        let mut bytes = self.bytes().unwrap_or_default().to_vec();
-        bytes.resize(end.max(bytes.len()), 0);
-        bytes[offset..end].copy_from_slice(part);
-        self.replace(&bytes);
+        let (reused, mut edited) = match self.value.take() {
+            Some(Content::Edited(bytes)) => match Arc::try_unwrap(bytes) {
+                Ok(bytes) => (bytes.len(), bytes),
+                Err(shared) => (0, shared.to_vec()),
+            },
+            Some(Content::Stored(value)) => (0, value.to_vec()),
+            None => (0, Vec::new()),
+        };
+        if end > edited.len() {
+            edited.extend_from_slice(&vec![0; end - edited.len()]);
+        }
+        edited[offset..end].copy_from_slice(part);
+        self.computed_bytes += edited.len() - reused;
+        self.value = Some(Content::Edited(Arc::new(edited)));
+        self.is_changed = true;
         Ok(())
     }
 
@@ -133,7 +167,7 @@ impl KeyState {
     }
 
     pub fn replace(&mut self, bytes: &[u8]) {
-        self.value = Some(Value::of(&[], bytes));
+        self.value = Some(Content::Stored(Value::of(&[], bytes)));
         self.computed_bytes += bytes.len();
         self.is_changed = true;
     }

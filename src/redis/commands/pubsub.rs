@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::definition::Handler::{Publish, Server, Subscribe, Unsubscribe};
-use super::definition::{ANY, Command, Context, ServerCommand, command};
+use super::definition::{ANY, Caller, Command, Context, ServerCommand, command};
 use super::rights::{Rights, matching};
 use crate::auth::{Action, Names, Right};
 use crate::diststore::{BusAnswer, BusMessage, BusTopic};
@@ -36,7 +36,7 @@ pub(super) const COMMANDS: &[Command] = &[
         subcommands: &[
             ("channels", 0, 1), ("numsub", 0, ANY), ("numpat", 0, 0), ("shardchannels", 0, 1), ("shardnumsub", 0, ANY),
         ],
-        requires: inspect_right, effort: Effort::Unlimited, also_for: &[], run: inspect,
+        requires: inspect_right, effort: Effort::Unlimited, also_for: &[Caller::Script], run: inspect,
     })),
 ];
 

@@ -25,7 +25,7 @@ use crate::sys::Instant;
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[Command] = &[
     command("info", -1, "[section ...]", Server(ServerCommand {
-        subcommands: &[], requires: NO_RIGHT, effort: Effort::Unlimited, also_for: &[], run: info,
+        subcommands: &[], requires: NO_RIGHT, effort: Effort::Unlimited, also_for: &[Caller::Script], run: info,
     })),
     command("config", -2, "GET,pattern,[pattern ...]", Server(ServerCommand {
         subcommands: &[("get", 1, ANY)], requires: NO_RIGHT, effort: Effort::Unlimited, also_for: &[], run: config,

@@ -26,7 +26,7 @@ const MAX_RECOUNTS: usize = 2;
 /// The most brief runs of a script before it waits for a long run.
 const MAX_BRIEF_RUNS: usize = 4;
 
-/// The most bytes that a transaction may copy for one key. Each change copies the whole value.
+/// The most bytes that a transaction may copy for one key. A change after a `GET` copies the whole value.
 const MAX_COPIED: usize = 3 << 30;
 
 const TOO_MUCH_WORK: Reply = Reply::error(
@@ -137,8 +137,14 @@ impl<'a> Evaluation<'a> {
             Effort::Unlimited => (self.long_run(), self.long_run().memory),
         };
         memory.cover_value(self.state.len())?;
-        memory.keep(charged)?;
-        let before = self.state.clone();
+        // A copy of the state would keep an operation from changing the value in place. It pays in advance instead.
+        let mut before = None;
+        match task {
+            Task::Plain(_) => memory.cover(self.state.len())?,
+            _ => before = Some(self.state.clone()),
+        }
+        memory.cover(charged)?;
+        memory.keep(charged);
         let result = self.apply_within(
             task,
             &mut Run {
@@ -151,7 +157,10 @@ impl<'a> Evaluation<'a> {
         let reply = result?;
         let bytes = reply.stored_bytes() + task.published_bytes();
         if bytes > INCLUDED {
-            memory.keep(bytes).inspect_err(|_| self.state = before)?;
+            if let Some(before) = before {
+                memory.cover(bytes).inspect_err(|_| self.state = before)?;
+            }
+            memory.keep(bytes);
         }
         Ok(reply)
     }
@@ -165,7 +174,11 @@ impl<'a> Evaluation<'a> {
                 if self.effort == Effort::Brief && bytes > BRIEF_RUN.memory {
                     return Err(Interrupt::Slow);
                 }
-                Ok(operation.apply(&mut self.state))
+                let reply = operation.apply(&mut self.state);
+                if let Reply::Bytes(copied) = &reply {
+                    self.state.computed_bytes += copied.len();
+                }
+                Ok(reply)
             }
             Task::Script(invocation) => self.run_script(invocation, run),
             Task::Transaction(_, Some(version)) if !self.state.has_version(*version) => {

@@ -197,7 +197,7 @@ impl Group {
         let mut progress = Vec::with_capacity(self.jobs.len());
         for job in self.jobs.iter().take(jobs) {
             let (mut replies, mut interrupt) = (Vec::with_capacity(job.tasks.len()), None);
-            let before = evaluation.state.clone();
+            let before = (job.tasks.len() > 1).then(|| evaluation.state.clone());
             job.memory.begin_run();
             for task in &job.tasks {
                 // A long run comes first in its round, so that a runaway script holds up no task that is complete.
@@ -228,7 +228,7 @@ impl Group {
                     if wanted.0 <= evaluation.claim() / 2
                         && are_joined(job.tasks.split_at(replies.len())) =>
                 {
-                    evaluation.state = before;
+                    evaluation.state = before.expect("joined tasks are several");
                     progress.push(Progress::NeedsMemory(wanted));
                 }
                 _ if !replies.is_empty() => progress.push(Progress::Answered(replies)),

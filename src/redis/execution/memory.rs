@@ -223,11 +223,9 @@ impl JobMemory {
         self.cover(0)
     }
 
-    /// Pays for bytes that stay until the job ends, or until they are [freed](JobMemory::free).
-    pub fn keep(&self, bytes: usize) -> Result<(), Shortfall> {
-        self.cover(bytes)?;
+    /// Records covered bytes that stay until the job ends, or until they are [freed](JobMemory::free).
+    pub fn keep(&self, bytes: usize) {
         self.kept.set(self.kept.get() + bytes);
-        Ok(())
     }
 
     pub fn free(&self, bytes: usize) {

@@ -149,11 +149,15 @@ impl<'a> ScriptHost<'a> {
             Handler::AllKeys(..) => Err(Failure::Halt(Halt::SecondKey)),
             Handler::Publish(kind) => self.publish(kind, arguments),
             Handler::Server(server) if server.also_for.contains(&Caller::Script) => {
+                if command.is_slow() && self.receivers.is_none() {
+                    return Err(Failure::Halt(Halt::Slow));
+                }
+                command.check(arguments)?;
                 let context = Context {
                     service: self.service,
                     principal: self.principal,
                     caller: Caller::Script,
-                    now: self.service.store.date(),
+                    now: self.trace.state.now,
                 };
                 Ok((server.run)(&context, arguments)?)
             }
