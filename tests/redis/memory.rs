@@ -346,7 +346,7 @@ fn subscribers_that_do_not_read_share_one_budget() {
             }
         }
     });
-    let channels = String::from_iter((0..10_000).map(|number| format!(" c{number}")));
+    let channels = String::from_iter((0..20_000).map(|number| format!(" c{number}")));
     assert!(
         reader
             .call(&format!("SUBSCRIBE{channels}"))

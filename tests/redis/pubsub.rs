@@ -2,6 +2,7 @@
 
 use crate::common::stores::Stores;
 use crate::common::{SOON, eventually};
+use crate::resp::eval;
 use crate::{REDIS, connect, start};
 
 #[test]
@@ -64,4 +65,47 @@ fn a_subscriber_that_does_not_read_is_disconnected_and_the_others_miss_nothing()
     eventually("one is left", SOON, || {
         publisher.call("PUBSUB NUMSUB c") == "[\"c, :1]"
     });
+}
+
+#[test]
+fn a_message_takes_its_memory_once_however_many_subscribers_wait_for_it() {
+    let node = start(&["--max-work-memory", "67108864", "--max-value", "1000000"]);
+    let mut subscribers = Vec::from_iter((0..100).map(|_| connect(&node)));
+    for subscriber in &mut subscribers {
+        subscriber.pipeline(&["SUBSCRIBE 0", "SUBSCRIBE 1"]);
+    }
+    let burst = "for i = 1, 3000 do redis.call('publish', i % 2, i) end";
+    connect(&node).call(&eval(burst, "0"));
+    for subscriber in &mut subscribers {
+        for number in 1..=3_000 {
+            assert!(
+                subscriber
+                    .receive()
+                    .unwrap()
+                    .ends_with(&format!("\"{number}]"))
+            );
+        }
+    }
+}
+
+#[test]
+fn a_node_with_two_gigabytes_holds_100_000_subscriptions() {
+    let node = start(&["--max-memory", "2000000000"]);
+    let channels = String::from_iter((0..100_000).map(|number| format!(" {number:064}")));
+    let reply = connect(&node).call(&format!("SUBSCRIBE{channels}"));
+    assert!(reply.starts_with("[\"subscribe"), "{reply}");
+}
+
+#[test]
+fn the_limits_on_connections_refuse_a_subscription_but_close_no_subscriber() {
+    let node = start(&["--max-connections", "50", "--max-connections-per-ip", "10"]);
+    let mut clients = Vec::new();
+    for number in 0..80 {
+        clients.push(connect(&node));
+        let reply = clients[number].call("SUBSCRIBE c");
+        assert_eq!(reply.contains("--max-connections"), number >= 45, "{reply}");
+    }
+    assert_eq!(connect(&node).call("PUBLISH c m"), ":45");
+    clients[0].pipeline(&["UNSUBSCRIBE", "PING"]);
+    assert_eq!(connect(&node).call("SUBSCRIBE c"), "[\"subscribe, \"c, :1]");
 }

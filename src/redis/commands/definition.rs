@@ -7,7 +7,7 @@ use super::rights::{Requirement, Rights, matching};
 use crate::auth::{Action, Guess, Names, Principal, Restricted, Right};
 use crate::protocol::databases::Database;
 use crate::protocol::placement::KeyBytes;
-use crate::redis::pubsub::hub::Kind;
+use crate::redis::pubsub::names::Kind;
 use crate::redis::state::client::Client;
 use crate::redis::state::service::Service;
 use crate::redis::wire::arguments::{integer, is, stored_key};

@@ -12,7 +12,7 @@ use super::rights::{Rights, matching};
 use crate::auth::{Action, Names, Right};
 use crate::diststore::{BusAnswer, BusMessage, BusTopic};
 use crate::protocol::limits::MAX_KEY;
-use crate::redis::pubsub::hub::{self, Kind};
+use crate::redis::pubsub::names::{Kind, unpack};
 use crate::redis::state::client::Client;
 use crate::redis::state::service::Service;
 use crate::redis::wire::arguments::is;
@@ -53,6 +53,7 @@ pub(crate) fn subscribe(
     for text in texts {
         check(kind, text)?;
     }
+    client.pin()?;
     let resp = client.resp;
     client.with_subscriber(|subscriber| {
         subscriber.check_room(texts)?;
@@ -90,7 +91,7 @@ pub(crate) fn unsubscribe(
             confirmations.push(confirmation(name, None, subscriber.count(kind)));
         }
         // After the last confirmation, a client would take a message for the reply to its next command.
-        for message in subscriber.take(usize::MAX) {
+        for message in subscriber.inbox.take(usize::MAX) {
             output.push(&message.items, resp);
         }
         for confirmation in confirmations {
@@ -213,12 +214,16 @@ fn list(service: &Service, kind: Kind, pattern: &[u8]) -> Result<BTreeSet<Vec<u8
     let mut all = BTreeSet::new();
     for answer in service.ask_all(BusTopic::LIST_SUBSCRIPTIONS, &kind.name(pattern), b"") {
         let packed = answer.data.unwrap_or_default();
-        if (hub::unpack(&packed).count() as i64) < answer.count.unwrap_or(0) {
+        if (unpack(&packed).count() as i64) < answer.count.unwrap_or(0) {
             return Err(Reply::error(
                 "ERR a node has too many such subscriptions to list them",
             ));
         }
-        all.extend(hub::unpack(&packed).map(Vec::from));
+        all.extend(
+            unpack(&packed)
+                .filter_map(|name| name.get(1..))
+                .map(Vec::from),
+        );
     }
     Ok(all)
 }

@@ -12,7 +12,7 @@ use super::rights::NO_RIGHT;
 use crate::auth::{Action, Databases, Names, Principal, Right};
 use crate::protocol::databases::DATABASES;
 use crate::protocol::updates::parse_number;
-use crate::redis::pubsub::hub::Kind;
+use crate::redis::pubsub::names::Kind;
 use crate::redis::state::service::Service;
 use crate::redis::wire::arguments::{integer, is};
 use crate::redis::wire::glob;

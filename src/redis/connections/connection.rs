@@ -94,7 +94,7 @@ impl Connection {
             .map_err(|e| server.report_closing(peer, &e.into()))
             .ok()?;
         let handshake = (Awaited::Handshake, now + server.limits.handshake_timeout);
-        let client = Client::new(&updater.service, accepted.login());
+        let client = Client::new(&updater.service, &accepted);
         Some(Connection {
             input: Input::new(client.memory.sibling()),
             session: Session::new(client, updater.clone(), server.limits.max_message),
@@ -361,23 +361,19 @@ impl Connection {
     fn send(&mut self) -> Result<(), Closing> {
         let Session { output, client, .. } = &mut self.session;
         output.record(&self.accepted.server.methods, self.received.elapsed());
-        let too_slow = || {
-            Closing::new(
-                CloseReason::TooLarge,
-                "it is a subscriber that has fallen behind by more messages than the node can keep",
-            )
-        };
         let waiting = client
             .subscriber
             .as_ref()
-            .map_or(Some(0), |subscriber| subscriber.waiting_bytes());
+            .map_or(Ok(0), |subscriber| subscriber.inbox.waiting_bytes());
+        let waiting = waiting.map_err(|loss| Closing::new(loss.reason, loss.text))?;
         // A subscriber gets all that is waiting, or many publishers would outrun it with one slice each.
-        let (limit, mut sent) = (SLICE_BYTES + waiting.ok_or_else(too_slow)?, 0);
+        let (limit, mut sent) = (SLICE_BYTES + waiting, 0);
         loop {
             if let Some(subscriber) = &client.subscriber
                 && output.is_empty()
             {
                 subscriber
+                    .inbox
                     .take(BUFFER)
                     .iter()
                     .for_each(|message| output.push(&message.items, client.resp));

@@ -12,7 +12,7 @@ use crate::redis::commands::definition::{Access, Caller, Command, Context, Handl
 use crate::redis::commands::key_state::KeyState;
 use crate::redis::commands::pubsub::{self, MESSAGE_OVERHEAD};
 use crate::redis::commands::table;
-use crate::redis::pubsub::hub::Kind;
+use crate::redis::pubsub::names::Kind;
 use crate::redis::scripts::invocation::{Effects, Invocation};
 use crate::redis::scripts::lua::Host;
 use crate::redis::state::service::Service;

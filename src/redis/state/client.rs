@@ -10,8 +10,9 @@ use super::service::Service;
 use crate::auth::{Certificate, Guess, Login, Principal, Right};
 use crate::base::budget::{Reservation, Waker};
 use crate::protocol::databases::Database;
-use crate::redis::pubsub::hub::Subscriber;
+use crate::redis::pubsub::subscriber::Subscriber;
 use crate::redis::wire::reply::{OK, Outcome, Reply, Resp};
+use crate::rpc::server_state::{Connection, Seat};
 
 /// How long a command waits for memory. By default, a client that stalls while it holds memory is disconnected sooner.
 const MEMORY_WAIT: Duration = Duration::from_secs(30);
@@ -36,13 +37,14 @@ pub(crate) struct Client {
     waker: Option<Waker>,
     pub id: i64,
     login: Login,
+    seat: Seat,
     pub name: String,
     pub library: String,
     pub library_version: String,
 }
 
 impl Client {
-    pub fn new(service: &Arc<Service>, login: Login) -> Client {
+    pub fn new(service: &Arc<Service>, connection: &Connection) -> Client {
         Client {
             service: service.clone(),
             resp: Resp::Two,
@@ -54,7 +56,8 @@ impl Client {
             subscriber: None,
             memory: service.store.work_memory().requests.open(MEMORY_WAIT),
             waker: None,
-            login,
+            login: connection.login(),
+            seat: connection.seat(),
             name: String::new(),
             library: String::new(),
             library_version: String::new(),
@@ -73,6 +76,7 @@ impl Client {
         self.name.clear();
         self.database = Database::default();
         self.subscriber = None;
+        self.seat.set_pinned(false);
     }
 
     /// Returns true if the client could not tell the replies to ordinary commands from its messages.
@@ -80,13 +84,27 @@ impl Client {
         self.subscriber.is_some() && self.resp == Resp::Two
     }
 
+    /// Protects the connection from eviction for as long as it has subscriptions. Must precede the first of them.
+    pub fn pin(&self) -> Result<(), Reply> {
+        if !self.seat.set_pinned(true) {
+            return Err(Reply::error(
+                "ERR max number of subscribers reached; see --max-connections",
+            ));
+        }
+        Ok(())
+    }
+
     pub fn with_subscriber<T>(&mut self, change: impl FnOnce(&mut Subscriber) -> T) -> T {
         let waker = self.waker();
         let new = || Box::new(Subscriber::new(&self.service.hub, self.id, waker));
         let result = change(self.subscriber.get_or_insert_with(new));
         // A subscriber that has lost messages stays, so that its connection is closed.
-        self.subscriber
-            .take_if(|subscriber| subscriber.is_empty() && subscriber.waiting_bytes().is_some());
+        self.subscriber.take_if(|subscriber| {
+            subscriber.is_empty() && subscriber.inbox.waiting_bytes().is_ok()
+        });
+        if self.subscriber.is_none() {
+            self.seat.set_pinned(false);
+        }
         result
     }
 

@@ -18,6 +18,9 @@
 //!
 //! The same rule limits the connections from one address. An IPv6 host can use a whole /64 network, so
 //! that network counts as one address.
+//!
+//! A *pinned* connection, such as a subscriber's, is idle by design. It is never evicted, and does not count for its
+//! address. A tenth of the table cannot be pinned, so that new connections always find room.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -37,8 +40,10 @@ const NETWORK_BITS: u32 = 64;
 /// The open connections, each a `T`, by their numbers. Guarded by its owner.
 pub(crate) struct ConnectionTable<T> {
     entries: BTreeMap<u64, Entry<T>>,
-    /// The number of connections by address group.
+    /// The number of `entries` by address group.
     by_address: BTreeMap<IpAddr, usize>,
+    /// These connections are not in `entries`.
+    pinned: BTreeMap<u64, Entry<T>>,
 }
 
 struct Entry<T> {
@@ -119,6 +124,7 @@ impl<T> Default for ConnectionTable<T> {
         ConnectionTable {
             entries: BTreeMap::new(),
             by_address: BTreeMap::new(),
+            pinned: BTreeMap::new(),
         }
     }
 }
@@ -126,35 +132,61 @@ impl<T> Default for ConnectionTable<T> {
 impl<T> ConnectionTable<T> {
     /// The number of connections.
     pub(crate) fn len(&self) -> usize {
-        self.entries.len()
+        self.entries.len() + self.pinned.len()
     }
 
     /// Returns true if there are no connections.
     pub(crate) fn is_empty(&self) -> bool {
-        self.entries.is_empty()
+        self.len() == 0
     }
 
     /// All connections.
     pub(crate) fn connections(&self) -> impl Iterator<Item = &T> {
-        self.entries.values().map(|entry| &entry.connection)
+        self.entries
+            .values()
+            .chain(self.pinned.values())
+            .map(|entry| &entry.connection)
     }
 
     /// Adds a connection, whose `number` must be larger than all earlier numbers.
     pub(crate) fn insert(&mut self, number: u64, address: IpAddr, connection: T) -> Arc<Usage> {
         let group = address_group(address);
         let usage = Arc::new(Usage::default());
-        *self.by_address.entry(group).or_default() += 1;
         let entry = Entry {
             group,
             usage: usage.clone(),
             connection,
         };
-        self.entries.insert(number, entry);
+        self.add_entry(number, entry);
         usage
     }
 
     /// Removes a connection, if it is still there.
     pub(crate) fn remove(&mut self, number: u64) -> Option<T> {
+        let entry = self.take_entry(number).or(self.pinned.remove(&number))?;
+        Some(entry.connection)
+    }
+
+    /// Pins or unpins a connection. Returns false if it cannot be pinned in a table for `max` connections.
+    pub(crate) fn set_pinned(&mut self, number: u64, is_pinned: bool, max: usize) -> bool {
+        if !is_pinned && let Some(entry) = self.pinned.remove(&number) {
+            self.add_entry(number, entry);
+        }
+        if is_pinned
+            && self.pinned.len() < max - max.div_ceil(10)
+            && let Some(entry) = self.take_entry(number)
+        {
+            self.pinned.insert(number, entry);
+        }
+        self.pinned.contains_key(&number) == is_pinned
+    }
+
+    fn add_entry(&mut self, number: u64, entry: Entry<T>) {
+        *self.by_address.entry(entry.group).or_default() += 1;
+        self.entries.insert(number, entry);
+    }
+
+    fn take_entry(&mut self, number: u64) -> Option<Entry<T>> {
         let entry = self.entries.remove(&number)?;
         if let Some(count) = self.by_address.get_mut(&entry.group) {
             *count -= 1;
@@ -162,7 +194,7 @@ impl<T> ConnectionTable<T> {
                 self.by_address.remove(&entry.group);
             }
         }
-        Some(entry.connection)
+        Some(entry)
     }
 
     /// Makes room for connection `number` if `max` connections are open, either in total or `from` one
@@ -188,8 +220,8 @@ impl<T> ConnectionTable<T> {
             .iter()
             .filter(|(claim, ..)| *claim != Claim::None)
             .count();
-        let exposed = open - claims.min(open * 2 / 3);
-        if exposed < open {
+        let exposed = candidates.len() - claims.min(candidates.len() * 2 / 3);
+        if exposed < candidates.len() {
             candidates.select_nth_unstable(exposed);
             candidates.truncate(exposed);
         }

@@ -93,7 +93,31 @@ pub(crate) struct Connection {
     number: u64,
 }
 
+/// A connection's place in the server's table.
+pub(crate) struct Seat {
+    server: Arc<ServerState>,
+    number: u64,
+}
+
+impl Seat {
+    /// Sets whether the connection is exempt from eviction. Returns false if too many are exempt already.
+    pub fn set_pinned(&self, is_pinned: bool) -> bool {
+        let max = self.server.limits.max_connections;
+        self.server
+            .open
+            .lock()
+            .set_pinned(self.number, is_pinned, max)
+    }
+}
+
 impl Connection {
+    pub fn seat(&self) -> Seat {
+        Seat {
+            server: self.server.clone(),
+            number: self.number,
+        }
+    }
+
     /// Prepares the stream for calls. None if the peer closed it without sending anything.
     pub fn open(&self) -> io::Result<Option<Stream>> {
         let (limits, tcp) = (&self.server.limits, &self.tcp);
