@@ -315,6 +315,18 @@ enum BusTopic {
     FLUSH_SCRIPTS = 7,
     /** Returns the key for which the SCAN cursor `name` stands. */
     FIND_CURSOR = 8,
+    /**
+     * Announces that a write will be followed by messages. `name` has the sender's generation and a random number, with
+     * 64 bits each, and the MD5 of the key if there is one. `body` lists the channels, or is empty for any channel.
+     * Counts the earlier announcements for the key that are still open.
+     */
+    ANNOUNCE = 9,
+    /** Counts them again. Disconnects the subscribers of the channels if the announcement is not open. */
+    CHECK_ANNOUNCEMENT = 10,
+    /** Ends an announcement whose messages have been sent, or whose write has not happened. */
+    END_ANNOUNCEMENT = 11,
+    /** Ends an announcement, and disconnects the subscribers of its channels. */
+    ABANDON_ANNOUNCEMENT = 12,
 }
 
 struct BusMessage {
@@ -1116,7 +1128,7 @@ service Store extends locator.Locator {
     /** Ends a turn whose write will not be made. */
     void end_turn(1: binary key, 2: WriteId id),
     /**
-     * Passes messages to this node's Redis port, and returns the answers to the first ones (at least one).
+     * Passes messages to this node's Redis port, and returns the answers to the first ones. The rest must be repeated.
      * The messages of a `link` are numbered, here from `first` on, so that none is passed on twice.
      * A process of another generation drops them.
      */

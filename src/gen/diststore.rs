@@ -204,6 +204,16 @@ impl BusTopic {
   pub const FLUSH_SCRIPTS: BusTopic = BusTopic(7);
   /// Returns the key for which the SCAN cursor `name` stands.
   pub const FIND_CURSOR: BusTopic = BusTopic(8);
+  /// Announces that a write will be followed by messages. `name` has the sender's generation and a random number, with
+  /// 64 bits each, and the MD5 of the key if there is one. `body` lists the channels, or is empty for any channel.
+  /// Counts the earlier announcements for the key that are still open.
+  pub const ANNOUNCE: BusTopic = BusTopic(9);
+  /// Counts them again. Disconnects the subscribers of the channels if the announcement is not open.
+  pub const CHECK_ANNOUNCEMENT: BusTopic = BusTopic(10);
+  /// Ends an announcement whose messages have been sent, or whose write has not happened.
+  pub const END_ANNOUNCEMENT: BusTopic = BusTopic(11);
+  /// Ends an announcement, and disconnects the subscribers of its channels.
+  pub const ABANDON_ANNOUNCEMENT: BusTopic = BusTopic(12);
   pub const ENUM_VALUES: &'static [Self] = &[
     Self::PUBLISH,
     Self::COUNT_RECEIVERS,
@@ -213,6 +223,10 @@ impl BusTopic {
     Self::FIND_SCRIPT,
     Self::FLUSH_SCRIPTS,
     Self::FIND_CURSOR,
+    Self::ANNOUNCE,
+    Self::CHECK_ANNOUNCEMENT,
+    Self::END_ANNOUNCEMENT,
+    Self::ABANDON_ANNOUNCEMENT,
   ];
 }
 
@@ -238,6 +252,10 @@ impl From<i32> for BusTopic {
       6 => BusTopic::FIND_SCRIPT,
       7 => BusTopic::FLUSH_SCRIPTS,
       8 => BusTopic::FIND_CURSOR,
+      9 => BusTopic::ANNOUNCE,
+      10 => BusTopic::CHECK_ANNOUNCEMENT,
+      11 => BusTopic::END_ANNOUNCEMENT,
+      12 => BusTopic::ABANDON_ANNOUNCEMENT,
       _ => BusTopic(i)
     }
   }
@@ -8291,7 +8309,7 @@ pub trait TStoreSyncClient : locator::TLocatorSyncClient {
   fn end_turn(&mut self, key: Vec<u8>, id: WriteId) -> thrift::Result<()> {
     Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method end_turn"))
   }
-  /// Passes messages to this node's Redis port, and returns the answers to the first ones (at least one).
+  /// Passes messages to this node's Redis port, and returns the answers to the first ones. The rest must be repeated.
   /// The messages of a `link` are numbered, here from `first` on, so that none is passed on twice.
   /// A process of another generation drops them.
   #[allow(unused_variables)]
@@ -9737,7 +9755,7 @@ pub trait StoreSyncHandler : locator::LocatorSyncHandler {
   fn handle_end_turn(&self, key: Vec<u8>, id: WriteId) -> thrift::Result<()> {
     Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method end_turn"))
   }
-  /// Passes messages to this node's Redis port, and returns the answers to the first ones (at least one).
+  /// Passes messages to this node's Redis port, and returns the answers to the first ones. The rest must be repeated.
   /// The messages of a `link` are numbered, here from `first` on, so that none is passed on twice.
   /// A process of another generation drops them.
   #[allow(unused_variables)]

@@ -55,6 +55,9 @@ const MAX_LOOPS: usize = 8;
 /// A port has fewer event loops if each would get fewer workers than this.
 const WORKERS_PER_LOOP: usize = 16;
 
+/// How often the port checks whether its subscribers may have missed messages.
+const REVIEW_INTERVAL: Duration = Duration::from_millis(200);
+
 /// Adapts the limits of a node's Thrift port to what Redis clients expect. `idle_timeout` is the operator's, if any.
 pub(crate) fn port_limits(node: &ServerLimits, idle_timeout: Option<Duration>) -> ServerLimits {
     let is_lowered = node.max_message < ServerLimits::default().max_message;
@@ -108,7 +111,8 @@ impl RedisServer {
     /// The port closes as soon as the node begins to leave. The store is still running then, so the commands in
     /// progress get their real results instead of an unknown outcome.
     ///
-    /// These are the port's threads, and the queues between them. Answers come back through the same queues.
+    /// These are the port's threads, and the queues between them. Answers come back through the same queues. A
+    /// watchdog disconnects the subscribers that may have missed messages, and stops the acceptor.
     ///
     /// ```text
     /// acceptor --mailbox--> event loops --arrivals, steps--> updater
@@ -134,12 +138,14 @@ impl RedisServer {
         let loops = (0..count).map(|_| event_loop::start(&updater, max_workers / count));
         let loops = loops.collect::<Result<_, _>>().map_err(Error::Io)?;
         let leaving = shutdown.clone();
-        let stop = move || {
-            leaving.wait();
+        let watch = move || {
+            while !leaving.wait_for(REVIEW_INTERVAL) {
+                service.review_subscribers();
+            }
             handle.stop();
         };
-        let stopper = thread::Builder::new().name("redis stopper".into());
-        stopper.spawn(stop).map_err(Error::Io)?;
+        let watchdog = thread::Builder::new().name("redis watchdog".into());
+        watchdog.spawn(watch).map_err(Error::Io)?;
         let serving = thread::Builder::new().name("redis".into());
         let serving = serving.spawn(move || serve(server, updater, loops));
         let serving = serving.map_err(Error::Io)?;

@@ -128,7 +128,7 @@ impl Store {
             watches: Watches::new(&view, &peers, &storage, &guard, &fetcher),
             scanner: Scanner::new(&view, &storage, &throttle, &guard, &lookup, &expiry),
             turn_taker: TurnTaker::new(&view, &peers, &storage, &fetcher, &primary.turns),
-            bus: Bus::new(&view, &peers),
+            bus: Bus::new(&view, &peers, &guard),
             vetting: Vetting::new(&view, &peers, &storage),
             lister: Lister::new(&view, &peers, &guard),
             exchange: StatusExchange::new(&view, &peers, &members, &clearance.roster),

@@ -2,12 +2,16 @@
 
 use std::cell::Cell;
 use std::net::TcpStream;
+use std::thread;
+use std::time::Duration;
 
 use crate::common::checker::workload::Versioned;
 use crate::common::checker::{CallError, KeyValueStore, Workload};
 use crate::common::load::run_for_a_while;
 use crate::common::stores::Stores;
+use crate::common::{SOON, eventually};
 use crate::crowds::crowd;
+use crate::order_workload::OrderWorkload;
 use crate::resp::{Resp, eval};
 use crate::{REDIS, connect_to, port_of};
 
@@ -171,4 +175,24 @@ fn check_while_nodes_are_killed(on_split: &str, database: u8) {
     run_for_a_while(&load);
     let report = load.finish([connect(), connect()]);
     assert!(report.is_clean(), "{}", report.problems.join("\n"));
+}
+
+#[test]
+fn locks_and_subscribers_see_the_right_order_while_nodes_are_killed() {
+    for on_split in ["continue", "stop"] {
+        let mut stores = Stores::start(3, &[&REDIS[..], &["--on-split", on_split]].concat());
+        let ports: Vec<u16> = stores.nodes.iter().map(port_of).collect();
+        let pause = || thread::sleep(Duration::from_millis(2));
+        OrderWorkload::check(
+            3,
+            |node| connect_to(ports[node]),
+            pause,
+            |load| {
+                eventually("the clients work", SOON, || load.progress() > 30);
+                stores.kill(0);
+                let before = load.progress();
+                eventually("the clients go on", SOON, || load.progress() > before + 30);
+            },
+        );
+    }
 }

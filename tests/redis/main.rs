@@ -15,6 +15,7 @@ mod differential;
 mod failover;
 mod keyspace;
 mod memory;
+mod order_workload;
 mod pubsub;
 mod resp;
 mod safety;

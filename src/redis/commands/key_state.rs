@@ -44,6 +44,8 @@ pub(crate) struct KeyState {
     pub expiry: Expiry,
     /// True if the entry must be written back.
     pub is_changed: bool,
+    /// True if an operation has run that could have changed the entry.
+    pub has_writer: bool,
     /// The bytes that the operations have copied or added.
     pub computed_bytes: usize,
     pub hits: u64,
@@ -63,6 +65,7 @@ impl KeyState {
             version: entry.version,
             value: entry.value.map(Content::Stored),
             is_changed: false,
+            has_writer: false,
             computed_bytes: 0,
             hits: 0,
             misses: 0,

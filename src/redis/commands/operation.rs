@@ -135,6 +135,7 @@ impl Operation {
 
     /// Applies the operation and returns its reply. An operation that fails changes nothing.
     pub fn apply(&self, state: &mut KeyState) -> Reply {
+        state.has_writer |= !self.only_reads();
         self.try_apply(state).unwrap_or_else(|error| error)
     }
 

@@ -1,17 +1,15 @@
 //! The commands of pub/sub.
-//!
-//! A subscription exists only at its own node, and every message goes to all members over the store's bus. A
-//! subscription is therefore in force everywhere as soon as it is made.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
+use std::sync::Arc;
 
 use super::definition::Handler::{Publish, Server, Subscribe, Unsubscribe};
 use super::definition::{ANY, Caller, Command, Context, ServerCommand, command};
 use super::rights::{Rights, matching};
 use crate::auth::{Action, Names, Right};
-use crate::diststore::{BusAnswer, BusMessage, BusTopic};
+use crate::diststore::{BusMessage, BusTopic};
 use crate::protocol::limits::MAX_KEY;
+use crate::redis::pubsub::broadcast;
 use crate::redis::pubsub::names::{Kind, unpack};
 use crate::redis::state::client::Client;
 use crate::redis::state::service::Service;
@@ -20,7 +18,6 @@ use crate::redis::wire::glob;
 use crate::redis::wire::output::Output;
 use crate::redis::wire::reply::{Outcome, Reply};
 use crate::redis::workers::Effort;
-use crate::store::bus::Bus;
 
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[Command] = &[
@@ -106,12 +103,12 @@ fn confirmation(name: &str, text: Option<&[u8]>, count: usize) -> [Reply; 3] {
     [Reply::string(name), text, Reply::Integer(count as i64)]
 }
 
-/// Returns the message that carries out `PUBLISH` or `SPUBLISH`. Blocks until the bus can send.
+/// Returns the message that carries out `PUBLISH` or `SPUBLISH`.
 pub(crate) fn publication(
     service: &Service,
     kind: Kind,
     arguments: &[&[u8]],
-) -> Result<BusMessage, Reply> {
+) -> Result<Arc<BusMessage>, Reply> {
     let (channel, payload, max) = (arguments[0], arguments[1], service.store.bus.max_body());
     check(kind, channel)?;
     if payload.len() > max {
@@ -119,40 +116,11 @@ pub(crate) fn publication(
             "a message may have at most {max} bytes"
         )));
     }
-    service.store.bus.wait_until(Bus::can_send)?;
-    Ok(BusMessage::new(
+    Ok(broadcast::message(
         BusTopic::PUBLISH,
-        kind.name(channel),
-        payload.into(),
+        &kind.name(channel),
+        payload,
     ))
-}
-
-/// Adds up what the members have counted for each of this many messages.
-pub(crate) fn totals(answers: Vec<Option<(usize, BusAnswer)>>, messages: usize) -> Vec<Reply> {
-    let mut totals = vec![0; messages];
-    for (index, answer) in answers.into_iter().flatten() {
-        totals[index] += answer.count.unwrap_or(0);
-    }
-    totals.into_iter().map(Reply::Integer).collect()
-}
-
-/// Sends messages to all members, and waits for their [`totals`].
-pub(crate) fn count(service: &Service, messages: Vec<BusMessage>) -> Vec<Reply> {
-    let count = messages.len();
-    totals(service.store.bus.send(messages).wait(), count)
-}
-
-/// Sends the messages of a script without waiting. They stay charged until all members have them, which keeps
-/// scripts from outrunning a slow member.
-pub(crate) fn send(client: &Client, messages: Vec<BusMessage>) {
-    if messages.is_empty() {
-        return;
-    }
-    let mut memory = client.memory.budget().open(Duration::ZERO);
-    let size = |message: &BusMessage| MESSAGE_OVERHEAD + message.name.len() + message.body.len();
-    memory.set(messages.iter().map(size).sum());
-    let answers = client.service.store.bus.send(messages);
-    answers.then(move |_| drop(memory));
 }
 
 fn inspect_right<'a>(rights: &Rights<'_>, arguments: &[&'a [u8]]) -> Option<Right<'a>> {
@@ -168,7 +136,6 @@ fn inspect_right<'a>(rights: &Rights<'_>, arguments: &[&'a [u8]]) -> Option<Righ
 
 /// Runs `PUBSUB`.
 fn inspect(Context { service, .. }: &Context<'_>, arguments: &[&[u8]]) -> Outcome {
-    service.store.bus.wait_until(Bus::can_send)?;
     let (subcommand, rest) = (arguments[0].to_ascii_lowercase(), &arguments[1..]);
     let (kind, question) = match subcommand.strip_prefix(b"shard") {
         Some(question) => (Kind::Shard, question),
@@ -196,23 +163,29 @@ fn count_subscribers(service: &Service, kind: Kind, channels: &[&[u8]]) -> Outco
     let mut questions = Vec::new();
     for channel in channels {
         check(kind, channel)?;
-        questions.push(BusMessage::new(
+        questions.push(broadcast::message(
             BusTopic::COUNT_SUBSCRIBERS,
-            kind.name(channel),
-            Vec::new(),
+            &kind.name(channel),
+            b"",
         ));
     }
-    let counts = channels.iter().zip(count(service, questions));
+    let counts = channels
+        .iter()
+        .zip(broadcast::count(&service.store.bus, &questions)?);
     Ok(Reply::Array(
         counts
-            .flat_map(|(channel, count)| [Reply::Bytes(channel.to_vec()), count])
+            .flat_map(|(channel, count)| [Reply::Bytes(channel.to_vec()), Reply::Integer(count)])
             .collect(),
     ))
 }
 
 fn list(service: &Service, kind: Kind, pattern: &[u8]) -> Result<BTreeSet<Vec<u8>>, Reply> {
     let mut all = BTreeSet::new();
-    for answer in service.ask_all(BusTopic::LIST_SUBSCRIPTIONS, &kind.name(pattern), b"") {
+    for answer in broadcast::ask(
+        &service.store.bus,
+        BusTopic::LIST_SUBSCRIPTIONS,
+        &kind.name(pattern),
+    )? {
         let packed = answer.data.unwrap_or_default();
         if (unpack(&packed).count() as i64) < answer.count.unwrap_or(0) {
             return Err(Reply::error(

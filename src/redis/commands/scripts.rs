@@ -3,17 +3,14 @@
 //! `SCRIPT LOAD` sends a script to all members, and a node that lacks a script asks the others for it. It therefore
 //! does not matter at which node a client loads a script after `NOSCRIPT`.
 
-use std::mem;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-
-use log::log;
 
 use super::definition::Handler::{self, Server};
 use super::definition::{ANY, Command, Context, Eval, ServerCommand, command, declared_keys};
 use super::rights::{ADMIN, Rights};
 use crate::auth::Right;
-use crate::diststore::{BusMessage, BusTopic};
+use crate::diststore::BusTopic;
 use crate::protocol::databases::Database;
 use crate::protocol::placement::KeyBytes;
 use crate::redis::scripts::cache::{Cached, Origin};
@@ -24,7 +21,6 @@ use crate::redis::state::service::Service;
 use crate::redis::wire::arguments::{is, is_flush_mode, stored_key};
 use crate::redis::wire::reply::{OK, Outcome, Reply, flag};
 use crate::redis::workers::Effort;
-use crate::store::bus::Bus;
 
 const EVAL: &str = "script,numkeys,[key],[argument ...]";
 const EVALSHA: &str = "sha1,numkeys,[key],[argument ...]";
@@ -80,22 +76,9 @@ impl Eval {
             resp: client.resp,
             seed: service.next_seed.fetch_add(1, Relaxed),
             effects: Default::default(),
-            is_committed: Default::default(),
         };
         Ok((key, Arc::new(invocation)))
     }
-}
-
-/// Writes the log lines of a script that has taken effect, and returns the messages that it has published.
-pub(crate) fn take_effects(invocation: &Invocation) -> Vec<BusMessage> {
-    if !invocation.is_committed.load(Relaxed) {
-        return Vec::new();
-    }
-    let effects = mem::take(&mut *invocation.effects.lock());
-    for (level, line) in effects.log {
-        log!(level, "a script logs: {line:?}");
-    }
-    effects.publications
 }
 
 fn find(service: &Service, sha: &[u8], effort: Effort) -> Option<Arc<Cached>> {
@@ -103,7 +86,7 @@ fn find(service: &Service, sha: &[u8], effort: Effort) -> Option<Arc<Cached>> {
     if cached.is_some() || effort == Effort::Brief || sha.len() != size_of::<Sha>() {
         return cached;
     }
-    service.store.bus.wait_until(Bus::can_send).ok()?;
+
     service
         .scripts
         .add(&service.find(BusTopic::FIND_SCRIPT, sha)?, Origin::Load)
@@ -133,7 +116,7 @@ fn script(Context { service, .. }: &Context<'_>, arguments: &[&[u8]]) -> Outcome
             "NOTBUSY No script blocks this server. Scripts end at their time limit.",
         )),
         _ if is_flush_mode(rest) => {
-            service.ask_all(BusTopic::FLUSH_SCRIPTS, b"", b"");
+            service.tell_all(BusTopic::FLUSH_SCRIPTS, b"");
             Ok(OK)
         }
         _ => Err(Reply::error(
@@ -151,7 +134,7 @@ fn load(service: &Service, source: &[u8]) -> Outcome {
         .interpreters
         .with(|interpreter| interpreter.compile(&script))??;
     drop(permit);
-    service.ask_all(BusTopic::LOAD_SCRIPT, b"", source);
+    service.tell_all(BusTopic::LOAD_SCRIPT, source);
     Ok(Reply::Bytes(script.sha.into()))
 }
 

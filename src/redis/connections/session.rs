@@ -20,6 +20,7 @@ use crate::redis::execution::pipeline::{Handled, MAX_PIPELINE, Pipeline};
 use crate::redis::execution::task::{KeyTask, Task};
 use crate::redis::execution::transaction::Transaction;
 use crate::redis::execution::updater::Updater;
+use crate::redis::pubsub::inbox::Loss;
 use crate::redis::state::client::Client;
 use crate::redis::wire::arguments::is;
 use crate::redis::wire::input::Input;
@@ -29,7 +30,6 @@ use crate::redis::wire::request::ProtocolError;
 use crate::redis::workers::Effort;
 use crate::rpc::server_state::Closing;
 use crate::rpc::stats::CloseReason;
-use crate::store::bus::Bus;
 use crate::store::store::Store;
 
 /// The largest request of a client that has not authenticated, in bytes.
@@ -169,6 +169,11 @@ impl Session {
             need = batch.advance(&self.client.service, effort, count);
         }
         if need.is_none() {
+            if effort == Effort::Brief
+                && matches!(purpose, Purpose::Exec(exec, _) if exec.is_slow())
+            {
+                return Some(Need::Worker);
+            }
             self.answer_batch(count);
         }
         need
@@ -359,28 +364,28 @@ impl Session {
             let denial = user.deny(command.name, right);
             return self.refuse(command.name, &denial.into());
         }
-        match command.handler {
-            _ if self.transaction.has_begun() => (),
-            Handler::Publish(_) if effort == Effort::Brief && !self.store().bus.can_send() => {
-                return Handled::NeedsWorker;
-            }
-            Handler::Subscribe(_)
-                if self.pipeline.is_empty() && !self.store().bus.can_receive() =>
-            {
-                if effort == Effort::Brief {
-                    return Handled::NeedsWorker;
-                }
-                if let Err(error) = self.store().bus.wait_until(Bus::can_receive) {
-                    return self.refuse(command.name, &error.into());
-                }
-            }
-            Handler::Key(..) | Handler::Keys(_) | Handler::Script(_) | Handler::Publish(_) => {
-                return self.add(command, arguments, effort);
-            }
-            _ => (),
+        let is_pipelined = matches!(
+            command.handler,
+            Handler::Key(..) | Handler::Keys(_) | Handler::Script(_) | Handler::Publish(_)
+        );
+        if is_pipelined && !self.transaction.has_begun() {
+            return self.add(command, arguments, effort);
         }
         if !self.pipeline.is_empty() {
             return Handled::AfterPipeline;
+        }
+        if self.vouches_for_messages(command) {
+            if effort == Effort::Brief {
+                if !self.store().bus.receiver.review() {
+                    return Handled::NeedsWorker;
+                }
+            } else if let Err(error) = self.store().bus.wait_for_contact() {
+                return self.refuse(command.name, &error.into());
+            }
+            if let Err(loss) = self.flush_messages() {
+                self.end = Some(Err(Closing::new(loss.reason, loss.text)));
+                return Handled::Taken;
+            }
         }
         if let Handler::Login(find_guess, _) = command.handler
             && let Some(guess) = find_guess(arguments)
@@ -399,6 +404,28 @@ impl Session {
             self.answer(command.name, &reply);
         }
         Handled::Taken
+    }
+
+    /// Returns true if the reply tells the client that it is getting all messages. A subscriber's `PING` does.
+    fn vouches_for_messages(&self, command: &Command) -> bool {
+        match command.handler {
+            _ if self.transaction.has_begun() => false,
+            Handler::Subscribe(_) => true,
+            Handler::Server(_) => self.client.subscriber.is_some() && command.is_for_listeners(),
+            _ => false,
+        }
+    }
+
+    /// Moves the waiting messages to the output, so that the next reply does not overtake them.
+    fn flush_messages(&mut self) -> Result<(), Loss> {
+        if let Some(subscriber) = &self.client.subscriber {
+            for message in subscriber.inbox.take(usize::MAX) {
+                self.output.push(&message.items, self.client.resp);
+                self.output.mark_prepaid();
+            }
+            subscriber.inbox.waiting_bytes()?;
+        }
+        Ok(())
     }
 
     /// Answers a command that cannot run, unless the replies to earlier commands must come first.

@@ -18,10 +18,11 @@ use std::{iter, mem};
 
 use smallvec::SmallVec;
 
-use super::evaluation::{Evaluation, Interrupt, UNDECLARED_KEY};
+use super::evaluation::{Evaluation, UNDECLARED_KEY};
 use super::memory::{BatchMemory, JobMemory, Shortfall};
 use super::need::{Answer, Need, StoreCall};
 use super::order::{self, Stages};
+use super::outbox::Outbox;
 use super::task::{Job, KeyTask, Progress, Task};
 use super::writes::{Direct, is_cluster_fault};
 use crate::base::budget::{Shortage, Use};
@@ -94,9 +95,13 @@ pub(crate) struct Batch {
     asking: Vec<Lane>,
     /// The lanes that lack memory, by the positions of their next tasks.
     parked: BTreeMap<usize, Lane>,
+    /// The lanes whose next tasks publish. They wait for all earlier tasks, so that the messages keep their order.
+    publishing: BTreeMap<usize, Lane>,
     replies: Vec<Option<Reply>>,
     /// The number of replies that have been taken.
     taken: usize,
+    /// The position of the first task that has not been answered.
+    answered: usize,
     memory: BatchMemory,
 }
 
@@ -120,8 +125,10 @@ impl Batch {
             updating: Vec::new(),
             asking: Vec::new(),
             parked: BTreeMap::new(),
+            publishing: BTreeMap::new(),
 
             taken: 0,
+            answered: 0,
             memory: BatchMemory::new(client.memory.sibling()),
         }
     }
@@ -167,6 +174,8 @@ impl Batch {
                     return Some(Need::Store(StoreCall::Write(writes)));
                 }
                 self.end_step();
+            } else if let Some(lane) = self.publishing.remove(&self.answered) {
+                self.lanes.push(lane);
             } else if !self.parked.is_empty() {
                 return Some(Need::Memory);
             } else {
@@ -213,7 +222,7 @@ impl Batch {
     pub fn refuse(&mut self, shortage: Shortage) {
         match shortage {
             Shortage::TooLarge(_) => self.refuse_first(shortage.into()),
-            Shortage::TimedOut => self.fail_parked(&shortage.into()),
+            Shortage::TimedOut => self.fail_waiting(&shortage.into()),
         }
     }
 
@@ -223,8 +232,11 @@ impl Batch {
         self.keep_unfinished(lane);
     }
 
-    /// Gives up all parked lanes, because each further attempt could take until its timeout.
-    fn fail_parked(&mut self, error: &Reply) {
+    /// Gives up the lanes that wait to publish or for memory, because each further attempt could take until its timeout.
+    fn fail_waiting(&mut self, error: &Reply) {
+        for mut lane in mem::take(&mut self.publishing).into_values() {
+            self.fail(&mut lane, 0, error);
+        }
         for mut lane in mem::take(&mut self.parked).into_values() {
             self.fail(&mut lane, 1, error);
         }
@@ -266,7 +278,7 @@ impl Batch {
                 for mut lane in asking.chain(mem::take(&mut self.reading)) {
                     self.fail(&mut lane, usize::MAX, &error);
                 }
-                self.fail_parked(&NOT_EXECUTED);
+                self.fail_waiting(&NOT_EXECUTED);
             }
             Answer::Written(results) => {
                 for ((lane, direct), result) in
@@ -311,10 +323,7 @@ impl Batch {
     }
 
     fn has_replies(&self, count: usize) -> bool {
-        self.replies[self.taken..][..count]
-            .iter()
-            .rev()
-            .all(Option::is_some)
+        self.taken + count <= self.answered
     }
 
     fn key(&self, lane: &Lane) -> &KeyBytes {
@@ -374,31 +383,42 @@ impl Batch {
                 .take_while(|(other, _)| *other == key);
             let tasks: Vec<Task> = of_key.map(|(_, task)| task.clone()).collect();
             let memory = JobMemory::new(&self.memory.step);
-            jobs.push(Job { key, tasks, memory });
+            let in_line = lane.waiting().iter().zip(self.answered..);
+            let publishers = in_line.take_while(|(index, next)| *index == next).count();
+            jobs.push(Job {
+                key,
+                tasks,
+                publishers,
+                memory,
+            });
             self.asking.push(lane);
         }
         jobs
     }
 
-    /// Runs a script that has declared no key. Returns false if it needs more effort.
+    /// Runs a script or a transaction that names no key. Returns false if it needs more effort.
     fn run_without_key(&mut self, service: &Service, lane: Lane, effort: Effort) -> bool {
         self.memory.begin_step();
         let (task, memory) = (
             &self.tasks[lane.next()].1,
             JobMemory::new(&self.memory.step),
         );
-        match Evaluation::new(service, NO_KEY, None, effort).apply_patiently(task, &memory) {
-            Ok(reply) => {
-                task.commit(&reply);
-                self.finish_update(lane, Progress::Answered(vec![reply]));
+        let mut evaluation = Evaluation::new(service, NO_KEY, None, effort);
+        evaluation.may_publish = lane.next() == self.answered;
+        let progress = match evaluation.apply_patiently(task, &memory) {
+            Ok(mut reply) => {
+                let mut outbox = Outbox::default();
+                outbox.add(task, &mut reply);
+                outbox.send(&service.store.bus, None);
+                Some(Progress::Answered(vec![reply]))
             }
-            Err(Interrupt::Moved(key)) => self.finish_update(lane, Progress::Moved(key)),
-            Err(Interrupt::NeedsMemory(shortfall)) => self.park(lane, shortfall),
-            Err(Interrupt::Slow) => {
-                self.updating.push(lane);
-                return false;
-            }
-        }
+            Err(interrupt) => interrupt.progress(),
+        };
+        let Some(progress) = progress else {
+            self.updating.push(lane);
+            return false;
+        };
+        self.finish_update(lane, progress);
         self.end_step();
         true
     }
@@ -448,7 +468,7 @@ impl Batch {
             }
             Err(e) if is_cluster_fault(&e) => {
                 self.fail(&mut lane, direct.count, &e.into());
-                self.fail_parked(&NOT_EXECUTED);
+                self.fail_waiting(&NOT_EXECUTED);
             }
             result => {
                 let indexes = lane.waiting()[..direct.count].iter();
@@ -471,9 +491,13 @@ impl Batch {
                 for mut other in mem::take(&mut self.updating) {
                     self.fail(&mut other, 0, &error);
                 }
-                self.fail_parked(&NOT_EXECUTED);
+                self.fail_waiting(&NOT_EXECUTED);
             }
             Progress::NeedsMemory(shortfall) => return self.park(lane, shortfall),
+            Progress::TooEarly => {
+                self.publishing.insert(lane.next(), lane);
+                return;
+            }
             Progress::Moved(_) if lane.moves == MAX_MOVES => self.answer(&mut lane, UNDECLARED_KEY),
             Progress::Moved(key) if !self.is_next_for(&key, lane.next()) => {
                 self.answer(&mut lane, OUT_OF_ORDER)
@@ -497,6 +521,9 @@ impl Batch {
         let bytes = reply.stored_bytes() + self.tasks[index].1.published_bytes();
         self.memory.add_reply(index, bytes);
         self.replies[index] = Some(reply);
+        while let Some(Some(_)) = self.replies.get(self.answered) {
+            self.answered += 1;
+        }
         lane.done += 1;
         lane.moves = 0;
     }

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use super::memory::{INCLUDED, JobMemory, Shortfall};
 use super::script_host::{Halt, Receivers, ScriptHost, Trace};
-use super::task::Task;
-use crate::diststore::{BusMessage, BusTopic};
+use super::task::{Progress, Scope, Task};
+use crate::diststore::BusTopic;
 use crate::protocol::placement::KeyBytes;
 use crate::redis::commands::key_state::KeyState;
-use crate::redis::commands::pubsub;
+use crate::redis::pubsub::broadcast;
 use crate::redis::scripts::interpreters::{BRIEF_RUN, LONG_RUN};
 use crate::redis::scripts::invocation::{Effects, Invocation};
 use crate::redis::scripts::lua::{Arguments, Limits, Stopped};
@@ -44,6 +44,23 @@ pub(crate) enum Interrupt {
     /// It is a script that wants this other key.
     Moved(KeyBytes),
     NeedsMemory(Shortfall),
+    /// It publishes, and must wait for the earlier tasks of its connection.
+    TooEarly,
+    /// It publishes, and the cluster is unavailable.
+    Failed(Reply),
+}
+
+impl Interrupt {
+    /// Returns the progress of a job whose first task was interrupted, or None if the task just needs more time.
+    pub fn progress(self) -> Option<Progress> {
+        match self {
+            Interrupt::Slow => None,
+            Interrupt::Moved(key) => Some(Progress::Moved(key)),
+            Interrupt::NeedsMemory(shortfall) => Some(Progress::NeedsMemory(shortfall)),
+            Interrupt::TooEarly => Some(Progress::TooEarly),
+            Interrupt::Failed(error) => Some(Progress::Failed(1, error)),
+        }
+    }
 }
 
 impl From<Shortfall> for Interrupt {
@@ -63,10 +80,14 @@ pub(crate) struct Evaluation<'a> {
     pub state: KeyState,
     /// How long the scripts have run so far.
     pub script_time: Duration,
+    /// Whether the next task may publish.
+    pub may_publish: bool,
     service: &'a Service,
     key: &'a [u8],
     effort: Effort,
     receivers: Receivers,
+    /// Set once receivers could not be counted. Each further attempt could take until its timeout.
+    failure: Option<Reply>,
 }
 
 impl<'a> Evaluation<'a> {
@@ -84,6 +105,8 @@ impl<'a> Evaluation<'a> {
             effort,
             receivers: Receivers::new(),
             script_time: Duration::ZERO,
+            may_publish: false,
+            failure: None,
         }
     }
 
@@ -181,7 +204,9 @@ impl<'a> Evaluation<'a> {
                 Ok(reply)
             }
             Task::Script(invocation) => self.run_script(invocation, run),
-            Task::Transaction(_, Some(version)) if !self.state.has_version(*version) => {
+            Task::Publish(_) if self.effort == Effort::Brief => Err(Interrupt::Slow),
+            Task::Publish(_) => Ok(Reply::Nil),
+            Task::Transaction(_, Scope::Watching(version)) if !self.state.has_version(*version) => {
                 Ok(Reply::NilArray)
             }
             Task::Transaction(tasks, _) => {
@@ -248,22 +273,31 @@ impl<'a> Evaluation<'a> {
     }
 
     /// Counts the receivers of the channels for which a script has assumed none. Returns true if it was wrong.
-    fn count_receivers(&mut self, effects: &Effects) -> bool {
+    fn count_receivers(&mut self, effects: &Effects) -> Result<bool, Interrupt> {
+        if !effects.publications.is_empty() && !self.may_publish {
+            return Err(Interrupt::TooEarly);
+        }
+
         let names = effects.publications.iter().map(|message| &message.name);
         let unknown: BTreeSet<Vec<u8>> = names
             .filter(|name| !self.receivers.contains_key(*name))
             .cloned()
             .collect();
         if unknown.is_empty() {
-            return false;
+            return Ok(false);
+        }
+        if let Some(error) = &self.failure {
+            return Err(Interrupt::Failed(error.clone()));
         }
         let questions = unknown
             .iter()
-            .map(|name| BusMessage::new(BusTopic::COUNT_RECEIVERS, name.clone(), Vec::new()));
-        let counts = pubsub::count(self.service, questions.collect());
-        let was_wrong = counts.iter().any(|count| *count != Reply::Integer(0));
+            .map(|name| broadcast::message(BusTopic::COUNT_RECEIVERS, name, b""));
+        let counts = broadcast::count(&self.service.store.bus, &Vec::from_iter(questions));
+        let counts =
+            counts.map_err(|error| Interrupt::Failed(self.failure.insert(error).clone()))?;
+        let was_wrong = counts.iter().any(|count| *count != 0);
         self.receivers.extend(unknown.into_iter().zip(counts));
-        was_wrong
+        Ok(was_wrong)
     }
 
     fn run_script(
@@ -275,7 +309,7 @@ impl<'a> Evaluation<'a> {
         let (cached, limits) = (&invocation.cached, run.limits);
         let (mut result, mut trace) = self.try_script(invocation, run);
         for _ in 0..MAX_RECOUNTS {
-            if result.is_err() || !self.count_receivers(&trace.effects) {
+            if result.is_err() || !self.count_receivers(&trace.effects)? {
                 break;
             }
             run.limits = limits;

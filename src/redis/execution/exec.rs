@@ -1,21 +1,23 @@
 //! `Exec`: turns the commands of a transaction into one task for each key, and their replies into the reply to `EXEC`.
 //!
-//! The commands that touch no key, such as `PUBLISH`, run after the tasks.
+//! The messages of a transaction on one key go out with its write. Those of a transaction on several keys go out after
+//! all its tasks. The commands about the server and the connection also run then.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::vec;
 
 use super::order::position_of_part;
-use super::task::{KeyTask, Task};
+use super::outbox::Outbox;
+use super::task::{KeyTask, Scope, Task};
 use crate::protocol::databases::Database;
 use crate::protocol::placement::KeyBytes;
 use crate::redis::commands::definition::{Command, Handler};
 use crate::redis::commands::operation::Operation;
-use crate::redis::commands::{pubsub, scripts};
-use crate::redis::scripts::invocation::{Invocation, NO_KEY};
+use crate::redis::commands::pubsub::publication;
+use crate::redis::pubsub::announcement::Announcement;
+use crate::redis::scripts::invocation::NO_KEY;
 use crate::redis::state::client::Client;
-use crate::redis::wire::reply::{OK, Reply};
+use crate::redis::wire::reply::{OK, Outcome, Reply};
 use crate::redis::workers::Effort;
 
 const NOT_PUBLISHED: Reply =
@@ -37,7 +39,8 @@ impl Queued {
 enum Plan {
     /// This many operations.
     Operations(usize),
-    Script(Arc<Invocation>),
+    /// A script or a message.
+    Publisher(Task),
 }
 
 /// The replies for one key's part of the transaction.
@@ -46,31 +49,23 @@ enum Part {
     Failed(Reply),
 }
 
-impl Part {
-    fn next_reply(&mut self) -> Reply {
-        match self {
-            Part::Done(replies) => replies.next().expect("every task has a reply"),
-            Part::Failed(error) => error.clone(),
-        }
-    }
-}
-
 /// A running `EXEC`.
 pub(crate) struct Exec {
     plans: Vec<(Queued, Result<Plan, Reply>)>,
-    /// The number of the part to which each operation or script belongs.
-    part_of: Vec<usize>,
+    /// The number of the part to which each task belongs. A message that waits for several parts belongs to none.
+    part_of: Vec<Option<usize>>,
+    announcement: Option<Announcement>,
 }
 
 impl Exec {
-    /// Returns one task for each part. `watched` is the watched key with its version.
+    /// Returns one task for each part. `watched` is the watched key with its version. Blocks if a command publishes.
     pub fn begin(
         client: &Client,
         queue: Vec<Queued>,
         watched: Option<(KeyBytes, i64)>,
         effort: Effort,
-    ) -> (Exec, Vec<KeyTask>) {
-        let mut tasks = Vec::new();
+    ) -> Result<(Exec, Vec<KeyTask>), Reply> {
+        let (mut tasks, mut messages) = (Vec::new(), Vec::new());
         let (mut plans, now) = (Vec::with_capacity(queue.len()), client.service.store.date());
         for queued in queue {
             let (arguments, database) = (queued.arguments(), queued.database);
@@ -78,8 +73,14 @@ impl Exec {
                 eval.prepare(client, database, &arguments, effort)
                     .map(|(key, invocation)| {
                         tasks.push((key, Task::Script(invocation.clone())));
-                        Plan::Script(invocation)
+                        Plan::Publisher(Task::Script(invocation))
                     })
+            } else if let Handler::Publish(kind) = queued.command.handler {
+                publication(&client.service, kind, &arguments).map(|message| {
+                    messages.push(message.clone());
+                    tasks.push((KeyBytes::from_slice(NO_KEY), Task::Publish(message.clone())));
+                    Plan::Publisher(Task::Publish(message))
+                })
             } else {
                 let add = |key, operation| tasks.push((key, Task::Plain(operation)));
                 queued
@@ -90,10 +91,30 @@ impl Exec {
             plans.push((queued, plan));
         }
         let (part_of, tasks) = by_key(tasks, watched);
-        (Exec { plans, part_of }, tasks)
+        let mut announcement = None;
+        if tasks.len() > 1 && !messages.is_empty() {
+            announcement = Some(Announcement::open(&client.service.store, None, &messages)?);
+        }
+        Ok((
+            Exec {
+                plans,
+                part_of,
+                announcement,
+            },
+            tasks,
+        ))
     }
 
-    /// Returns the reply to `EXEC`, given the replies to its tasks. Blocks if a command is slow.
+    /// Returns true if [`end`](Exec::end) may block, once the tasks have run.
+    pub fn is_slow(&self) -> bool {
+        self.announcement.is_some()
+            || self.plans.iter().any(|(queued, plan)| match plan {
+                Ok(Plan::Publisher(task)) => task.published_bytes() > 0,
+                _ => queued.command.is_slow(),
+            })
+    }
+
+    /// Returns the reply to `EXEC`, given the replies to its tasks.
     pub fn end(self, replies: Vec<Reply>, client: &mut Client) -> Reply {
         let mut parts = Vec::from_iter(replies.into_iter().map(|reply| match reply {
             Reply::Array(replies) => Part::Done(replies.into_iter()),
@@ -104,55 +125,63 @@ impl Exec {
             return aborted.clone();
         }
         let has_failed = parts.iter().any(|part| matches!(part, Part::Failed(_)));
-        let mut of_tasks = self
-            .part_of
-            .into_iter()
-            .map(|number| parts[number].next_reply());
-        let (mut replies, mut messages, mut publishers) = (Vec::new(), Vec::new(), Vec::new());
-        let service = client.service.clone();
-        for (queued, plan) in self.plans {
-            if let Some(Ok(reply) | Err(reply)) = queued.command.run(client, &queued.arguments()) {
-                replies.push(reply);
-                continue;
-            }
-            let outcome = plan.and_then(|plan| match (queued.command.handler, plan) {
-                // Only `UNWATCH` is ever queued, and `EXEC` ends the watch anyway.
-                (Handler::Control(_), _) => Ok(OK),
-                (Handler::Publish(_), _) if has_failed => Err(NOT_PUBLISHED),
-                (Handler::Publish(kind), _) => {
-                    messages.push(pubsub::publication(&service, kind, &queued.arguments())?);
-                    publishers.push((replies.len(), messages.len() - 1));
-                    // The number of receivers replaces this below.
-                    Ok(Reply::Nil)
+        let has_several = parts.len() > 1;
+        let mut of_tasks =
+            self.part_of
+                .into_iter()
+                .map(|number| match number.map(|number| &mut parts[number]) {
+                    Some(Part::Done(replies)) => {
+                        Ok(replies.next().expect("every task has a reply"))
+                    }
+                    Some(Part::Failed(error)) => Err(error.clone()),
+                    None if has_failed => Err(NOT_PUBLISHED),
+                    None => Ok(Reply::Nil),
+                });
+        let either = |(Ok(reply) | Err(reply)): Outcome| reply;
+        let (mut replies, mut outbox) = (vec![Reply::Nil; self.plans.len()], Outbox::default());
+        for ((queued, plan), reply) in self.plans.iter().zip(&mut replies) {
+            match plan {
+                Err(error) => *reply = error.clone(),
+                // Only `UNWATCH` has nothing to run, because `EXEC` ends the watch anyway.
+                Ok(Plan::Operations(0)) => {
+                    *reply = queued
+                        .command
+                        .run(client, &queued.arguments())
+                        .map_or(OK, either)
                 }
-                (_, Plan::Operations(count)) => Ok(queued.command.combine(&mut of_tasks, count)),
-                (_, Plan::Script(invocation)) => {
-                    messages.extend(scripts::take_effects(&invocation));
-                    Ok(queued.command.combine(&mut of_tasks, 1))
+                Ok(Plan::Operations(count)) => {
+                    *reply = queued
+                        .command
+                        .combine(&mut of_tasks.by_ref().map(either), *count)
                 }
-            });
-            replies.push(outcome.unwrap_or_else(|error| error));
-        }
-        if publishers.is_empty() {
-            pubsub::send(client, messages);
-        } else {
-            let receivers = pubsub::count(&service, messages);
-            for (reply, message) in publishers {
-                replies[reply] = receivers[message].clone();
+                Ok(Plan::Publisher(task)) => {
+                    let outcome = of_tasks.next().expect("every task has a reply");
+                    let is_due = has_several && outcome.is_ok();
+                    *reply = either(outcome);
+                    if is_due {
+                        outbox.add(task, reply);
+                    }
+                }
             }
         }
+        // Some keys may have been written without their messages, so the announcement is then abandoned.
+        let announcement = if has_failed { None } else { self.announcement };
+        outbox.send(&client.service.store.bus, announcement);
         Reply::Array(replies)
     }
 }
 
 /// Combines the tasks of each key into one part. Returns the number of each task's part, and the parts in order.
-fn by_key(tasks: Vec<KeyTask>, watched: Option<(KeyBytes, i64)>) -> (Vec<usize>, Vec<KeyTask>) {
+fn by_key(
+    tasks: Vec<KeyTask>,
+    watched: Option<(KeyBytes, i64)>,
+) -> (Vec<Option<usize>>, Vec<KeyTask>) {
     let (watched_key, version) = watched.unzip();
     // A task without a key joins the first key, so that it shares the fate of a transaction on one key.
     let mut keys = watched_key.iter().chain(tasks.iter().map(|(key, _)| key));
     let first_key = keys.find(|key| ***key != *NO_KEY).cloned();
     let mut parts = BTreeMap::from_iter(watched_key.map(|key| (key, Vec::new())));
-    let mut part_of = vec![0; tasks.len()];
+    let mut part_of = vec![None; tasks.len()];
     for (position, (key, task)) in tasks.into_iter().enumerate() {
         let key = match &first_key {
             Some(first) if *key == *NO_KEY => first.clone(),
@@ -161,20 +190,27 @@ fn by_key(tasks: Vec<KeyTask>, watched: Option<(KeyBytes, i64)>) -> (Vec<usize>,
         parts.entry(key).or_default().push((position, task));
     }
     let mut parts = Vec::from_iter(parts);
+    let mut scope = version.map_or(Scope::Whole, Scope::Watching);
+    if parts.len() > 1 {
+        scope = Scope::Part;
+        for (_, tasks) in &mut parts {
+            tasks.retain(|(_, task)| !matches!(task, Task::Publish(_)));
+        }
+    }
     parts.sort_by_cached_key(|(_, tasks)| position_of_part(tasks));
-    let (has_several, mut combined) = (parts.len() > 1, Vec::with_capacity(parts.len()));
+    let mut combined = Vec::with_capacity(parts.len());
     for (key, mut tasks) in parts {
         for (position, _) in &tasks {
-            part_of[*position] = combined.len();
+            part_of[*position] = Some(combined.len());
         }
         let task = match tasks[..] {
             // These can do without an update, and any error of theirs is a failure of the part.
             [(_, Task::Plain(Operation::Get | Operation::Put(_) | Operation::Delete))]
-                if has_several =>
+                if scope == Scope::Part =>
             {
                 tasks.swap_remove(0).1
             }
-            _ => Task::Transaction(tasks.into_iter().map(|(_, task)| task).collect(), version),
+            _ => Task::Transaction(tasks.into_iter().map(|(_, task)| task).collect(), scope),
         };
         combined.push((key, task));
     }

@@ -11,7 +11,8 @@ use std::time::Duration;
 use super::evaluation::{Evaluation, Interrupt};
 use super::memory::JobMemory;
 use super::need::StoreCall;
-use super::task::{Progress, Task};
+use super::outbox::Outbox;
+use super::task::{Progress, Scope, Task};
 use super::writes::{client_write, is_cluster_fault};
 use crate::base::collector::Slot;
 use crate::base::refusal::StoreError;
@@ -19,6 +20,7 @@ use crate::protocol::placement::KeyBytes;
 use crate::protocol::request::{Condition, Executed, Terms};
 use crate::redis::commands::key_state::KeyState;
 use crate::redis::commands::operation::OnExpiry;
+use crate::redis::pubsub::announcement::Announcement;
 use crate::redis::state::service::Service;
 use crate::redis::wire::reply::Reply;
 use crate::redis::workers::Effort;
@@ -44,6 +46,7 @@ const CONTENDED: Reply =
 /// A job that waits for its round.
 pub(crate) struct Waiting {
     pub tasks: Vec<Task>,
+    pub publishers: usize,
     pub memory: JobMemory,
     pub since: Instant,
     pub progress: Slot<Progress>,
@@ -55,6 +58,14 @@ pub(crate) enum Applied {
     Write(ClientWrite),
     /// The round must start again on a worker.
     TooSlow,
+}
+
+/// The result of a round, which counts only if the round's write succeeds.
+struct Tentative {
+    /// The progress of the first jobs.
+    progress: Vec<Progress>,
+    state: KeyState,
+    announcement: Option<Announcement>,
 }
 
 pub(crate) struct Group {
@@ -70,8 +81,7 @@ pub(crate) struct Group {
     pub read_version: i64,
     /// How long the tasks of the last round took to apply.
     pub computing_time: Duration,
-    /// The progress that the first jobs make if the round's write succeeds, and the state without its value.
-    tentative: Option<(Vec<Progress>, KeyState)>,
+    tentative: Option<Tentative>,
     /// This many rounds take only one task. A refused write does not say which of its tasks is to blame.
     single_rounds: usize,
 }
@@ -103,7 +113,13 @@ impl Group {
 
     /// Applies as many tasks as fit into a round to the entry that has been read.
     pub fn apply(&mut self, service: &Service, entry: Option<Entry>, effort: Effort) -> Applied {
-        let (condition, began) = (self.condition(entry.as_ref()), Instant::now());
+        let exact = entry
+            .as_ref()
+            .map_or(Condition::NoEntry, |it| Condition::Version(it.version));
+        let (had_value, began) = (
+            entry.as_ref().is_some_and(|it| !it.is_tombstone()),
+            Instant::now(),
+        );
         let mut evaluation = Evaluation::new(service, &self.key, entry, effort);
         self.read_version = evaluation.state.version;
         let early_jobs = self.jobs.len() - mem::take(&mut self.late_jobs);
@@ -117,12 +133,30 @@ impl Group {
             return Applied::TooSlow;
         };
         let mut state = evaluation.state;
+        let (messages, mut announcement) = (self.outbox(&mut progress).messages, None);
+        // Even a write that has changed nothing is made, so that its messages have a place among the key's messages.
+        if state.has_writer && !messages.is_empty() {
+            match Announcement::open(&service.store, Some(&self.key), &messages) {
+                Ok(opened) => announcement = Some(opened),
+                Err(error) => {
+                    self.fail(&error);
+                    return Applied::Done;
+                }
+            }
+        }
         self.computing_time = began.elapsed();
-        if !state.is_changed {
+        if !state.is_changed && announcement.is_none() {
             progress.truncate(early_jobs);
-            self.commit(service, progress, &state);
+            self.commit(service, progress, &state, None);
             return Applied::Done;
         }
+        // To most tasks one tombstone is like another, and like no entry. But a watch and an announcement must notice
+        // if the key has been created and deleted again.
+        let condition = if had_value || self.is_watched() || announcement.is_some() {
+            exact
+        } else {
+            Condition::Version(0)
+        };
         // An expiry that the value keeps is written as a date. If the value expires before the write, the new value
         // is then expired too, and the tasks count as having happened before that.
         let terms = Terms {
@@ -132,17 +166,36 @@ impl Group {
         let value = state.take_value(&self.key);
         let mut write = client_write(&service.store, &self.key, value, terms, state.expiry);
         write.id = self.turn.map_or(write.id, |turn| turn.write);
-        self.tentative = Some((progress, state));
+        self.tentative = Some(Tentative {
+            progress,
+            state,
+            announcement,
+        });
         Applied::Write(write)
     }
 
-    /// Ends a round with the result of its write.
+    /// Ends a round with the result of its write. Blocks if the round publishes, which takes unlimited effort.
     pub fn finish(&mut self, service: &Service, result: Result<Executed, StoreError>) {
-        let (progress, state) = self.tentative.take().expect("the round has a write");
-        let error = match result {
-            Ok(executed) if executed.outcome.is_unmet => return self.lose(),
-            Ok(_) => return self.commit(service, progress, &state),
-            Err(error) => error,
+        let Tentative {
+            progress,
+            state,
+            announcement,
+        } = self.tentative.take().expect("the round has a write");
+        if result
+            .as_ref()
+            .is_ok_and(|executed| !executed.outcome.is_unmet)
+        {
+            return self.commit(service, progress, &state, announcement);
+        }
+        if let Some(announcement) = announcement
+            && !result
+                .as_ref()
+                .is_err_and(StoreError::may_have_taken_effect)
+        {
+            announcement.withdraw();
+        }
+        let Err(error) = result else {
+            return self.lose();
         };
         let (tasks, is_fault) = (
             progress.iter().flat_map(replies_of).count(),
@@ -172,19 +225,21 @@ impl Group {
         self.report(failed.collect());
     }
 
-    /// Returns the condition that the key still has `entry`.
-    fn condition(&self, entry: Option<&Entry>) -> Condition {
-        // To most tasks one tombstone is like another, and like no entry. But a transaction must notice if its watched
-        // key has been created and deleted again.
-        let is_watched = self
-            .jobs
-            .iter()
-            .any(|job| matches!(job.tasks[0], Task::Transaction(_, Some(_))));
-        match entry {
-            Some(entry) if is_watched || !entry.is_tombstone() => Condition::Version(entry.version),
-            None if is_watched => Condition::NoEntry,
-            _ => Condition::Version(0),
+    fn is_watched(&self) -> bool {
+        let mut first_tasks = self.jobs.iter().map(|job| &job.tasks[0]);
+        first_tasks.any(|task| matches!(task, Task::Transaction(_, Scope::Watching(_))))
+    }
+
+    fn outbox<'a>(&'a self, progress: &'a mut [Progress]) -> Outbox<'a> {
+        let mut outbox = Outbox::default();
+        for (job, progress) in self.jobs.iter().zip(progress) {
+            if let Progress::Answered(replies) = progress {
+                for (task, reply) in job.tasks.iter().zip(replies) {
+                    outbox.add(task, reply);
+                }
+            }
         }
+        outbox
     }
 
     /// Returns the progress of up to this many jobs, or None if that takes more effort.
@@ -200,6 +255,7 @@ impl Group {
             let before = (job.tasks.len() > 1).then(|| evaluation.state.clone());
             job.memory.begin_run();
             for task in &job.tasks {
+                evaluation.may_publish = replies.len() < job.publishers;
                 // A long run comes first in its round, so that a runaway script holds up no task that is complete.
                 let result = if progress.is_empty() && replies.is_empty() {
                     evaluation.apply_patiently(task, &job.memory)
@@ -232,11 +288,10 @@ impl Group {
                     progress.push(Progress::NeedsMemory(wanted));
                 }
                 _ if !replies.is_empty() => progress.push(Progress::Answered(replies)),
-                Some(Interrupt::Moved(key)) => progress.push(Progress::Moved(key)),
-                Some(Interrupt::NeedsMemory(wanted)) => {
-                    progress.push(Progress::NeedsMemory(wanted))
-                }
-                _ => break,
+                _ => match interrupt.and_then(Interrupt::progress) {
+                    Some(interrupted) => progress.push(interrupted),
+                    None => break,
+                },
             }
         }
         Some(progress)
@@ -256,14 +311,16 @@ impl Group {
         }
     }
 
-    fn commit(&mut self, service: &Service, progress: Vec<Progress>, state: &KeyState) {
+    fn commit(
+        &mut self,
+        service: &Service,
+        mut progress: Vec<Progress>,
+        state: &KeyState,
+        announcement: Option<Announcement>,
+    ) {
         service.statistics.record_reads(state.hits, state.misses);
-        for (job, progress) in self.jobs.iter().zip(&progress) {
-            job.tasks
-                .iter()
-                .zip(replies_of(progress))
-                .for_each(|(task, reply)| task.commit(reply));
-        }
+        self.outbox(&mut progress)
+            .send(&service.store.bus, announcement);
         self.report(progress);
     }
 
@@ -291,6 +348,9 @@ fn are_joined((earlier, later): (&[Task], &[Task])) -> bool {
 fn replies_of(progress: &Progress) -> &[Reply] {
     match progress {
         Progress::Answered(replies) => replies,
-        Progress::Failed(..) | Progress::Moved(_) | Progress::NeedsMemory(_) => &[],
+        Progress::Failed(..)
+        | Progress::Moved(_)
+        | Progress::TooEarly
+        | Progress::NeedsMemory(_) => &[],
     }
 }

@@ -10,7 +10,7 @@
 //! | `updater` | Runs the tasks of all connections that must read a key before they write it. |
 //! | `order`, `contention` | Decide which tasks may run together, and when to take turns with other nodes. |
 //! | `group` | Combines the tasks that wait for one key into one write. |
-//! | `evaluation` | Applies a task to a key's entry. |
+//! | `evaluation`, `outbox` | Apply a task to a key's entry, and send its messages after its write. |
 //! | `script_host`, `writes`, `need` | Run a script's commands, turn operations into writes, and call the store. |
 //! | `task` | Defines what can happen to a key at one instant. |
 //! | `memory` | Reserves the memory for values and replies. |
@@ -23,6 +23,7 @@ pub(super) mod group;
 pub(super) mod memory;
 pub(super) mod need;
 pub(super) mod order;
+pub(super) mod outbox;
 pub(super) mod pipeline;
 pub(super) mod script_host;
 pub(super) mod task;

@@ -10,10 +10,11 @@ use super::memory::StepMemory;
 use super::task::{Job, Progress};
 use crate::base::budget::Use;
 use crate::base::refusal::StoreError;
-use crate::diststore::{BusAnswer, BusMessage};
+use crate::diststore::BusMessage;
 use crate::protocol::placement::KeyBytes;
 use crate::protocol::request::Executed;
 use crate::store::access::{Calls, ClientWrite, Found, HasRoom};
+use crate::store::bus::Answers;
 use crate::store::store::Store;
 use crate::sys::Instant;
 
@@ -39,7 +40,7 @@ pub(crate) enum StoreCall {
         memory: Option<Arc<StepMemory>>,
     },
     Write(Vec<ClientWrite>),
-    Publish(Vec<BusMessage>),
+    Publish(Vec<Arc<BusMessage>>),
 }
 
 /// The result of a call or an update.
@@ -48,7 +49,7 @@ pub(crate) enum Answer {
     Written(Vec<Result<Executed, StoreError>>),
     /// A job has no progress if its group has panicked.
     Updated(Vec<Option<Progress>>),
-    Published(Vec<Option<(usize, BusAnswer)>>),
+    Published(Result<Answers, StoreError>),
 }
 
 impl StoreCall {
@@ -77,10 +78,10 @@ impl StoreCall {
                 calls.write(writes, |results| on_done(Ok(Answer::Written(results))));
             }
             StoreCall::Write(_) => on_done(Err(self)),
-            StoreCall::Publish(messages) => {
-                let sent = calls.store.bus.send(messages);
-                sent.then(|answers| on_done(Ok(Answer::Published(answers))));
-            }
+            StoreCall::Publish(ref messages) => match calls.store.bus.try_send(messages) {
+                Some(sent) => sent.then(|answers| on_done(Ok(Answer::Published(Ok(answers))))),
+                None => on_done(Err(self)),
+            },
         }
     }
 
@@ -98,7 +99,7 @@ impl StoreCall {
                 Answer::Read(store.read_some(&keys, has_room(memory), deadline))
             }
             StoreCall::Write(writes) => Answer::Written(store.write_all(writes)),
-            StoreCall::Publish(messages) => Answer::Published(store.bus.send(messages).wait()),
+            StoreCall::Publish(messages) => Answer::Published(store.bus.send(&messages)),
         }
     }
 }

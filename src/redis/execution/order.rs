@@ -84,6 +84,7 @@ fn add_kinds<'a>(task: &'a Task, pattern: &mut Pattern<'a>) {
     let kind = match task {
         Task::Plain(operation) => Kind::Operation(operation.effect()),
         Task::Script(invocation) => Kind::Script(&invocation.cached.script.sha),
+        Task::Publish(_) => return,
         Task::Transaction(tasks, _) => {
             return tasks.iter().for_each(|task| add_kinds(task, pattern));
         }

@@ -6,15 +6,17 @@ use std::sync::Arc;
 
 use super::batch::Batch;
 use super::task::{KeyTask, Task};
-use crate::diststore::{BusAnswer, BusMessage};
+use crate::base::refusal::StoreError;
+use crate::diststore::BusMessage;
 use crate::redis::commands::definition::{Command, Handler};
 use crate::redis::commands::pubsub;
-use crate::redis::commands::scripts::{self, NO_SCRIPT};
-use crate::redis::scripts::invocation::Invocation;
+use crate::redis::commands::scripts::NO_SCRIPT;
+use crate::redis::pubsub::broadcast::{self, UNDELIVERED};
 use crate::redis::state::client::Client;
 use crate::redis::wire::output::Output;
 use crate::redis::wire::reply::Reply;
 use crate::redis::workers::Effort;
+use crate::store::bus::Answers;
 
 /// A pipeline runs once it has this many tasks or messages. A request with more words needs a worker.
 pub(crate) const MAX_PIPELINE: usize = 1024;
@@ -31,7 +33,6 @@ pub(crate) enum Handled {
 struct Planned {
     command: &'static Command,
     count: usize,
-    script: Option<Arc<Invocation>>,
 }
 
 /// Holds either commands on keys or publications. A subscriber may read a key as soon as it hears of it.
@@ -39,7 +40,7 @@ struct Planned {
 pub(crate) struct Pipeline {
     commands: VecDeque<Planned>,
     tasks: Vec<KeyTask>,
-    pub publications: Vec<BusMessage>,
+    pub publications: Vec<Arc<BusMessage>>,
     /// True if it holds a script whose key is uncertain, so that a later command could overtake the script.
     is_closed: bool,
 }
@@ -61,7 +62,7 @@ impl Pipeline {
         arguments: &[&[u8]],
         effort: Effort,
     ) -> Result<Handled, Reply> {
-        let (service, mut count, mut script) = (&client.service, 1, None);
+        let (service, mut count) = (&client.service, 1);
         match command.handler {
             Handler::Publish(_) if !self.tasks.is_empty() => return Ok(Handled::AfterPipeline),
             Handler::Publish(kind) => self
@@ -80,19 +81,14 @@ impl Pipeline {
                 if self.is_closed && !self.is_empty() {
                     return Ok(Handled::AfterPipeline);
                 }
-                self.tasks.push((key, Task::Script(invocation.clone())));
-                script = Some(invocation);
+                self.tasks.push((key, Task::Script(invocation)));
             }
             _ => {
                 let add = |key, operation| self.tasks.push((key, Task::Plain(operation)));
                 count = command.plan(arguments, client.database, service.store.date(), add)?;
             }
         }
-        self.commands.push_back(Planned {
-            command,
-            count,
-            script,
-        });
+        self.commands.push_back(Planned { command, count });
         Ok(Handled::Taken)
     }
 
@@ -109,11 +105,7 @@ impl Pipeline {
 
     /// Answers the first commands, as far as the batch of this pipeline has their replies.
     pub fn answer(&mut self, batch: &mut Batch, client: &Client, output: &mut Output) {
-        while let Some(Planned {
-            command,
-            count,
-            script,
-        }) = self.commands.front()
+        while let Some(Planned { command, count }) = self.commands.front()
             && let Some(mut replies) = batch.take(*count)
         {
             output.reply(
@@ -121,9 +113,7 @@ impl Pipeline {
                 &command.combine(&mut replies, *count),
                 client.resp,
             );
-            if let Some(invocation) = script {
-                pubsub::send(client, scripts::take_effects(invocation));
-            }
+
             self.commands.pop_front();
         }
     }
@@ -131,13 +121,18 @@ impl Pipeline {
     /// Answers all commands, which are publications.
     pub fn answer_publications(
         &mut self,
-        answers: Vec<Option<(usize, BusAnswer)>>,
+        answers: Result<Answers, StoreError>,
         client: &Client,
         output: &mut Output,
     ) {
-        let totals = pubsub::totals(answers, self.commands.len());
-        for (planned, receivers) in mem::take(&mut self.commands).into_iter().zip(totals) {
-            output.reply(planned.command.name, &receivers, client.resp);
+        let count = self.commands.len();
+        let replies = match answers.map(|answers| broadcast::totals(answers, count)) {
+            Ok(Some(totals)) => totals.into_iter().map(Reply::Integer).collect(),
+            Ok(None) => vec![UNDELIVERED; count],
+            Err(error) => vec![error.into(); count],
+        };
+        for (planned, reply) in mem::take(&mut self.commands).into_iter().zip(replies) {
+            output.reply(planned.command.name, &reply, client.resp);
         }
     }
 }

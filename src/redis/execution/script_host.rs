@@ -21,8 +21,8 @@ use crate::redis::wire::reply::{OK, Reply};
 /// The most lines that one script logs. Further lines are dropped.
 const MAX_LINES: usize = 16;
 
-/// The replies to `PUBLISH`, by the names of the channels.
-pub(crate) type Receivers = BTreeMap<Vec<u8>, Reply>;
+/// The numbers of receivers, by the names of the channels.
+pub(crate) type Receivers = BTreeMap<Vec<u8>, i64>;
 
 /// Why the host has stopped a script.
 pub(crate) enum Halt {
@@ -207,8 +207,8 @@ impl<'a> ScriptHost<'a> {
             return Err(Failure::Halt(Halt::Memory));
         }
         self.memory.cover(self.trace.effects.bytes)?;
-        let count = receivers.get(&message.name).cloned();
+        let count = receivers.get(&message.name).copied();
         self.trace.effects.publications.push(message);
-        Ok(count.unwrap_or(Reply::Integer(0)))
+        Ok(Reply::Integer(count.unwrap_or(0)))
     }
 }

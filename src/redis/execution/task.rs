@@ -1,9 +1,9 @@
 //! `Task`: something that happens to one key at one instant. It is an operation, a script or a transaction.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 
 use super::memory::{JobMemory, Shortfall};
+use crate::diststore::BusMessage;
 use crate::protocol::placement::KeyBytes;
 use crate::redis::commands::operation::Operation;
 use crate::redis::scripts::invocation::Invocation;
@@ -13,8 +13,19 @@ use crate::redis::wire::reply::Reply;
 pub(crate) enum Task {
     Plain(Operation),
     Script(Arc<Invocation>),
-    /// Applies all tasks as one, if the key still has the watched version.
-    Transaction(Arc<[Task]>, Option<i64>),
+    /// A message in a transaction. Its reply is filled in when it is sent.
+    Publish(Arc<BusMessage>),
+    /// Applies all tasks as one.
+    Transaction(Arc<[Task]>, Scope),
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Scope {
+    Whole,
+    /// A whole transaction that runs only if the key still has this version.
+    Watching(i64),
+    /// One key's part of a transaction on several keys. Its messages wait for the other parts.
+    Part,
 }
 
 /// A task together with its stored key.
@@ -24,28 +35,16 @@ impl Task {
     pub fn operation(&self) -> Option<&Operation> {
         match self {
             Task::Plain(operation) => Some(operation),
-            Task::Script(_) | Task::Transaction(..) => None,
+            Task::Script(_) | Task::Publish(_) | Task::Transaction(..) => None,
         }
     }
 
     /// Returns the size of the messages that the last run of the task has published.
     pub fn published_bytes(&self) -> usize {
         match self {
-            Task::Plain(_) => 0,
+            Task::Plain(_) | Task::Publish(_) => 0,
             Task::Script(invocation) => invocation.effects.lock().bytes,
             Task::Transaction(tasks, _) => tasks.iter().map(Task::published_bytes).sum(),
-        }
-    }
-
-    /// Records that the last run of the task counts, and has this reply.
-    pub fn commit(&self, reply: &Reply) {
-        match (self, reply) {
-            (Task::Script(invocation), _) => invocation.is_committed.store(true, Relaxed),
-            (Task::Transaction(tasks, _), Reply::Array(replies)) => tasks
-                .iter()
-                .zip(replies)
-                .for_each(|(task, reply)| task.commit(reply)),
-            _ => (),
         }
     }
 }
@@ -54,6 +53,8 @@ impl Task {
 pub(crate) struct Job {
     pub key: KeyBytes,
     pub tasks: Vec<Task>,
+    /// How many of the first tasks may publish, because no earlier task of the connection is still to run.
+    pub publishers: usize,
     pub memory: JobMemory,
 }
 
@@ -65,6 +66,8 @@ pub(crate) enum Progress {
     Failed(usize, Reply),
     /// Its first task is a script that wants this other key.
     Moved(KeyBytes),
+    /// Its first task publishes, and must wait for the earlier tasks of its connection.
+    TooEarly,
     /// Its first task lacks memory.
     NeedsMemory(Shortfall),
 }

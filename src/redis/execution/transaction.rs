@@ -200,12 +200,7 @@ impl Transaction {
                 "EXECABORT Transaction discarded because an earlier WATCH on this connection has failed.",
             ));
         }
-        Ok(Exec::begin(
-            client,
-            queue.commands,
-            self.key.zip(self.watched),
-            effort,
-        ))
+        Exec::begin(client, queue.commands, self.key.zip(self.watched), effort)
     }
 
     /// Returns the transaction's stored key once it includes `keys`. Fails with `refusal` if there would be several.

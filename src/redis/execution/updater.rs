@@ -60,6 +60,7 @@ impl Queues {
     fn add(&mut self, job: Job, collector: &Collector<Progress>) -> Option<Group> {
         let waiting = Waiting {
             tasks: job.tasks,
+            publishers: job.publishers,
             memory: job.memory,
             since: Instant::now(),
             progress: collector.add_slot(),
@@ -268,7 +269,7 @@ impl Updater {
         Step::End
     }
 
-    /// Takes the answer to a round's read or write. Never blocks.
+    /// Takes the answer to a round's read or write. Blocks only in a round with unlimited effort.
     fn accept(&self, group: &mut Group, answer: Answer) -> Step {
         match answer {
             Answer::Read(Ok(mut found)) => match found.swap_remove(0) {

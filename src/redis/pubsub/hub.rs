@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use smallvec::SmallVec;
 
-use super::inbox::{Element, Inbox, Message, TOO_SLOW};
+use super::inbox::{Element, Inbox, MISSED, Message, TOO_SLOW};
 use super::names::{Kind, pack};
 use crate::base::budget::{Budget, Reservation};
 use crate::redis::wire::glob;
@@ -125,6 +125,20 @@ impl Hub {
             };
             audience.deliver(message, self.last_number.fetch_add(1, Relaxed));
         })
+    }
+
+    pub fn disconnect_all(&self) {
+        self.inboxes().for_each(|inbox| inbox.close(MISSED));
+    }
+
+    /// Disconnects the subscribers that get the messages of a channel.
+    pub fn disconnect_receivers(&self, name: &[u8]) {
+        self.visit_receivers(name, |_, audience| {
+            audience
+                .inboxes
+                .iter()
+                .for_each(|inbox| inbox.close(MISSED))
+        });
     }
 
     pub fn count_receivers(&self, name: &[u8]) -> usize {

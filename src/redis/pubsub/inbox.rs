@@ -20,6 +20,11 @@ pub(super) const TOO_SLOW: Loss = Loss {
     text: "it is a subscriber that has fallen behind by more messages than the node can keep",
 };
 
+pub(super) const MISSED: Loss = Loss {
+    reason: CloseReason::TimedOut,
+    text: "it is a subscriber that may have missed messages from another node",
+};
+
 /// Why a subscriber must be disconnected.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Loss {

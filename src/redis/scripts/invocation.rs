@@ -1,7 +1,6 @@
 //! `Invocation`: one call of a script, and what it does outside its key.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 
 use super::cache::Cached;
 use crate::auth::Principal;
@@ -26,13 +25,12 @@ pub(crate) struct Invocation {
     pub seed: u64,
     /// The effects of the last run. The lock is held only to replace or take them.
     pub effects: Mutex<Effects>,
-    pub is_committed: AtomicBool,
 }
 
 /// What a script does outside its key. It waits until the script's write has committed.
 #[derive(Default)]
 pub(crate) struct Effects {
-    pub publications: Vec<BusMessage>,
+    pub publications: Vec<Arc<BusMessage>>,
     /// The size of the publications.
     pub bytes: usize,
     pub log: Vec<(log::Level, String)>,

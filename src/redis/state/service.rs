@@ -10,12 +10,15 @@ use super::password::Password;
 use crate::auth::Gate;
 use crate::diststore::{BusAnswer, BusMessage, BusTopic};
 use crate::protocol::databases::DATABASES;
+use crate::redis::pubsub::board::Board;
+use crate::redis::pubsub::broadcast;
 use crate::redis::pubsub::hub::Hub;
 use crate::redis::scripts::cache::{Origin, ScriptCache};
 use crate::redis::scripts::interpreters::Interpreters;
 use crate::rpc::server::ServerHandle;
 use crate::rpc::tls::identity::ClientCertificates;
 use crate::store::access::Count;
+use crate::store::bus::receiver::{Delivery, Listener};
 use crate::store::thrift_port::StoreHandler;
 use crate::sys::{Instant, Mutex, random_bits};
 
@@ -56,6 +59,7 @@ pub(crate) struct Service {
     pub next_seed: AtomicU64,
     pub statistics: Statistics,
     pub hub: Arc<Hub>,
+    board: Board,
     pub scripts: ScriptCache,
     pub interpreters: Interpreters,
     pub cursors: Cursors,
@@ -95,9 +99,11 @@ impl Service {
         port: u16,
         server: ServerHandle,
     ) -> Arc<Service> {
+        let hub = Hub::new(&store.work_memory().subscribers);
         let service = Arc::new(Service {
             logins: Logins::new(&store.local_node().endpoint().gate),
-            hub: Hub::new(&store.work_memory().subscribers),
+            board: Board::new(&hub),
+            hub,
             store,
             settings,
             port,
@@ -111,10 +117,7 @@ impl Service {
             cursors: Cursors::default(),
         });
         let listener = Arc::downgrade(&service);
-        service
-            .store
-            .bus
-            .listen(move |message| listener.upgrade()?.answer(message));
+        service.store.bus.receiver.listen(listener);
         service
     }
 
@@ -131,45 +134,74 @@ impl Service {
         self.settings.password.is_none() && !self.has_users()
     }
 
-    /// Sends one message to the ports of all members, and waits for their answers.
-    pub fn ask_all(&self, topic: BusTopic, name: &[u8], body: &[u8]) -> Vec<BusAnswer> {
-        let answers = self
-            .store
-            .bus
-            .send(vec![BusMessage::new(topic, name.into(), body.into())]);
-        answers
-            .wait()
-            .into_iter()
-            .flatten()
-            .map(|(_, answer)| answer)
-            .collect()
+    /// Sends a message to the ports of the members that can be reached, and at least to this port. Blocks.
+    pub fn tell_all(&self, topic: BusTopic, body: &[u8]) {
+        let messages = [broadcast::message(topic, b"", body)];
+        match self.store.bus.try_send(&messages) {
+            Some(answers) => _ = answers.wait(),
+            None => _ = self.answer(&messages[0], Delivery::First),
+        }
     }
 
     /// Returns the data that any member has for `name`. Blocks.
     pub fn find(&self, topic: BusTopic, name: &[u8]) -> Option<Vec<u8>> {
-        self.ask_all(topic, name, b"")
+        let answers = self
+            .store
+            .bus
+            .send(&[broadcast::message(topic, name, b"")])
+            .ok()?;
+        answers
             .into_iter()
-            .find_map(|answer| answer.data)
+            .flatten()
+            .find_map(|(_, answer)| answer.data)
     }
 
-    fn answer(&self, BusMessage { topic, name, body }: &BusMessage) -> Option<BusAnswer> {
+    /// Disconnects the subscribers that may have missed messages.
+    pub fn review_subscribers(&self) {
+        self.store.bus.receiver.review();
+        self.board.expire(&self.store.bus);
+    }
+}
+
+impl Listener for Service {
+    fn on_loss(&self) {
+        self.hub.disconnect_all();
+    }
+
+    fn answer(&self, message: &BusMessage, delivery: Delivery) -> Option<BusAnswer> {
+        let (BusMessage { topic, name, body }, is_new) = (message, delivery == Delivery::First);
         let count = |count: usize| Some(BusAnswer::new(count as i64, None));
         let data = |data: Vec<u8>| Some(BusAnswer::new(None, data));
         match *topic {
-            BusTopic::PUBLISH => count(self.hub.publish(name, body)),
-            BusTopic::COUNT_RECEIVERS => count(self.hub.count_receivers(name)),
+            BusTopic::PUBLISH if is_new => count(self.hub.publish(name, body)),
+            BusTopic::PUBLISH | BusTopic::COUNT_RECEIVERS => count(self.hub.count_receivers(name)),
             BusTopic::COUNT_SUBSCRIBERS => count(self.hub.count_subscribers(name)),
             BusTopic::LIST_SUBSCRIPTIONS => {
                 let (count, names) = self.hub.list(name, self.store.bus.max_body());
                 Some(BusAnswer::new(count as i64, names))
             }
-            BusTopic::LOAD_SCRIPT => count(self.scripts.add(body, Origin::Load).is_ok().into()),
+            BusTopic::LOAD_SCRIPT if is_new => {
+                count(self.scripts.add(body, Origin::Load).is_ok().into())
+            }
             BusTopic::FIND_SCRIPT => data(self.scripts.get(name)?.script.source.to_vec()),
-            BusTopic::FLUSH_SCRIPTS => count(self.scripts.flush()),
+            BusTopic::FLUSH_SCRIPTS if is_new => count(self.scripts.flush()),
             BusTopic::FIND_CURSOR => data(
                 self.cursors
                     .key_of(u64::from_be_bytes(*name.first_chunk()?))?,
             ),
+            BusTopic::ANNOUNCE if is_new => count(self.board.add(name, body)),
+            BusTopic::CHECK_ANNOUNCEMENT if is_new => count(self.board.check(name, body)),
+            BusTopic::ANNOUNCE | BusTopic::CHECK_ANNOUNCEMENT => {
+                count(self.board.count_earlier(name)?)
+            }
+            BusTopic::END_ANNOUNCEMENT => {
+                self.board.end(name);
+                None
+            }
+            BusTopic::ABANDON_ANNOUNCEMENT if is_new => {
+                self.board.abandon(name, body);
+                None
+            }
             _ => None,
         }
     }

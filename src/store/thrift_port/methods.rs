@@ -455,7 +455,10 @@ impl StoreSyncHandler for StoreHandler {
         first: i64,
         messages: Vec<wire::BusMessage>,
     ) -> thrift::Result<Vec<wire::BusAnswer>> {
-        Ok(self.bus.receive(generation, link, first, &messages))
+        Ok(self
+            .bus
+            .receiver
+            .receive(generation, link, first, &messages))
     }
 
     fn handle_finish_writes(&self, placement_id: i64) -> thrift::Result<wire::FinishedWrites> {

@@ -38,6 +38,7 @@ mod random_absences;
 mod recalls;
 mod redis;
 mod redis_crowds;
+mod redis_order;
 mod redis_pubsub;
 mod redis_scripts;
 mod refusals;

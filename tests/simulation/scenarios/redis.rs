@@ -1,5 +1,7 @@
 //! Tests the Redis port during failures in the cluster.
 
+#[path = "../../redis/order_workload.rs"]
+pub mod order_workload;
 #[path = "../../redis/resp.rs"]
 pub mod resp;
 

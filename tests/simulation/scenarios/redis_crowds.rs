@@ -63,12 +63,12 @@ fn beside_a_crowd(
 }
 
 /// Returns the keys whose first two replicas among three nodes are these.
-fn keys_at(replicas: [Host; 2]) -> impl Iterator<Item = String> {
+pub fn keys_at(replicas: [Host; 2]) -> impl Iterator<Item = String> {
     let keys = (0..).map(|number| format!("key{number}"));
     keys.filter(move |key| owners::<3>(key)[..2] == replicas)
 }
 
-fn key_at(replicas: [Host; 2]) -> String {
+pub fn key_at(replicas: [Host; 2]) -> String {
     keys_at(replicas).next().unwrap()
 }
 

@@ -1,5 +1,7 @@
 //! Tests pub/sub while links and nodes fail.
 
+use std::io::{ErrorKind, Write};
+
 use thrifty_p2p::sys::simulated::net::TcpStream;
 
 use super::redis::resp::Resp;
@@ -8,15 +10,16 @@ use super::redis_crowds::{cluster_of, together};
 use crate::cluster::Cluster;
 use crate::kernel::{Link, address_of, ms, now, sleep};
 use crate::run::{simulate, simulate_seeds};
+use crate::trial::{MODES, SLOW_DISK, Trial};
 
-fn subscribe(stream: &TcpStream) -> Resp<&TcpStream> {
+pub fn subscribe(stream: &TcpStream) -> Resp<&TcpStream> {
     stream.set_read_timeout(Some(ms(20_000))).unwrap();
     let mut subscriber = Resp::new(stream);
     assert_eq!(subscriber.call("SUBSCRIBE c"), "[\"subscribe, \"c, :1]");
     subscriber
 }
 
-fn assert_receives(subscriber: &mut Resp<&TcpStream>, count: usize) {
+pub fn assert_receives(subscriber: &mut Resp<&TcpStream>, count: usize) {
     for number in 0..count {
         assert_eq!(
             subscriber.receive().unwrap(),
@@ -25,20 +28,33 @@ fn assert_receives(subscriber: &mut Resp<&TcpStream>, count: usize) {
     }
 }
 
+#[track_caller]
+pub fn assert_closed(subscriber: &mut Resp<&TcpStream>) {
+    let next = subscriber.receive().map_err(|e| e.kind());
+    assert!(
+        matches!(
+            next,
+            Err(ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset)
+        ),
+        "{next:?}"
+    );
+}
+
 #[test]
 fn messages_arrive_once_and_in_order_although_the_calls_that_carry_them_are_repeated() {
     simulate_seeds(4, |seed| {
         let cluster = cluster_of(3, seed, "");
         let streams = [1, 2].map(connect);
         let (mut publisher, mut subscriber) = (Resp::new(&streams[0]), subscribe(&streams[1]));
-        cluster.spoil(&[1], &[2], Link::DelaysCalls("deliver", ms(1_500)));
         for number in 0..40 {
-            publisher.call(&format!("PUBLISH c {number}"));
-            sleep(ms(100));
-            if number == 15 {
-                cluster.heal();
-                cluster.spoil(&[2], &[1], Link::Breaks(8));
+            if number % 10 == 0 {
+                cluster.spoil(&[1], &[2], Link::DelaysCalls("deliver", ms(1_500)));
             }
+            writeln!(&streams[0], "PUBLISH c {number}").unwrap();
+            sleep(ms(100));
+            cluster.heal();
+            assert_eq!(publisher.receive().unwrap(), ":1");
+            cluster.spoil(&[2], &[1], Link::Breaks(8));
         }
         assert_receives(&mut subscriber, 40);
     });
@@ -51,11 +67,12 @@ fn a_node_that_hangs_delays_a_publisher_only_once() {
         let streams = [1, 2].map(connect);
         let (mut publisher, mut subscriber) = (Resp::new(&streams[0]), subscribe(&streams[1]));
         cluster.stop(3);
+        assert_eq!(publisher.call("PUBLISH c 0"), ":1");
         let began = now();
-        for number in 0..10 {
+        for number in 1..10 {
             assert_eq!(publisher.call(&format!("PUBLISH c {number}")), ":1");
         }
-        assert!(now() - began < ms(2_000), "{:?}", now() - began);
+        assert!(now() - began < ms(1_000), "{:?}", now() - began);
         assert_receives(&mut subscriber, 10);
     });
 }
@@ -86,26 +103,108 @@ fn a_subscription_at_a_joining_node_is_confirmed_only_when_every_member_reaches_
 fn a_node_that_returns_after_a_hang_gets_messages_again() {
     simulate_seeds(4, |seed| {
         let cluster = cluster_of(3, seed, "");
-        let streams = [1, 3].map(connect);
-        let (mut publisher, mut subscriber) = (Resp::new(&streams[0]), subscribe(&streams[1]));
         cluster.stop(3);
         sleep(ms([5_000, 15_000][seed as usize / 2 % 2]));
         cluster.split(&[3], Link::Delays(ms(50)));
         cluster.resume(3);
         let newcomer = connect(3);
-        subscribe(&newcomer);
-        assert_eq!(publisher.call("PUBLISH c 0"), ":2");
+        let mut subscriber = subscribe(&newcomer);
+        assert_eq!(Resp::new(&connect(1)).call("PUBLISH c 0"), ":1");
         assert_receives(&mut subscriber, 1);
     });
 }
 
 #[test]
-fn a_node_without_a_quorum_confirms_no_subscription() {
+fn a_node_without_a_quorum_confirms_no_subscription_and_no_message() {
     simulate(2, || {
         let cluster = Cluster::of(3, &format!("{OPTIONS} --on-split stop"));
         cluster.split(&[3], Link::Drops);
         sleep(ms(5_000));
-        let reply = Resp::new(&connect(3)).call("SUBSCRIBE c");
-        assert!(reply.starts_with("-TRYAGAIN"), "{reply}");
+        for command in ["SUBSCRIBE c", "PUBLISH c m", "PUBSUB NUMSUB c"] {
+            let reply = Resp::new(&connect(3)).call(command);
+            assert!(reply.starts_with("-TRYAGAIN"), "{reply}");
+        }
+    });
+}
+
+#[test]
+fn only_the_subscribers_of_a_node_that_is_cut_off_or_hangs_lose_their_connections() {
+    simulate_seeds(4, |seed| {
+        let cluster = cluster_of(3, seed, "");
+        let streams = [1, 2, 3].map(connect);
+        let (mut healthy, mut deaf) = (subscribe(&streams[1]), subscribe(&streams[2]));
+        let (mut publisher, hangs) = (Resp::new(&streams[0]), seed / 2 % 2 == 0);
+        if hangs {
+            cluster.stop(3);
+        } else {
+            cluster.split(&[3], Link::Drops);
+        }
+        assert_eq!(publisher.call("PUBLISH other m"), ":0");
+        assert_eq!(publisher.call("PUBLISH c 0"), ":1");
+        if hangs {
+            (&streams[2]).write_all(b"PING\n").unwrap();
+            cluster.resume(3);
+        }
+        assert_closed(&mut deaf);
+        assert_receives(&mut healthy, 1);
+        cluster.heal();
+        cluster.settle();
+        assert_eq!(healthy.call("PING"), "[\"pong, \"]");
+    });
+}
+
+#[test]
+fn the_subscribers_of_a_node_that_is_out_of_service_lose_their_connections() {
+    simulate_seeds(2, |seed| {
+        let trial = Trial::start(3, &format!("{OPTIONS} --data {}", MODES[seed as usize % 2]));
+        let stream = connect(trial.bad);
+        let mut subscriber = subscribe(&stream);
+        trial.take_out(SLOW_DISK);
+        assert_closed(&mut subscriber);
+    });
+}
+
+#[test]
+fn subscribers_lose_their_connections_when_a_side_returns_that_has_published() {
+    simulate_seeds(4, |seed| {
+        let cluster = Cluster::of(3, OPTIONS);
+        cluster.split(&[3], [Link::Drops, Link::Rejects][seed as usize / 2 % 2]);
+        cluster.settle_among(&[3]);
+        cluster.settle_among(&[1, 2]);
+        sleep(ms(1_000));
+        let streams = [[1, 3], [3, 1]][seed as usize % 2].map(connect);
+        let mut subscriber = subscribe(&streams[0]);
+        assert_eq!(Resp::new(&streams[1]).call("PUBLISH c 0"), ":0");
+        cluster.heal();
+        cluster.settle();
+        assert_closed(&mut subscriber);
+    });
+}
+
+#[test]
+fn a_count_waits_for_a_member_that_is_slow_to_answer() {
+    simulate_seeds(2, |seed| {
+        let cluster = cluster_of(3, seed, "");
+        let streams = [1, 2].map(connect);
+        let _subscriber = subscribe(&streams[1]);
+        cluster.spoil(&[1], &[2], Link::DelaysCalls("deliver", ms(1_500)));
+        (&streams[0]).write_all(b"PUBSUB NUMSUB c\n").unwrap();
+        sleep(ms(4_000));
+        cluster.heal();
+        assert_eq!(Resp::new(&streams[0]).receive().unwrap(), "[\"c, :1]");
+    });
+}
+
+#[test]
+fn a_message_that_a_member_does_not_take_in_time_fails_and_closes_its_subscribers() {
+    simulate_seeds(2, |seed| {
+        let cluster = cluster_of(3, seed, "");
+        let streams = [1, 2].map(connect);
+        let (mut publisher, mut subscriber) = (Resp::new(&streams[0]), subscribe(&streams[1]));
+        cluster.spoil(&[1], &[2], Link::DelaysCalls("deliver", ms(600_000)));
+        assert!(publisher.call("PUBLISH c 0").starts_with("-OUTCOMEUNKNOWN"));
+        assert!(publisher.call("PUBSUB NUMSUB c").starts_with("-TRYAGAIN"));
+        cluster.heal();
+        assert_closed(&mut subscriber);
     });
 }

@@ -513,7 +513,7 @@ class Iface(thrifty_p2p.gen.locator.Locator.Iface):
 
     def deliver(self, generation, link, first, messages):
         """
-        Passes messages to this node's Redis port, and returns the answers to the first ones (at least one).
+        Passes messages to this node's Redis port, and returns the answers to the first ones. The rest must be repeated.
         The messages of a `link` are numbered, here from `first` on, so that none is passed on twice.
         A process of another generation drops them.
 
@@ -2123,7 +2123,7 @@ class Client(thrifty_p2p.gen.locator.Locator.Client, Iface):
 
     def deliver(self, generation, link, first, messages):
         """
-        Passes messages to this node's Redis port, and returns the answers to the first ones (at least one).
+        Passes messages to this node's Redis port, and returns the answers to the first ones. The rest must be repeated.
         The messages of a `link` are numbered, here from `first` on, so that none is passed on twice.
         A process of another generation drops them.
 

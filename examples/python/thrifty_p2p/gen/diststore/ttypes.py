@@ -104,6 +104,10 @@ class BusTopic(TBase):
     FIND_SCRIPT = 6
     FLUSH_SCRIPTS = 7
     FIND_CURSOR = 8
+    ANNOUNCE = 9
+    CHECK_ANNOUNCEMENT = 10
+    END_ANNOUNCEMENT = 11
+    ABANDON_ANNOUNCEMENT = 12
 
     _VALUES_TO_NAMES = {
         1: "PUBLISH",
@@ -114,6 +118,10 @@ class BusTopic(TBase):
         6: "FIND_SCRIPT",
         7: "FLUSH_SCRIPTS",
         8: "FIND_CURSOR",
+        9: "ANNOUNCE",
+        10: "CHECK_ANNOUNCEMENT",
+        11: "END_ANNOUNCEMENT",
+        12: "ABANDON_ANNOUNCEMENT",
     }
 
     _NAMES_TO_VALUES = {
@@ -125,6 +133,10 @@ class BusTopic(TBase):
         "FIND_SCRIPT": 6,
         "FLUSH_SCRIPTS": 7,
         "FIND_CURSOR": 8,
+        "ANNOUNCE": 9,
+        "CHECK_ANNOUNCEMENT": 10,
+        "END_ANNOUNCEMENT": 11,
+        "ABANDON_ANNOUNCEMENT": 12,
     }
 
 
