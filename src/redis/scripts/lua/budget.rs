@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use mlua::{AppDataRefMut, Error, HookTriggers, Lua, Result, VmState};
 
+use super::collector::{self, Collector};
 use crate::sys::Instant;
 
 /// The deepest nesting of a reply or a JSON document. A level takes several KiB of stack in a debug build.
@@ -27,7 +28,7 @@ pub struct Limits {
     pub time: Duration,
     /// Roughly the number of instructions. It stops a script in the simulator, whose clock stands still meanwhile.
     pub steps: u64,
-    /// The bytes in addition to what the interpreter holds already. Arguments, garbage and the reply count.
+    /// The bytes in addition to what the interpreter holds already. Arguments and the reply count.
     pub memory: usize,
 }
 
@@ -47,6 +48,7 @@ pub(super) struct Budget {
     pub stopped: Option<Stopped>,
     /// The most memory that the Lua state may hold.
     pub ceiling: usize,
+    collector: Collector,
     steps: u64,
     /// The number of steps at which the clock is read next.
     next_reading: u64,
@@ -69,6 +71,7 @@ pub(super) fn start(lua: &Lua, limits: Limits) {
         started: Instant::now(),
         stopped: None,
         ceiling: lua.used_memory().saturating_add(limits.memory),
+        collector: Collector::start(lua, limits.memory),
         steps: 0,
         next_reading: HOOK_INTERVAL as u64,
     });
@@ -84,7 +87,7 @@ pub(super) fn stop(lua: &Lua, reason: Stopped) -> Error {
     Error::runtime("the script was stopped")
 }
 
-/// Charges for work, and fails if the script is stopped.
+/// Charges for work, keeps the collector in step, and fails if the script is stopped.
 pub(super) fn spend(lua: &Lua, steps: usize) -> Result<()> {
     let mut budget = of(lua);
     budget.steps += steps as u64;
@@ -92,6 +95,8 @@ pub(super) fn spend(lua: &Lua, steps: usize) -> Result<()> {
     if budget.steps >= budget.next_reading {
         budget.next_reading = budget.steps + HOOK_INTERVAL as u64;
         is_over |= budget.started.elapsed() > budget.limits.time;
+        let ceiling = budget.ceiling;
+        budget.collector.pace(lua, lua.used_memory(), ceiling);
     }
     drop(budget);
     if is_over {
@@ -110,9 +115,21 @@ pub(super) fn check(lua: &Lua) -> Result<()> {
     spend(lua, HOOK_INTERVAL)
 }
 
-/// Stops the script unless it has room for this many more bytes.
+/// Returns true if this many more bytes fit without a collection.
+pub(super) fn has_room(lua: &Lua, bytes: usize) -> bool {
+    lua.used_memory().saturating_add(bytes) <= of(lua).ceiling
+}
+
+/// Makes room for this many more bytes, by a collection if necessary, or else stops the script.
 pub(super) fn require_room(lua: &Lua, bytes: usize) -> Result<()> {
-    if lua.used_memory().saturating_add(bytes) > of(lua).ceiling {
+    let mut budget = of(lua);
+    let (needed, ceiling) = (lua.used_memory().saturating_add(bytes), budget.ceiling);
+    budget.collector.pace(lua, needed, ceiling);
+    drop(budget);
+    if needed <= ceiling {
+        return Ok(());
+    }
+    if collector::collect(lua, ceiling.saturating_sub(bytes)).is_err() || !has_room(lua, bytes) {
         return Err(stop(lua, Stopped::Memory));
     }
     Ok(())

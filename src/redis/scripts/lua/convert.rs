@@ -17,6 +17,7 @@ pub(super) fn tagged(lua: &Lua, tag: &str, value: impl IntoLua) -> Result<Value>
 /// Returns the value that a script sees for a reply. `resp` is the version that the script has chosen.
 pub(super) fn to_value(lua: &Lua, reply: &Reply, resp: Resp) -> Result<Value> {
     let string = |bytes: &[u8]| {
+        budget::require_room(lua, bytes.len())?;
         budget::spend_bytes(lua, bytes.len())?;
         lua.create_string(bytes).map(Value::String)
     };

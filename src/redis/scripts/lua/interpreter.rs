@@ -7,6 +7,7 @@ use mlua::{Error, Function, Lua, LuaString, Table, Value};
 
 use super::binding::SCRIPT_NAME;
 use super::budget::{self, Limits, Stopped};
+use super::collector::{self, TOLERATED_GARBAGE};
 use super::convert::{ReplyBuilder, line};
 use super::sandbox;
 use super::script::{Script, Sha};
@@ -42,6 +43,8 @@ pub(in crate::redis) struct Interpreter {
     /// Keeps Rust's errors and functions from being collected while a script runs. Their finalizers would fail if
     /// the script had used up its stack or its memory, and their memory would be lost for good.
     anchors: Table,
+    /// The size of the heap after the last collection between runs, or 0 if the cache has been emptied since.
+    clean_bytes: usize,
     lua: Lua,
 }
 
@@ -52,6 +55,7 @@ impl Interpreter {
             functions: BTreeMap::new(),
             run_in_sandbox,
             anchors,
+            clean_bytes: lua.used_memory(),
             lua,
         })
     }
@@ -64,7 +68,7 @@ impl Interpreter {
             return Ok(());
         }
         let result = self.add_function(script).map(drop).map_err(error_reply);
-        self.shrink();
+        self.tidy();
         result
     }
 
@@ -83,7 +87,7 @@ impl Interpreter {
         sandbox::reset(&self.lua, arguments.seed);
         let result = self.execute(script, arguments, host);
         let stopped = budget::of(&self.lua).stopped;
-        self.shrink();
+        self.tidy();
         let outcome = match (stopped, result) {
             (Some(reason), _) => Err(reason),
             (None, Ok(reply)) => Ok(reply),
@@ -91,9 +95,8 @@ impl Interpreter {
             (None, Err(error)) => Ok(error_reply(error)),
         };
         // The errors that stop a script may not have been anchored.
-        if outcome.is_err() || self.anchors.raw_len() >= MAX_ANCHORS {
-            // This cannot fail while there is no memory limit.
-            let _ = self.anchors.clear().and_then(|()| self.lua.gc_collect());
+        if outcome.is_err() {
+            self.collect();
         }
         outcome
     }
@@ -126,8 +129,13 @@ impl Interpreter {
             lua.set_memory_limit(ceiling)?;
             let outcome = self
                 .run_in_sandbox
-                .call((function, keys, values, call_host));
+                .call((function, &keys, &values, call_host));
             lua.set_memory_limit(0)?;
+            // A stop can arrive before the sandbox has let go of the lists.
+            if outcome.is_err() {
+                keys.clear()?;
+                values.clear()?;
+            }
             outcome
         })?;
         match outcome {
@@ -147,20 +155,37 @@ impl Interpreter {
     fn add_function(&mut self, script: &Script) -> mlua::Result<Function> {
         let chunk = self.lua.load(script.code()).set_name(SCRIPT_NAME);
         let function = chunk.set_mode(ChunkMode::Text).into_function()?;
-        if self.functions.len() == MAX_FUNCTIONS {
-            self.functions.clear();
-        }
         self.functions.insert(script.sha, function.clone());
         Ok(function)
     }
 
-    /// Replaces a state that has grown large. A collection would only halve its stacks and buffers.
-    fn shrink(&mut self) {
+    /// Replaces a state that has grown large, and frees what the next script could otherwise turn into extra room.
+    fn tidy(&mut self) {
         if budget::held_bytes(&self.lua) > MAX_IDLE_BYTES
             && let Ok(fresh) = Interpreter::new()
         {
             *self = fresh;
         }
+        if self.functions.len() == MAX_FUNCTIONS {
+            self.functions.clear();
+            self.clean_bytes = 0;
+        }
+        if self.lua.used_memory() > self.clean_bytes + TOLERATED_GARBAGE
+            || self.anchors.raw_len() >= MAX_ANCHORS
+        {
+            self.collect();
+        }
+    }
+
+    /// Releases the anchored values, and collects all garbage.
+    fn collect(&mut self) {
+        let goal = self.clean_bytes + TOLERATED_GARBAGE / 4;
+        // This cannot fail while there is no memory limit.
+        let _ = self
+            .anchors
+            .clear()
+            .and_then(|()| collector::collect(&self.lua, goal));
+        self.clean_bytes = self.lua.used_memory();
     }
 }
 

@@ -11,6 +11,7 @@
 //! | `convert` | Turns replies into Lua values, and Lua values into replies. |
 //! | `binding`, `pattern` | Make Rust functions callable from Lua, and match Lua's patterns. |
 //! | `budget`, `script` | Enforce the limits of a run, and hash a script and read its shebang. |
+//! | `collector` | Decides when garbage is collected. |
 //!
 //! A Rust function never calls back into a script. The native stack therefore holds at most Lua's 200 nested C
 //! calls and one Rust function, whose recursion ends at `budget::MAX_DEPTH`.
@@ -28,6 +29,7 @@
 
 mod binding;
 mod budget;
+mod collector;
 mod convert;
 mod interpreter;
 mod json;

@@ -107,5 +107,9 @@ fn rust_error(lua: &Lua, error: &Error) -> Result<Value> {
 
 /// Stops the script if a stack may have failed to grow for lack of memory, which Lua reports as a full stack.
 fn require_room_for_stack(lua: &Lua) -> Result<()> {
-    budget::require_room(lua, lua.used_memory().max(MAX_FRAME_BYTES))
+    // A collection would hide that there was no room.
+    if !budget::has_room(lua, lua.used_memory().max(MAX_FRAME_BYTES)) {
+        return Err(budget::stop(lua, Stopped::Memory));
+    }
+    Ok(())
 }

@@ -1,6 +1,7 @@
 //! Tests the limits and the isolation of scripts. `tests/redis/scripts.txt` compares their replies with Valkey's.
 
 mod fuzz;
+mod garbage;
 
 use std::time::Duration;
 
@@ -66,6 +67,7 @@ impl Host for Recorder {
         self.commands += 1;
         Some(match words[0] {
             b"fail" => Reply::failure("failed"),
+            b"big" => Reply::Bytes(vec![self.commands as u8; 2 << 20]),
             b"map" => Reply::fields(vec![("a", Reply::text("b".into()))]),
             word => Reply::Array(vec![OK, Reply::Nil, Reply::Bytes(word.into())]),
         })
@@ -218,7 +220,7 @@ fn the_deepest_recursion_fits_the_stack_of_a_thread() {
             local function body()
                 {catcher} tries = tries + 1
                 if tries > 4 then return end
-                pcall(cjson.encode, cycle) pcall(cjson.decode, ('['):rep(999)) loadstring(('('):rep(999))
+                pcall(cjson.encode, cycle) pcall(cjson.decode, ('['):rep(9999)) loadstring(('('):rep(999))
             end
             pcall(body) cycle[1] = cycle return cycle"
         );

@@ -1,0 +1,66 @@
+//! `Collector`: decides when Lua collects garbage, so that garbage does not use up a script's memory.
+//!
+//! Lua 5.1 does not collect when an allocation fails. By default it also does only a small step of a collection per
+//! allocation, however large that is, and so falls far behind a script that makes long strings. Here each collection
+//! runs to its end, and begins while there is still room.
+
+use mlua::state::{GcIncParams, GcMode};
+use mlua::{Lua, Result};
+
+/// The most garbage that is not worth a collection.
+pub(super) const TOLERATED_GARBAGE: usize = 256 * 1024;
+
+/// The least growth of the heap between two collections. A nearly full heap would otherwise be collected nonstop.
+const MIN_GROWTH_PERCENT: usize = 5;
+
+/// The most growth between two collections. It allows for live data that grow in a leap after the pace was set.
+const MAX_GROWTH_PERCENT: usize = 50;
+
+pub(super) enum Collector {
+    /// Nothing is collected until the heap has this size, which a short script never reaches.
+    OffUntil(usize),
+    On,
+}
+
+impl Collector {
+    /// Turns collections off at the start of a run, so that the previous run's pace has no effect.
+    pub fn start(lua: &Lua, memory_limit: usize) -> Collector {
+        lua.gc_stop();
+        Collector::OffUntil(lua.used_memory() + TOLERATED_GARBAGE.min(memory_limit / 4))
+    }
+
+    /// Lets garbage fill a quarter of the room between `used` and `ceiling`.
+    ///
+    /// The pace applies after the next collection. The remaining room is for data that become live until then, and for
+    /// the allocation that sets off a collection.
+    pub fn pace(&mut self, lua: &Lua, used: usize, ceiling: usize) {
+        if let Collector::OffUntil(size) = *self {
+            if used < size {
+                return;
+            }
+            lua.gc_restart();
+            *self = Collector::On;
+        }
+        let growth = ceiling.saturating_sub(used) / 4 / used.div_ceil(100);
+        let pause = 100 + growth.clamp(MIN_GROWTH_PERCENT, MAX_GROWTH_PERCENT);
+        // A multiplier of 0 makes a step unlimited.
+        let pace = GcIncParams::default()
+            .pause(pause as i32)
+            .step_multiplier(0);
+        lua.gc_set_mode(GcMode::Incremental(pace));
+    }
+}
+
+/// Collects at least once, and until the heap has at most `goal` bytes or hardly shrinks any more.
+///
+/// One collection only halves Lua's stacks and its buffer for concatenation.
+pub(super) fn collect(lua: &Lua, goal: usize) -> Result<()> {
+    loop {
+        let before = lua.used_memory();
+        lua.gc_collect()?;
+        let after = lua.used_memory();
+        if after <= goal || before.saturating_sub(after) < TOLERATED_GARBAGE / 4 {
+            return Ok(());
+        }
+    }
+}
