@@ -13,7 +13,7 @@ use mlua::{AppDataRefMut, Error, HookTriggers, Lua, Result, VmState};
 use super::collector::{self, Collector};
 use crate::sys::Instant;
 
-/// The deepest nesting of a reply or a JSON document. A level takes several KiB of stack in a debug build.
+/// The deepest nesting of a reply. A level takes several KiB of stack in a debug build.
 pub(super) const MAX_DEPTH: usize = 128;
 
 /// The number of steps between two readings of the clock.
@@ -21,6 +21,9 @@ const HOOK_INTERVAL: usize = 32;
 
 /// The number of bytes that can be copied or scanned in about the time of one instruction.
 const BYTES_PER_STEP: usize = 16;
+
+/// The number of steps at which a `Meter` charges the budget.
+const METER_INTERVAL: usize = 256;
 
 /// The limits of one run.
 #[derive(Debug, Clone, Copy)]
@@ -57,6 +60,27 @@ pub(super) struct Budget {
 /// The size of all errors that Rust functions have raised in a state. Their texts lie outside Lua's heap, and a
 /// script can keep them alive, so they are never assumed to be freed.
 struct ErrorBytes(usize);
+
+/// Adds up the charges for many small values, because reaching the budget costs as much as handling such a value.
+#[derive(Default)]
+pub(super) struct Meter {
+    unpaid_steps: usize,
+}
+
+impl Meter {
+    /// Counts the handling of one value of this size.
+    pub fn count(&mut self, lua: &Lua, bytes: usize) -> Result<()> {
+        self.unpaid_steps += steps_for(bytes);
+        if self.unpaid_steps < METER_INTERVAL {
+            return Ok(());
+        }
+        self.pay(lua)
+    }
+
+    pub fn pay(&mut self, lua: &Lua) -> Result<()> {
+        spend(lua, std::mem::take(&mut self.unpaid_steps))
+    }
+}
 
 /// Makes Lua's instructions count, also in coroutines.
 pub(super) fn install(lua: &Lua) -> Result<()> {
@@ -107,7 +131,11 @@ pub(super) fn spend(lua: &Lua, steps: usize) -> Result<()> {
 
 /// Charges for handling one value of this size.
 pub(super) fn spend_bytes(lua: &Lua, bytes: usize) -> Result<()> {
-    spend(lua, 4 + bytes / BYTES_PER_STEP)
+    spend(lua, steps_for(bytes))
+}
+
+fn steps_for(bytes: usize) -> usize {
+    4 + bytes / BYTES_PER_STEP
 }
 
 /// Reads the clock, and fails if the script is stopped.
@@ -172,12 +200,18 @@ fn error_bytes(lua: &Lua) -> usize {
     lua.app_data_ref::<ErrorBytes>().map_or(0, |bytes| bytes.0)
 }
 
-/// Appends to a buffer, which counts as the script's memory.
+/// Extends a buffer, and charges for the work.
 pub(super) fn append(lua: &Lua, buffer: &mut Vec<u8>, bytes: &[u8]) -> Result<()> {
+    extend(lua, buffer, bytes)?;
+    spend_bytes(lua, bytes.len())
+}
+
+/// Extends a buffer, which counts as the script's memory.
+pub(super) fn extend(lua: &Lua, buffer: &mut Vec<u8>, bytes: &[u8]) -> Result<()> {
     let length = buffer.len() + bytes.len();
     if length > buffer.capacity() {
         require_room(lua, length.max(2 * buffer.capacity()))?;
     }
     buffer.extend_from_slice(bytes);
-    spend_bytes(lua, bytes.len())
+    Ok(())
 }

@@ -84,7 +84,6 @@ impl Interpreter {
         host: &mut dyn Host,
     ) -> Result<Reply, Stopped> {
         budget::start(&self.lua, limits);
-        sandbox::reset(&self.lua, arguments.seed);
         let result = self.execute(script, arguments, host);
         let stopped = budget::of(&self.lua).stopped;
         self.tidy();
@@ -112,6 +111,7 @@ impl Interpreter {
         arguments: &Arguments<'_>,
         host: &mut dyn Host,
     ) -> mlua::Result<Reply> {
+        sandbox::reset(&self.lua, arguments.seed)?;
         let function = match self.functions.get(&script.sha) {
             Some(function) => function.clone(),
             None => {

@@ -261,6 +261,16 @@ function public.string.gsub(subject, pattern, replacer, most)
     return table.concat(pieces), count
 end
 
+---- JSON
+
+function cjson.new()
+    local instance, settings = copy(cjson), {}
+    for name, method in pairs(helpers.json) do
+        instance[name] = function(...) return method(settings, ...) end
+    end
+    return instance
+end
+
 ---- The globals
 
 function redis.pcall(...) return redis.call(helpers.PCALL, ...) end

@@ -22,7 +22,7 @@ pub(super) fn create() -> Result<(Lua, Function, Table)> {
     })?;
     globals.raw_set("os", os)?;
     globals.raw_set("redis", server::library(&lua)?)?;
-    globals.raw_set("cjson", json::library(&lua)?)?;
+    globals.raw_set("cjson", json::library(&lua, &helpers)?)?;
     globals.raw_set("bit", numbers::bit_library(&lua)?)?;
     numbers::replace_random(&lua, &globals.raw_get("math")?)?;
     strings::replace(&lua, &globals.raw_get("string")?, &helpers)?;
@@ -42,10 +42,10 @@ pub(super) fn create() -> Result<(Lua, Function, Table)> {
 }
 
 /// Resets everything that a script can change in the libraries.
-pub(super) fn reset(lua: &Lua, seed: u64) {
+pub(super) fn reset(lua: &Lua, seed: u64) -> Result<()> {
     server::reset(lua);
-    json::reset(lua);
     numbers::seed(lua, seed);
+    json::reset(lua)
 }
 
 fn helpers(lua: &Lua) -> Result<Table> {

@@ -2,6 +2,7 @@
 
 mod fuzz;
 mod garbage;
+mod json;
 
 use std::time::Duration;
 

@@ -42,7 +42,12 @@ fn large_pieces_of_garbage_do_not_stop_a_script() {
 fn small_pieces_of_garbage_do_not_stop_a_script() {
     for others in [0, 30, 500] {
         let mut fixture = after_scripts(others);
-        for work in ["local t = {i, {}}", "s = s .. 'x'", "cjson.decode('[[1]]')"] {
+        for work in [
+            "local t = {i, {}}",
+            "s = s .. 'x'",
+            "cjson.decode('[[1]]')",
+            "cjson.new()",
+        ] {
             let source = format!(
                 "local s, live = '', {{}} for i = 1, 7000 do live[i] = {{}} end for i = 1, 1e4 do {work} end"
             );
