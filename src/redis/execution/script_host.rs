@@ -86,6 +86,19 @@ impl Host for ScriptHost<'_> {
         }
     }
 
+    fn may_call(&self, words: &[&[u8]]) -> Option<bool> {
+        let (command, arguments) = (table::find(words[0])?, &words[1..]);
+        let Principal::Client(user) = self.principal else {
+            return Some(true);
+        };
+        Some(
+            command.accepts(arguments.len())
+                && command
+                    .missing_right(user, self.database, arguments)
+                    .is_none(),
+        )
+    }
+
     fn log(&mut self, level: log::Level, message: String) {
         if self.trace.effects.log.len() < MAX_LINES {
             self.trace.effects.log.push((level, message));

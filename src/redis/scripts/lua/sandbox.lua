@@ -274,6 +274,7 @@ end
 ---- The globals
 
 function redis.pcall(...) return redis.call(helpers.PCALL, ...) end
+function redis.acl_check_cmd(...) return redis.call(helpers.ACL_CHECK, ...) end
 function redis.log(...) redis.call(helpers.LOG, ...) end
 
 local string_metatable = getmetatable("")

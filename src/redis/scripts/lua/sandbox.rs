@@ -50,6 +50,7 @@ pub(super) fn reset(lua: &Lua, seed: u64) -> Result<()> {
 
 fn helpers(lua: &Lua) -> Result<Table> {
     let helpers = lua.create_table_from([("PCALL", server::PCALL), ("LOG", server::LOG)])?;
+    helpers.raw_set("ACL_CHECK", server::ACL_CHECK)?;
     helpers.raw_set("MAX_SOURCE_BYTES", MAX_SOURCE_BYTES)?;
     define(lua, &helpers, "caught", caught)?;
     define(lua, &helpers, "check", |call| budget::check(call.lua))?;

@@ -16,6 +16,8 @@ use crate::redis::wire::reply::{Reply, Resp};
 pub(super) const PCALL: LightUserData = LightUserData(without_provenance_mut(1));
 /// The first argument with which `redis.log` calls [`call_host`].
 pub(super) const LOG: LightUserData = LightUserData(without_provenance_mut(2));
+/// The first argument with which `redis.acl_check_cmd` calls [`call_host`].
+pub(super) const ACL_CHECK: LightUserData = LightUserData(without_provenance_mut(3));
 
 /// The most bytes of a script's log message.
 const MAX_LOG_BYTES: usize = 1024;
@@ -37,6 +39,10 @@ const CONSTANTS: [(&str, u32); 10] = [
 pub(in crate::redis) trait Host {
     /// Runs a command, which has at least one word. Returns its reply or error, or `None` to stop the script.
     fn call(&mut self, words: &[&[u8]]) -> Option<Reply>;
+
+    /// Returns whether the user has the rights for a command, or `None` if the command is unknown. There is at least
+    /// one word, but the number of arguments may be wrong.
+    fn may_call(&self, words: &[&[u8]]) -> Option<bool>;
 
     /// Receives a message from `redis.log`, which is short and has no control characters.
     fn log(&mut self, level: Level, message: String);
@@ -64,21 +70,24 @@ pub(super) fn resp(lua: &Lua) -> Resp {
     *lua.app_data_ref().expect("a run has started")
 }
 
-/// Implements `redis.call`, `redis.pcall` and `redis.log`.
+/// Implements `redis.call`, `redis.pcall`, `redis.log` and `redis.acl_check_cmd`.
 ///
-/// A Lua function that borrows the host must be created for each run, which is slow, so the three share one.
+/// A Lua function that borrows the host must be created for each run, which is slow, so the four share one.
 pub(super) fn call_host(
     lua: &Lua,
     host: &mut dyn Host,
     mut arguments: MultiValue,
 ) -> Result<Value> {
     let marker = arguments.front().and_then(Value::as_light_userdata);
-    if marker == Some(PCALL) || marker == Some(LOG) {
+    if marker.is_some_and(|marker| [PCALL, LOG, ACL_CHECK].contains(&marker)) {
         arguments.pop_front();
     }
     let call = Call::new(lua, "call", arguments)?;
     if marker == Some(LOG) {
         return log(&call, host).map(|()| Value::Nil);
+    }
+    if marker == Some(ACL_CHECK) {
+        return acl_check_cmd(&call, host).map(Value::Boolean);
     }
     match command(&call, host)? {
         Reply::Error(text) if marker != Some(PCALL) => Err(refusal(&text)),
@@ -92,29 +101,48 @@ fn refusal(text: &str) -> Error {
 }
 
 fn command(call: &Call<'_>, host: &mut dyn Host) -> Result<Reply> {
-    let lua = call.lua;
-    if call.arguments.is_empty() {
-        return Ok(Reply::error(
-            "ERR Please specify at least one argument for this call",
-        ));
+    if let Some(mistake) = mistake_in_words(call) {
+        return Ok(Reply::error(mistake));
     }
+    with_words(call, |words| host.call(words))?
+        .ok_or_else(|| budget::stop(call.lua, Stopped::ByHost))
+}
+
+fn acl_check_cmd(call: &Call<'_>, host: &dyn Host) -> Result<bool> {
+    if let Some(mistake) = mistake_in_words(call) {
+        return Err(refusal(mistake));
+    }
+    with_words(call, |words| host.may_call(words))?
+        .ok_or_else(|| refusal("ERR Invalid command passed to server.acl_check_cmd()"))
+}
+
+/// Returns the error for arguments that cannot be the words of a command.
+fn mistake_in_words(call: &Call<'_>) -> Option<&'static str> {
+    let is_word = |value: &Value| value.is_string() || as_number(value).is_some();
+    if call.arguments.is_empty() {
+        Some("ERR Please specify at least one argument for this call")
+    } else if !call.arguments.iter().all(is_word) {
+        Some("ERR Command arguments must be strings or integers")
+    } else {
+        None
+    }
+}
+
+/// Passes the arguments to `task` as the words of a command. They must have passed [`mistake_in_words`].
+fn with_words<T>(call: &Call<'_>, task: impl FnOnce(&[&[u8]]) -> T) -> Result<T> {
+    let lua = call.lua;
     let mut strings = SmallVec::<[BorrowedBytes; 6]>::new();
     for argument in &call.arguments {
         if let Value::String(string) = argument {
             strings.push(string.as_bytes());
         } else if let Some(number) = as_number(argument) {
             strings.push(lua.create_string(number_text(number))?.as_bytes());
-        } else {
-            return Ok(Reply::error(
-                "ERR Command arguments must be strings or integers",
-            ));
         }
     }
     let words: SmallVec<[&[u8]; 6]> = strings.iter().map(|string| &**string).collect();
     let bytes = words.iter().map(|word| word.len());
     budget::admit_arguments(lua, bytes.fold(0, usize::saturating_add))?;
-    host.call(&words)
-        .ok_or_else(|| budget::stop(lua, Stopped::ByHost))
+    Ok(task(&words))
 }
 
 fn log(call: &Call<'_>, host: &mut dyn Host) -> Result<()> {

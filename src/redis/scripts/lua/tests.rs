@@ -74,6 +74,13 @@ impl Host for Recorder {
         })
     }
 
+    fn may_call(&self, words: &[&[u8]]) -> Option<bool> {
+        match words {
+            [b"get", key] => Some(*key != b"secret"),
+            _ => None,
+        }
+    }
+
     fn log(&mut self, _: log::Level, message: String) {
         self.messages.push(message);
     }
@@ -378,4 +385,20 @@ fn a_log_message_is_one_short_line() {
         )
         .unwrap();
     assert_eq!(fixture.host.messages, ["a b 1", &"x".repeat(1024)]);
+}
+
+#[test]
+fn a_script_can_ask_for_its_rights_without_running_a_command() {
+    let mut fixture = Fixture::new();
+    for (words, expected) in [
+        ("'get', 1", "true"),
+        ("'get', 'secret'", "false"),
+        ("'other'", "ERR Invalid command passed"),
+        ("", "ERR Please specify at least one argument"),
+        ("'get', {}", "ERR Command arguments must be strings"),
+    ] {
+        let text = fixture.text(&format!("return tostring(redis.acl_check_cmd({words}))"));
+        assert!(text.starts_with(expected), "{words}: {text}");
+    }
+    assert_eq!(fixture.host.commands, 0);
 }
