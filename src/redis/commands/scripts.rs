@@ -86,7 +86,6 @@ fn find(service: &Service, sha: &[u8], effort: Effort) -> Option<Arc<Cached>> {
     if cached.is_some() || effort == Effort::Brief || sha.len() != size_of::<Sha>() {
         return cached;
     }
-
     service
         .scripts
         .add(&service.find(BusTopic::FIND_SCRIPT, sha)?, Origin::Load)

@@ -137,9 +137,8 @@ impl Service {
     /// Sends a message to the ports of the members that can be reached, and at least to this port. Blocks.
     pub fn tell_all(&self, topic: BusTopic, body: &[u8]) {
         let messages = [broadcast::message(topic, b"", body)];
-        match self.store.bus.try_send(&messages) {
-            Some(answers) => _ = answers.wait(),
-            None => _ = self.answer(&messages[0], Delivery::First),
+        if self.store.bus.send(&messages).is_err() {
+            self.answer(&messages[0], Delivery::First);
         }
     }
 

@@ -151,7 +151,7 @@ impl Link {
             return None;
         }
         if is_removed(&view, &self.member) {
-            return Some(vec![BusAnswer::default(); messages.len()]);
+            return Some(vec![BusAnswer::new(None, None); messages.len()]);
         }
         let result = peers.bus.call(&self.member.location, |member| {
             let copies = messages.iter().map(|message| BusMessage::clone(message));

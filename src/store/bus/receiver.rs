@@ -130,7 +130,7 @@ impl Receiver {
         let (mut answers, mut bytes) = (Vec::new(), 0);
         for (number, message) in (first..i64::MAX).zip(messages) {
             let answer = if !is_addressee {
-                BusAnswer::default()
+                BusAnswer::new(None, None)
             } else if number >= next {
                 self.answer(message, Delivery::First)
             } else {
@@ -154,7 +154,7 @@ impl Receiver {
 
     pub(super) fn answer(&self, message: &BusMessage, delivery: Delivery) -> BusAnswer {
         let answer = self.listener().and_then(|it| it.answer(message, delivery));
-        answer.unwrap_or_default()
+        answer.unwrap_or(BusAnswer::new(None, None))
     }
 
     fn report_loss(&self) {
