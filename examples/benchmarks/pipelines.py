@@ -1,0 +1,91 @@
+#!/usr/bin/env python3
+"""Measures what order costs: pipelines on random keys, with both values of --redis-pipelines and beside Valkey.
+
+Build the commands with `cargo build --release --bins` first. The script starts its own servers on 127.0.0.1.
+"""
+
+from __future__ import annotations
+
+import random
+import selectors
+import socket
+import time
+from contextlib import ExitStack
+from pathlib import Path
+from statistics import median
+
+from servers import parser, start_redis, start_store
+
+COMMANDS = 48
+KEYS = 10_000
+SECONDS = 0.5
+
+# Each workload draws from its list. {0} stands for a random key.
+WORKLOADS = {
+    "`GET`": ["GET {0}"],
+    "`SET`": ["SET {0} 1"],
+    "`INCR`, `EXPIRE` for each key": ["INCR {0}\nEXPIRE {0} 600"],
+    "`INCR`, `TTL` for each key": ["INCR {0}\nTTL {0}"],
+    "`GET` or `SET` at random": ["GET {0}", "SET {0} 1"],
+    "A script": ["EVAL \"redis.call('incr', KEYS[1])\" 1 {0}"],
+    "A script that publishes": ["EVAL \"redis.call('publish', 'c', redis.call('incr', KEYS[1]))\" 1 {0}"],
+    "`MULTI`, `SET`, `PUBLISH`, `EXEC`": ["MULTI\nSET {0} 1\nPUBLISH c 1\nEXEC"],
+    "`PUBLISH`": ["PUBLISH c {0}"],
+}
+
+
+def pipeline(workload: list[str]) -> bytes:
+    """Returns commands, and a PING that marks the end of their replies."""
+    text = ""
+    while text.count("\n") < COMMANDS:
+        text += random.choice(workload).format(f"key{random.randrange(KEYS)}") + "\n"
+    return f"{text}PING\n".encode()
+
+
+def rate(port: int, pipelines: list[bytes], connections: int) -> float:
+    with ExitStack() as stack, selectors.DefaultSelector() as selector:
+        clients = [stack.enter_context(socket.create_connection(("127.0.0.1", port))) for _ in range(connections)]
+        began, done = time.monotonic(), 0
+        for client in clients:
+            selector.register(client, selectors.EVENT_READ, (client, bytearray()))
+            client.sendall(random.choice(pipelines))
+        while selector.get_map():
+            for key, _ in selector.select():
+                client, replies = key.data
+                replies += (received := client.recv(65536))
+                if not received or replies.startswith(b"-") or b"\n-" in replies:
+                    raise SystemExit(f"a pipeline has failed: {replies.decode()}")
+                if not replies.endswith(b"+PONG\r\n"):
+                    continue
+                replies.clear()
+                done += COMMANDS
+                if time.monotonic() < began + SECONDS:
+                    client.sendall(random.choice(pipelines))
+                else:
+                    selector.unregister(client)
+        return done / (time.monotonic() - began)
+
+
+def main() -> None:
+    choices = parser(__doc__)
+    choices.add_argument("--rounds", type=int, default=5, help="rounds for each row (default: 5)")
+    choices.add_argument("--connections", type=int, default=50, help="connections to one node (default: 50)")
+    choices.add_argument("--beside", type=Path, help="compare with the storeserver in this directory instead")
+    options = choices.parse_args()
+    print(f"| Pipeline | {options.beside or 'Valkey'}, per second | `by-kind` | `ordered` |")
+    print("|---" * 4 + "|")
+    with ExitStack() as stack:
+        clusters = [start_store(stack, options.beside, 3) if options.beside else start_redis(stack, 3)]
+        clusters += [start_store(stack, options.commands, 3, "--redis-pipelines", m) for m in ("by-kind", "ordered")]
+        for name, workload in WORKLOADS.items():
+            pipelines = [pipeline(workload) for _ in range(500)]
+            rounds = [
+                [rate(servers[0].port, pipelines, options.connections) for servers in clusters]
+                for _ in range(options.rounds)
+            ]
+            ratios = [f"{median(rates[mode] / rates[0] for rates in rounds):.3f}" for mode in (1, 2)]
+            print(f"| {name} | {median(rates[0] for rates in rounds):,.0f} | {' | '.join(ratios)} |", flush=True)
+
+
+if __name__ == "__main__":
+    main()
