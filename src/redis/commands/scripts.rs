@@ -46,6 +46,16 @@ pub(crate) const NO_SCRIPT: Reply = Reply::error("NOSCRIPT No matching script. P
 const SHORT_SCRIPT: usize = 8 * 1024;
 
 impl Eval {
+    /// Returns true if the script mentions a command that publishes, or if this node does not know the script yet.
+    pub fn may_publish(self, service: &Service, arguments: &[&[u8]]) -> bool {
+        let mentions = |source: &[u8]| source.windows("publish".len()).any(|it| is(it, "publish"));
+        if !self.by_sha {
+            return mentions(arguments[0]);
+        }
+        let cached = service.scripts.get(arguments[0]);
+        cached.is_none_or(|cached| mentions(&cached.script.source))
+    }
+
     /// Returns the call that the arguments describe, with the stored key that it will probably touch. Only with
     /// unlimited effort does it ask the other members for the script.
     pub fn prepare(

@@ -1,5 +1,5 @@
 //! `Batch`: runs the tasks of one connection, one [stage](super::order) after another. The keys of a stage proceed
-//! together. A batch never waits. It returns what it [needs](Need), and continues when it has the answer.
+//! together. A batch returns what it [needs](Need), and continues when it has the answer.
 //!
 //! Again and again, every key takes one of these steps:
 //!

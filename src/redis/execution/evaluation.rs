@@ -209,7 +209,8 @@ impl<'a> Evaluation<'a> {
             Task::Transaction(_, Scope::Watching(version)) if !self.state.has_version(*version) => {
                 Ok(Reply::NilArray)
             }
-            Task::Transaction(tasks, _) => {
+            Task::Transaction(tasks, scope) => {
+                self.may_publish |= *scope == Scope::Part;
                 let before = self.state.clone();
                 let result = self.transact(tasks, run);
                 if !matches!(result, Ok(Reply::Array(_))) {
@@ -328,6 +329,7 @@ impl<'a> Evaluation<'a> {
                 Ok(reply)
             }
             (_, Some(Halt::NeedsMemory(wanted))) => Err(wanted.into()),
+            (_, Some(Halt::Publishes)) if !self.may_publish => Err(Interrupt::TooEarly),
             (_, Some(Halt::SecondKey)) => Ok(SECOND_KEY),
             (_, Some(Halt::OtherKey(key))) => {
                 cached.has_strayed.store(true, Relaxed);

@@ -65,13 +65,15 @@ impl Exec {
         watched: Option<(KeyBytes, i64)>,
         effort: Effort,
     ) -> Result<(Exec, Vec<KeyTask>), Reply> {
-        let (mut tasks, mut messages) = (Vec::new(), Vec::new());
+        let (mut tasks, mut messages, mut script_publishes) = (Vec::new(), Vec::new(), false);
         let (mut plans, now) = (Vec::with_capacity(queue.len()), client.service.store.date());
         for queued in queue {
             let (arguments, database) = (queued.arguments(), queued.database);
             let plan = if let Handler::Script(eval) = queued.command.handler {
                 eval.prepare(client, database, &arguments, effort)
                     .map(|(key, invocation)| {
+                        script_publishes |= effort == Effort::Unlimited
+                            && eval.may_publish(&client.service, &arguments);
                         tasks.push((key, Task::Script(invocation.clone())));
                         Plan::Publisher(Task::Script(invocation))
                     })
@@ -92,7 +94,11 @@ impl Exec {
         }
         let (part_of, tasks) = by_key(tasks, watched);
         let mut announcement = None;
-        if tasks.len() > 1 && !messages.is_empty() {
+        if tasks.len() > 1 && (script_publishes || !messages.is_empty()) {
+            // The channels of a script are not known before it runs.
+            if script_publishes {
+                messages.clear();
+            }
             announcement = Some(Announcement::open(&client.service.store, None, &messages)?);
         }
         Ok((

@@ -3,6 +3,8 @@
 //! If the tasks change the key, they count only if it still has the entry that was read, and are tried again if it does
 //! not. If they change nothing, they count as having happened at the read. That is not true of a *late* job, which has
 //! joined after the read began, so such a job then waits for the next round.
+//!
+//! The messages of a round are [announced](Announcement) before its write, and go out before its jobs are answered.
 
 use std::collections::VecDeque;
 use std::mem;
@@ -111,7 +113,7 @@ impl Group {
         }
     }
 
-    /// Applies as many tasks as fit into a round to the entry that has been read.
+    /// Applies as many tasks as fit into a round to the entry that has been read. Blocks only with unlimited effort.
     pub fn apply(&mut self, service: &Service, entry: Option<Entry>, effort: Effort) -> Applied {
         let exact = entry
             .as_ref()

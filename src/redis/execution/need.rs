@@ -1,6 +1,6 @@
 //! `Need`: what a connection waits for, and the two ways to wait for the store.
 //!
-//! The code that runs commands never waits. It returns a [`StoreCall`], and continues when it gets the [`Answer`]. A
+//! To read or write, a batch or a round returns a [`StoreCall`], and continues when it gets the [`Answer`]. A
 //! thread that serves many connections or keys starts their calls together. A thread that serves only one waits for its
 //! call, which saves the hand-overs, and can retry through a failover.
 

@@ -7,12 +7,9 @@
 use smallvec::SmallVec;
 
 use super::task::{KeyTask, Task};
-use crate::redis::commands::operation::{Effect, Operation};
+use crate::redis::commands::operation::Effect;
 use crate::redis::scripts::lua::Sha;
 use crate::redis::state::service::Pipelines;
-
-/// A pattern of several kinds counts as repeated from this many keys on. Two keys may be a lock and its data.
-const MIN_REPEATS: usize = 3;
 
 /// The number of tasks in each stage.
 pub(super) type Stages = SmallVec<[usize; 2]>;
@@ -45,11 +42,14 @@ fn by_kind(tasks: &[KeyTask]) -> Stages {
         return Stages::from_slice(&[tasks.len()]);
     }
     let runs = tasks.chunk_by(|(key, _), (next, _)| key == next);
-    let runs = Vec::from_iter(runs.map(|run| (pattern_of(run), run.len())));
+    let runs = Vec::from_iter(runs.map(|run| (pattern_of(run), run)));
     let mut stages = Stages::new();
     for alike in runs.chunk_by(|(pattern, _), (next, _)| pattern == next) {
-        let ((pattern, _), lengths) = (&alike[0], alike.iter().map(|(_, length)| *length));
-        if pattern.len() == 1 || alike.len() >= MIN_REPEATS {
+        let ((pattern, _), lengths) = (&alike[0], alike.iter().map(|(_, run)| run.len()));
+        // A pattern of several kinds counts as repeated only with a third key. Two keys may be a lock and its data.
+        let mut keys = alike.iter().map(|(_, run)| &run[0].0);
+        let first_two = [keys.next(), keys.next()];
+        if pattern.len() == 1 || keys.any(|key| !first_two.contains(&Some(key))) {
             stages.push(lengths.sum());
         } else {
             stages.extend(lengths);
@@ -97,9 +97,13 @@ fn add_kinds<'a>(task: &'a Task, pattern: &mut Pattern<'a>) {
 /// Returns where one key's part stands in a transaction, given its tasks with their positions.
 ///
 /// A part is atomic, so it has to pass the other keys' commands that lie between its own. It stands at its last
-/// deletion or script, which may release a lock, and otherwise at its first write or its first read.
+/// deletion or writing script, which may release a lock, and otherwise at its first write or its first read.
 pub(super) fn position_of_part(tasks: &[(usize, Task)]) -> usize {
-    let effect = |task: &Task| task.operation().map_or(Effect::Deletion, Operation::effect);
+    let effect = |task: &Task| match task {
+        Task::Plain(operation) => operation.effect(),
+        Task::Script(script) if !script.is_read_only && !script.keys.is_empty() => Effect::Deletion,
+        _ => Effect::Read,
+    };
     let release = tasks
         .iter()
         .rfind(|(_, task)| effect(task) == Effect::Deletion);
@@ -139,7 +143,10 @@ mod tests {
             stages("set a 1, del b, set c 1, del d, set e 1, del f"),
             [1; 6]
         );
-        assert_eq!(stages("del a, set a 1, del b, set b 1"), [2, 2]);
+        assert_eq!(
+            stages("del a, set a 1, del b, set b 1, del a, set a 1"),
+            [2; 3]
+        );
         assert_eq!(
             stages("get a, del a, get b, del b, get c, del c, del d"),
             [6, 1]

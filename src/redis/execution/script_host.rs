@@ -28,6 +28,8 @@ pub(crate) type Receivers = BTreeMap<Vec<u8>, i64>;
 pub(crate) enum Halt {
     /// It needs a worker.
     Slow,
+    /// It needs a worker, because it publishes.
+    Publishes,
     /// The first key that it touches is not the key of the state.
     OtherKey(KeyBytes),
     SecondKey,
@@ -213,7 +215,7 @@ impl<'a> ScriptHost<'a> {
 
     /// Holds a message back, and returns the number of receivers of its channel, or 0 if that is not known yet.
     fn publish(&mut self, kind: Kind, arguments: &[&[u8]]) -> Result<Reply, Failure> {
-        let receivers = self.receivers.ok_or(Failure::Halt(Halt::Slow))?;
+        let receivers = self.receivers.ok_or(Failure::Halt(Halt::Publishes))?;
         let message = pubsub::publication(self.service, kind, arguments)?;
         self.trace.effects.bytes += message.name.len() + message.body.len() + MESSAGE_OVERHEAD;
         if self.trace.effects.bytes > self.max_bytes {

@@ -151,7 +151,7 @@ impl Transaction {
         let is_slow = match command.handler {
             Handler::AllKeys(..) => return Err(ALL_KEYS),
             Handler::Publish(_) => true,
-            Handler::Script(eval) => eval.by_sha && service.scripts.get(arguments[0]).is_none(),
+            Handler::Script(eval) => eval.may_publish(service, arguments),
             _ => command.is_slow(),
         };
         if self.watched.is_some() {

@@ -41,7 +41,8 @@ pub(crate) struct Announcement {
 }
 
 impl Announcement {
-    /// Announces messages to all members. Without a key, they wait for no other messages. Blocks.
+    /// Announces messages to all members. Without a key, they wait for no other messages. An empty list stands for any
+    /// channel. Blocks.
     pub fn open(
         store: &StoreHandler,
         key: Option<&[u8]>,
@@ -71,8 +72,10 @@ impl Announcement {
         Ok(announcement)
     }
 
-    /// Ends the announcement of a write that has certainly not happened.
+    /// Ends the announcement of a write that has certainly not happened. Blocks.
     pub fn withdraw(mut self) {
+        // A brief loss of contact should not leave the announcement to expire.
+        let _ = self.store.bus.wait_for_contact();
         self.on_drop = Some(BusTopic::END_ANNOUNCEMENT);
     }
 

@@ -113,7 +113,7 @@ impl Inbox {
         }
     }
 
-    /// Adds the latest element of a list. While a list has waiting elements, none of it may be left out.
+    /// Adds the latest element of a list. The inbox must get every element, because it follows the links between them.
     pub(super) fn put(&self, element: &Arc<Element>) {
         let mut guard = self.waiting.lock();
         let Ok(waiting) = guard.as_mut() else {

@@ -134,7 +134,7 @@ impl Service {
         self.settings.password.is_none() && !self.has_users()
     }
 
-    /// Sends a message to the ports of the members that can be reached, and at least to this port. Blocks.
+    /// Sends a message to the ports of all members, or only to this port if the node stays out of contact. Blocks.
     pub fn tell_all(&self, topic: BusTopic, body: &[u8]) {
         let messages = [broadcast::message(topic, b"", body)];
         if self.store.bus.send(&messages).is_err() {

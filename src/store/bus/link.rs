@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use log::debug;
 
-use super::members::is_removed;
+use super::members::{is_in_contact, is_removed};
 use crate::base::batches::fitting;
 use crate::base::collector::{Collector, Slot};
-use crate::diststore::{BusAnswer, BusMessage, TStoreSyncClient};
+use crate::diststore::{BusAnswer, BusMessage, BusTopic, TStoreSyncClient};
 use crate::protocol::placement::ProcessId;
 use crate::protocol::types::CALL_TIMEOUT;
 use crate::store::cluster::peers::Peers;
@@ -35,7 +35,6 @@ pub(super) struct Link {
     view: Weak<View>,
     peers: Weak<Peers>,
     member: ProcessId,
-    id: i64,
     /// The lock is never held during a call.
     queue: Mutex<Queue>,
     added: Condvar,
@@ -43,6 +42,8 @@ pub(super) struct Link {
 
 #[derive(Default)]
 struct Queue {
+    /// Names the sequence in which the letters are numbered.
+    id: i64,
     letters: VecDeque<Letter>,
     /// The number of the first letter.
     first: i64,
@@ -54,7 +55,7 @@ struct Letter {
     sent: Instant,
     /// The message's position among the messages of its sender.
     index: usize,
-    /// None once the sender has stopped waiting.
+    /// None if the letter only shows a gap to the member.
     slot: Option<Slot<(usize, BusAnswer)>>,
 }
 
@@ -70,18 +71,29 @@ impl Queue {
         self.letters.drain(..count).collect()
     }
 
-    /// Fails the letters that have waited this long. The very last stays, so that the member will see the gap.
-    fn give_up(&mut self, age: Duration) {
-        let mut count = self
-            .letters
-            .partition_point(|letter| letter.sent.elapsed() >= age);
-        if count == self.letters.len()
-            && let Some(last) = self.letters.back_mut()
-        {
-            last.slot = None;
-            count -= 1;
+    fn is_overdue(&self) -> bool {
+        let oldest = self.letters.iter().find(|letter| letter.slot.is_some());
+        oldest.is_some_and(|letter| letter.sent.elapsed() >= CALL_TIMEOUT)
+    }
+
+    /// Fails all letters. If the member thereby misses publications, it will see a gap in the numbers.
+    ///
+    /// A sender that is out of contact is like one that has died: no member has missed anything that it acknowledged.
+    fn give_up(&mut self, is_in_contact: bool) {
+        let is_missed = |letter: &Letter| {
+            letter.slot.is_none() || (is_in_contact && letter.message.topic == BusTopic::PUBLISH)
+        };
+        if self.remove(self.letters.len()).iter().any(is_missed) {
+            let harmless = BusMessage::new(BusTopic::COUNT_SUBSCRIBERS, Vec::new(), Vec::new());
+            self.letters.push_back(Letter {
+                message: Arc::new(harmless),
+                sent: Instant::now(),
+                index: 0,
+                slot: None,
+            });
+        } else {
+            (self.id, self.first) = (random_bits() as i64, 0);
         }
-        self.remove(count);
     }
 }
 
@@ -91,8 +103,10 @@ impl Link {
             view: Arc::downgrade(view),
             peers: Arc::downgrade(peers),
             member: member.clone(),
-            id: random_bits() as i64,
-            queue: Mutex::default(),
+            queue: Mutex::new(Queue {
+                id: random_bits() as i64,
+                ..Queue::default()
+            }),
             added: Condvar::new(),
         })
     }
@@ -117,7 +131,7 @@ impl Link {
             let (link, thread) = (self.clone(), thread::Builder::new().name("bus".into()));
             queue.has_thread = thread.spawn(move || link.run()).is_ok();
             if !queue.has_thread {
-                queue.give_up(Duration::ZERO);
+                queue.give_up(self.is_in_contact());
             }
         }
         drop(queue);
@@ -125,14 +139,18 @@ impl Link {
     }
 
     fn run(&self) {
-        while let Some((first, messages)) = self.next_call() {
-            let Some(answers) = self.call(first, &messages) else {
+        while let Some((id, first, messages)) = self.next_call() {
+            let Some(answers) = self.call(id, first, &messages) else {
                 let mut queue = self.queue.lock();
                 queue.has_thread = false;
-                return queue.give_up(Duration::ZERO);
+                return queue.letters.clear();
             };
             if answers.is_empty() {
-                self.queue.lock().give_up(CALL_TIMEOUT);
+                let mut queue = self.queue.lock();
+                if queue.is_overdue() {
+                    queue.give_up(self.is_in_contact());
+                }
+                drop(queue);
                 thread::sleep(RETRY);
             }
             let letters = self.queue.lock().remove(answers.len().min(messages.len()));
@@ -144,8 +162,13 @@ impl Link {
         }
     }
 
+    fn is_in_contact(&self) -> bool {
+        let view = self.view.upgrade();
+        view.is_some_and(|view| is_in_contact(&view, &view.routing()))
+    }
+
     /// Returns the answers to the first messages, or None if the store has stopped.
-    fn call(&self, first: i64, messages: &[Arc<BusMessage>]) -> Option<Vec<BusAnswer>> {
+    fn call(&self, id: i64, first: i64, messages: &[Arc<BusMessage>]) -> Option<Vec<BusAnswer>> {
         let (view, peers) = (self.view.upgrade()?, self.peers.upgrade()?);
         if view.is_stopped() {
             return None;
@@ -155,14 +178,14 @@ impl Link {
         }
         let result = peers.bus.call(&self.member.location, |member| {
             let copies = messages.iter().map(|message| BusMessage::clone(message));
-            member.deliver(self.member.generation, self.id, first, copies.collect())
+            member.deliver(self.member.generation, id, first, copies.collect())
         });
         let result = result.inspect_err(|e| debug!("could not pass on messages: {e}"));
         Some(result.unwrap_or_default())
     }
 
-    /// Waits for messages, and returns those for the next call with the number of the first.
-    fn next_call(&self) -> Option<(i64, Vec<Arc<BusMessage>>)> {
+    /// Waits for messages, and returns those for the next call with their sequence and the number of the first.
+    fn next_call(&self) -> Option<(i64, i64, Vec<Arc<BusMessage>>)> {
         let mut queue = self.queue.lock();
         self.added
             .wait_while_for(&mut queue, |queue| queue.letters.is_empty(), MAX_IDLE);
@@ -174,6 +197,7 @@ impl Link {
         let count = fitting(queue.letters.iter().map(Letter::size), MAX_CALL);
         let letters = queue.letters.iter().take(count);
         Some((
+            queue.id,
             queue.first,
             letters.map(|letter| letter.message.clone()).collect(),
         ))

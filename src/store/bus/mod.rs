@@ -5,7 +5,7 @@
 //! * A sender waits for each member until the member answers or is removed, as a write waits for its replicas.
 //! * A member that was removed finds that out itself, because it loses contact or rejoins as a new generation. After
 //!   a partition with `--on-split continue`, the members of both sides rejoin.
-//! * A sender gives up after ten seconds and fails. The member then sees a gap in the numbers of the messages.
+//! * A sender gives up after ten seconds and fails. A member that misses publications then sees a gap in their numbers.
 //!
 //! The bus keeps nothing that a new or restarted member would have to catch up on.
 

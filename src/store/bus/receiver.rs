@@ -13,6 +13,9 @@ use crate::sys::{Instant, Mutex};
 /// A reply takes no further answers once they have this many bytes.
 const FULL_REPLY: usize = 64 * 1024;
 
+/// A call ends once its messages have had this many receivers, because this node's own publishers wait for it.
+const MAX_RECEIVERS: i64 = 200_000;
+
 /// The most links whose progress a member remembers. It forgets the link that has been idle the longest.
 const MAX_LINKS: usize = 4096;
 
@@ -37,7 +40,7 @@ pub(crate) enum Delivery {
 pub(crate) struct Receiver {
     view: Arc<View>,
     listener: OnceLock<Weak<dyn Listener>>,
-    /// The lock is held while the listener runs, so that no message can overtake another message or a loss.
+    /// The lock is held while the listener answers a member, so that no message overtakes another message or a loss.
     reception: Mutex<Reception>,
 }
 
@@ -103,7 +106,7 @@ impl Receiver {
         contact
     }
 
-    /// Answers the first of the messages that another member has sent. They are numbered from `first` on.
+    /// Answers as many of another member's messages as fit into a reply. They are numbered from `first` on.
     pub fn receive(
         &self,
         generation: i64,
@@ -127,7 +130,7 @@ impl Receiver {
         if is_addressee && first > next {
             self.report_loss();
         }
-        let (mut answers, mut bytes) = (Vec::new(), 0);
+        let (mut answers, mut bytes, mut counted) = (Vec::new(), 0, 0);
         for (number, message) in (first..i64::MAX).zip(messages) {
             let answer = if !is_addressee {
                 BusAnswer::new(None, None)
@@ -138,8 +141,9 @@ impl Receiver {
             };
             next = next.max(number + 1);
             bytes += answer.data.as_ref().map_or(0, Vec::len);
+            counted += answer.count.unwrap_or(0);
             answers.push(answer);
-            if bytes >= FULL_REPLY {
+            if bytes >= FULL_REPLY || counted >= MAX_RECEIVERS {
                 break;
             }
         }

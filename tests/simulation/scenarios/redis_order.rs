@@ -35,6 +35,7 @@ fn the_release_of_a_lock_does_not_overtake_the_write_before_it() {
                 script("redis.call('set', KEYS[1], 'new')", &data)
             ),
             format!("MULTI;{write};{release};EXEC"),
+            format!("MULTI;{write};{release};EVAL return 0;EXEC"),
             format!("MULTI;EXPIRE {lock} 60;{write};{release};EXPIRE {data} 60;EXEC"),
         ];
         if mode == "ordered" {
@@ -161,7 +162,7 @@ fn the_scripts_of_a_pipeline_publish_in_its_order() {
 
 #[test]
 fn a_node_that_fails_between_a_write_and_its_message_costs_the_subscriber_its_connection() {
-    simulate_seeds(4, |seed| {
+    simulate_seeds(6, |seed| {
         let cluster = cluster_of(3, seed, "--redis-transactions per-key");
         let [mut writer, reader, stream, bystander] = [1, 2, 3, 3].map(|host| Owned(connect(host)));
         let (mut subscriber, mut reader, mut bystander) = (
@@ -171,15 +172,21 @@ fn a_node_that_fails_between_a_write_and_its_message_costs_the_subscriber_its_co
         );
         bystander.call("SUBSCRIBE other");
         cluster.spoil(&[1], &[3], Link::DelaysCalls("deliver", ms(600)));
-        let second = ["k", "second"][seed as usize / 2 % 2];
-        writeln!(writer, "MULTI\nSET k v\nSET {second} v\nPUBLISH c 0\nEXEC").unwrap();
+        let rest = [
+            "PUBLISH c 0",
+            "SET second v\nPUBLISH c 0",
+            "SET second v\nEVAL \"redis.call('publish', 'c', 0)\" 0",
+        ][seed as usize / 2 % 3];
+        writeln!(writer, "MULTI\nSET k v\n{rest}\nEXEC").unwrap();
         while reader.call("GET k") != "\"v" {
             sleep(ms(5));
         }
         cluster.split(&[1], Link::Drops);
         cluster.cut_power(1);
         assert_closed(&mut subscriber);
-        assert_eq!(reader.call("PUBLISH other m"), ":1");
+        if !rest.contains("EVAL") {
+            assert_eq!(reader.call("PUBLISH other m"), ":1");
+        }
     });
 }
 

@@ -10,6 +10,7 @@ use super::redis_crowds::{cluster_of, together};
 use crate::cluster::Cluster;
 use crate::kernel::{Link, address_of, ms, now, sleep};
 use crate::run::{simulate, simulate_seeds};
+use crate::scene::next_call;
 use crate::trial::{MODES, SLOW_DISK, Trial};
 
 pub fn subscribe(stream: &TcpStream) -> Resp<&TcpStream> {
@@ -147,8 +148,11 @@ fn only_the_subscribers_of_a_node_that_is_cut_off_or_hangs_lose_their_connection
         }
         assert_closed(&mut deaf);
         assert_receives(&mut healthy, 1);
-        cluster.heal();
-        cluster.settle();
+        // With `continue`, a node that was cut off may have served, and its return closes all subscribers.
+        if hangs || cluster.stops_on_split() {
+            cluster.heal();
+            cluster.settle();
+        }
         assert_eq!(healthy.call("PING"), "[\"pong, \"]");
     });
 }
@@ -206,5 +210,49 @@ fn a_message_that_a_member_does_not_take_in_time_fails_and_closes_its_subscriber
         assert!(publisher.call("PUBSUB NUMSUB c").starts_with("-TRYAGAIN"));
         cluster.heal();
         assert_closed(&mut subscriber);
+    });
+}
+
+#[test]
+fn a_message_that_a_cut_off_node_has_given_up_neither_arrives_late_nor_closes_subscribers() {
+    simulate(1, || {
+        let cluster = Cluster::of(3, &format!("{OPTIONS} --on-split stop"));
+        let streams = [1, 2].map(connect);
+        let (mut publisher, mut subscriber) = (Resp::new(&streams[0]), subscribe(&streams[1]));
+        cluster.split(&[1], Link::Rejects);
+        assert!(publisher.call("PUBLISH c late").starts_with('-'));
+        cluster.heal();
+        cluster.settle();
+        assert_eq!(publisher.call("PUBLISH c 0"), ":1");
+        assert_receives(&mut subscriber, 1);
+    });
+}
+
+#[test]
+fn the_smaller_side_of_a_partition_closes_its_subscribers() {
+    simulate(1, || {
+        let (cluster, stream) = (Cluster::of(5, OPTIONS), connect(5));
+        let mut subscriber = subscribe(&stream);
+        cluster.split(&[4, 5], Link::Rejects);
+        assert_closed(&mut subscriber);
+    });
+}
+
+#[test]
+fn a_publishing_node_that_leaves_and_joins_again_closes_no_other_subscriber() {
+    simulate_seeds(2, |seed| {
+        let mut cluster = cluster_of(3, seed, "");
+        let streams = [1, 2].map(connect);
+        let mut subscriber = subscribe(&streams[1]);
+        cluster.spoil(&[1], &[2], Link::DelaysCalls("deliver", ms(100)));
+        (&streams[0])
+            .write_all(b"MULTI\nSET k v\nPUBLISH c 0\nEXEC\n")
+            .unwrap();
+        next_call("deliver");
+        cluster.leave(1);
+        cluster.start(1);
+        cluster.settle();
+        assert_eq!(Resp::new(&connect(1)).call("PUBLISH c 1"), ":1");
+        assert_receives(&mut subscriber, 2);
     });
 }

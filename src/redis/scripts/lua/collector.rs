@@ -4,6 +4,8 @@
 //! allocation, however large that is, and so falls far behind a script that makes long strings. Here each collection
 //! runs to its end, and begins while there is still room.
 
+use std::mem;
+
 use mlua::state::{GcIncParams, GcMode};
 use mlua::{Lua, Result};
 
@@ -16,10 +18,12 @@ const MIN_GROWTH_PERCENT: usize = 5;
 /// The most growth between two collections. It allows for live data that grow in a leap after the pace was set.
 const MAX_GROWTH_PERCENT: usize = 50;
 
+#[derive(PartialEq)]
 pub(super) enum Collector {
     /// Nothing is collected until the heap has this size, which a short script never reaches.
     OffUntil(usize),
-    On,
+    /// A collection begins when the heap has this percentage of its size after the last one.
+    On(usize),
 }
 
 impl Collector {
@@ -39,10 +43,12 @@ impl Collector {
                 return;
             }
             lua.gc_restart();
-            *self = Collector::On;
         }
         let growth = ceiling.saturating_sub(used) / 4 / used.div_ceil(100);
         let pause = 100 + growth.clamp(MIN_GROWTH_PERCENT, MAX_GROWTH_PERCENT);
+        if mem::replace(self, Collector::On(pause)) == Collector::On(pause) {
+            return;
+        }
         // A multiplier of 0 makes a step unlimited.
         let pace = GcIncParams::default()
             .pause(pause as i32)
