@@ -29,6 +29,14 @@ struct Open {
     name: Vec<u8>,
     channels: Vec<u8>,
     since: Instant,
+    is_abandoned: bool,
+}
+
+/// Counts the announcements for the same key that precede the one at `position`.
+fn count_before(open: &[Open], position: usize) -> usize {
+    let key = &open[position].name[ID..];
+    let has_same_key = |other: &&Open| !key.is_empty() && other.name[ID..] == *key;
+    open[..position].iter().filter(has_same_key).count()
 }
 
 impl Board {
@@ -50,13 +58,14 @@ impl Board {
                 name: name.into(),
                 channels: channels.into(),
                 since: Instant::now(),
+                is_abandoned: false,
             });
         }
         drop(open);
         self.check(name, channels)
     }
 
-    /// Returns the number of earlier announcements for the same key. Abandons an announcement that is not open.
+    /// Counts the earlier announcements for the same key. If this one is not open, disconnects its subscribers.
     pub fn check(&self, name: &[u8], channels: &[u8]) -> usize {
         self.count_earlier(name).unwrap_or_else(|| {
             self.disconnect(channels);
@@ -68,27 +77,40 @@ impl Board {
     pub fn count_earlier(&self, name: &[u8]) -> Option<usize> {
         let open = self.open.lock();
         let position = open.iter().position(|other| other.name == name)?;
-        let has_same_key = |other: &&Open| name.len() > ID && other.name[ID..] == name[ID..];
-        Some(open[..position].iter().filter(has_same_key).count())
+        Some(count_before(&open, position))
     }
 
     pub fn end(&self, name: &[u8]) {
         self.open.lock().retain(|other| other.name != name);
+        // An abandoned announcement may be next.
+        self.abandon_if(|_| false);
     }
 
     pub fn abandon(&self, name: &[u8], channels: &[u8]) {
-        self.disconnect(channels);
-        self.end(name);
+        self.check(name, channels);
+        self.abandon_if(|open| open.name == name);
     }
 
     /// Abandons the announcements that are too old, or whose senders have been removed.
     pub fn expire(&self, bus: &Bus) {
-        let is_expired = |open: &mut Open| {
+        self.abandon_if(|open| {
             let sender = open.name.first_chunk().expect("the name has been checked");
             open.since.elapsed() > OPERATION_TIMEOUT || !bus.has_sender(i64::from_be_bytes(*sender))
-        };
-        for expired in self.open.lock().extract_if(.., is_expired) {
-            self.disconnect(&expired.channels);
+        });
+    }
+
+    /// Disconnects the subscribers at the point where the missing messages were due. If it did so earlier, they could
+    /// return in time to get an older message, and take it for the latest.
+    fn abandon_if(&self, is_lost: impl Fn(&Open) -> bool) {
+        let (mut open, mut position) = (self.open.lock(), 0);
+        while let Some(next) = open.get_mut(position) {
+            next.is_abandoned |= is_lost(next);
+            if next.is_abandoned && count_before(&open, position) == 0 {
+                let abandoned = open.remove(position);
+                self.disconnect(&abandoned.channels);
+            } else {
+                position += 1;
+            }
         }
     }
 
@@ -99,5 +121,27 @@ impl Board {
         for channel in unpack(channels) {
             self.hub.disconnect_receivers(channel);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::budget::Budget;
+    use crate::redis::pubsub::names::Kind;
+    use crate::redis::pubsub::subscriber::Subscriber;
+
+    #[test]
+    fn a_subscriber_that_could_get_the_message_before_an_abandoned_one_is_disconnected() {
+        let hub = Hub::new(&Budget::new(usize::MAX));
+        let board = Board::new(&hub);
+        let [first, second] = [1, 2].map(|id| [[id; ID], [0; ID]].concat());
+        assert_eq!([board.add(&first, b""), board.add(&second, b"")], [0, 1]);
+        board.abandon(&second, b"");
+        let mut subscriber = Subscriber::new(&hub, 1, Arc::new(|| ()));
+        subscriber.add(Kind::Channel, b"c");
+        board.end(&first);
+        assert!(subscriber.inbox.waiting_bytes().is_err());
+        assert_eq!(board.count_earlier(&second), None);
     }
 }
