@@ -30,7 +30,7 @@ impl Collector {
     /// Turns collections off at the start of a run, so that the previous run's pace has no effect.
     pub fn start(lua: &Lua, memory_limit: usize) -> Collector {
         lua.gc_stop();
-        Collector::OffUntil(lua.used_memory() + TOLERATED_GARBAGE.min(memory_limit / 4))
+        Collector::OffUntil(lua.used_memory() + memory_limit / 6)
     }
 
     /// Lets garbage fill a quarter of the room between `used` and `ceiling`.
