@@ -7,7 +7,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use super::session::Session;
-use crate::redis::execution::need::{Need, SLICE_BYTES};
+use crate::redis::execution::need::{MAX_SILENCE, Need, SLICE_BYTES};
 use crate::redis::execution::transaction::Transaction;
 use crate::redis::execution::updater::Updater;
 use crate::redis::state::client::Client;
@@ -224,7 +224,10 @@ impl Connection {
             self.forget_failed_watch()?;
         }
         // The replies to requests that have arrived together are sent together.
-        if !self.can_handle_request() || self.session.output.is_full() {
+        if !self.can_handle_request()
+            || self.session.output.is_full()
+            || self.received.elapsed() > MAX_SILENCE
+        {
             self.send()?;
         }
         let can_send = self.stream.is_writable() && !self.session.output.is_empty();

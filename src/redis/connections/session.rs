@@ -107,7 +107,7 @@ impl Session {
         self.transaction.is_queueing() && self.command_bytes >= UNIT
     }
 
-    /// Adjusts the reserved memory to the commands and replies that are left. A suspended session should then try again.
+    /// Adjusts the reserved memory to the commands and replies that are left. A suspended session then tries again.
     pub fn settle(&mut self) {
         let held = self.held_bytes();
         self.client.memory.set(held);

@@ -20,7 +20,7 @@ use smallvec::SmallVec;
 
 use super::evaluation::{Evaluation, UNDECLARED_KEY};
 use super::memory::{BatchMemory, JobMemory, Shortfall};
-use super::need::{Answer, Need, StoreCall};
+use super::need::{Answer, MAX_SILENCE, Need, StoreCall};
 use super::order::{self, Stages};
 use super::outbox::Outbox;
 use super::task::{Job, KeyTask, Progress, Task};
@@ -103,6 +103,7 @@ pub(crate) struct Batch {
     /// The position of the first task that has not been answered.
     answered: usize,
     memory: BatchMemory,
+    started: Instant,
 }
 
 impl Batch {
@@ -126,7 +127,7 @@ impl Batch {
             asking: Vec::new(),
             parked: BTreeMap::new(),
             publishing: BTreeMap::new(),
-
+            started: Instant::now(),
             taken: 0,
             answered: 0,
             memory: BatchMemory::new(client.memory.sibling()),
@@ -135,8 +136,8 @@ impl Batch {
 
     /// Continues until the batch needs something. Returns None once every task has its reply.
     ///
-    /// If memory is short, it returns None as soon as the replies for the next command, which has `urgent` tasks, can
-    /// be [taken](Batch::take). [`Need::Memory`] is met by [`poll_memory`](Batch::poll_memory).
+    /// If memory is short or the batch takes long, it returns None as soon as the replies for the next command, which
+    /// has `urgent` tasks, can be [taken](Batch::take). [`Need::Memory`] is met by [`poll_memory`](Batch::poll_memory).
     pub fn advance(&mut self, service: &Service, effort: Effort, urgent: usize) -> Option<Need> {
         let began = Instant::now();
         self.memory.next_command = self.taken..self.taken + urgent;
@@ -154,7 +155,7 @@ impl Batch {
                 self.memory.begin_step();
                 return Some(Need::Store(StoreCall::Read {
                     keys: keys.collect(),
-                    deadline: began + OPERATION_TIMEOUT,
+                    deadline: Instant::now() + OPERATION_TIMEOUT,
                     memory: Some(self.memory.step.clone()),
                 }));
             }
@@ -174,6 +175,8 @@ impl Batch {
                     return Some(Need::Store(StoreCall::Write(writes)));
                 }
                 self.end_step();
+            } else if began > self.started + MAX_SILENCE && self.has_replies(urgent) {
+                return None;
             } else if let Some(lane) = self.publishing.remove(&self.answered) {
                 self.lanes.push(lane);
             } else if !self.parked.is_empty() {
@@ -232,7 +235,7 @@ impl Batch {
         self.keep_unfinished(lane);
     }
 
-    /// Gives up the lanes that wait to publish or for memory, because each further attempt could take until its timeout.
+    /// Gives up the lanes that wait to publish or for memory, because each further attempt could time out too.
     fn fail_waiting(&mut self, error: &Reply) {
         for mut lane in mem::take(&mut self.publishing).into_values() {
             self.fail(&mut lane, 0, error);

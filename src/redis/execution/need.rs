@@ -5,6 +5,7 @@
 //! call, which saves the hand-overs, and can retry through a failover.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::memory::StepMemory;
 use super::task::{Job, Progress};
@@ -17,6 +18,9 @@ use crate::store::access::{Calls, ClientWrite, Found, HasRoom};
 use crate::store::bus::Answers;
 use crate::store::store::Store;
 use crate::sys::Instant;
+
+/// How long replies may wait for the later replies of their pipeline. A client that hears nothing would time out.
+pub(crate) const MAX_SILENCE: Duration = Duration::from_millis(100);
 
 /// About the most bytes that an event loop handles for one connection before it turns to the next.
 pub(crate) const SLICE_BYTES: usize = 128 * 1024;

@@ -124,7 +124,6 @@ impl Link {
                 index,
                 slot: Some(answers.add_slot()),
             };
-
             queue.letters.push_back(letter);
         }
         if !queue.has_thread {

@@ -99,7 +99,7 @@ impl Receiver {
             Contact::DoubtfulSince(since) if since.elapsed() >= MAX_ABSENCE => Contact::Lost,
             unchanged => unchanged,
         };
-        if has_rejoined || is_cut_off || contact == Contact::Lost {
+        if has_rejoined || is_cut_off || [reception.contact, contact].contains(&Contact::Lost) {
             self.report_loss();
         }
         reception.contact = contact;

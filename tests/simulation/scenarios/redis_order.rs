@@ -99,6 +99,18 @@ fn commands_that_repeat_for_each_key_share_their_round_trips() {
 }
 
 #[test]
+fn a_slow_pipeline_sends_its_first_replies_before_it_ends() {
+    simulate_seeds(2, |seed| {
+        let cluster = cluster_of(3, seed, "");
+        cluster.split(&[1], Link::Delays(ms(15)));
+        let stream = connect(1);
+        stream.set_read_timeout(Some(ms(1_000))).unwrap();
+        let replies = Resp::new(&stream).pipeline(&["INCR a", "DEL b"].repeat(100));
+        assert_eq!(replies[198], ":100");
+    });
+}
+
+#[test]
 fn messages_arrive_in_the_order_of_their_writes_at_any_node() {
     simulate_seeds(2, |seed| {
         let cluster = cluster_of(3, seed, "");
