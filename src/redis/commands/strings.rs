@@ -101,7 +101,6 @@ impl SetOptions {
             }
             condition = given;
         }
-
         Ok(SetOptions {
             condition,
             expiry: expiry_of(call, expiry, Expiry::Never)?,

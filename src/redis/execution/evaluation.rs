@@ -278,7 +278,6 @@ impl<'a> Evaluation<'a> {
         if !effects.publications.is_empty() && !self.may_publish {
             return Err(Interrupt::TooEarly);
         }
-
         let names = effects.publications.iter().map(|message| &message.name);
         let unknown: BTreeSet<Vec<u8>> = names
             .filter(|name| !self.receivers.contains_key(*name))

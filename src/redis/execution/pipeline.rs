@@ -113,7 +113,6 @@ impl Pipeline {
                 &command.combine(&mut replies, *count),
                 client.resp,
             );
-
             self.commands.pop_front();
         }
     }

@@ -54,7 +54,6 @@ impl Direct {
             }
             count += 1;
         }
-
         if is_joined(tasks.skip(count - 1)) {
             return None;
         }

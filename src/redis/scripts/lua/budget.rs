@@ -62,23 +62,44 @@ pub(super) struct Budget {
 struct ErrorBytes(usize);
 
 /// Adds up the charges for many small values, because reaching the budget costs as much as handling such a value.
-#[derive(Default)]
-pub(super) struct Meter {
+///
+/// While the allocator has a limit, mlua creates a closure for each access to a table. A meter therefore lifts that
+/// limit for as long as the values up to its next charge cannot reach it.
+pub(super) struct Meter<'a> {
+    lua: &'a Lua,
     unpaid_steps: usize,
 }
 
-impl Meter {
+impl Meter<'_> {
+    pub fn new(lua: &Lua) -> Meter<'_> {
+        Meter {
+            lua,
+            unpaid_steps: 0,
+        }
+    }
+
     /// Counts the handling of one value of this size.
-    pub fn count(&mut self, lua: &Lua, bytes: usize) -> Result<()> {
+    pub fn count(&mut self, bytes: usize) -> Result<()> {
         self.unpaid_steps += steps_for(bytes);
         if self.unpaid_steps < METER_INTERVAL {
             return Ok(());
         }
-        self.pay(lua)
+        // At worst, the tables double and a string as large as the heap is copied.
+        let (lua, ceiling) = (self.lua, of(self.lua).ceiling);
+        let is_far = has_room(lua, 3 * lua.used_memory());
+        lua.set_memory_limit(if is_far { 0 } else { ceiling })?;
+        spend(lua, std::mem::take(&mut self.unpaid_steps))
     }
 
-    pub fn pay(&mut self, lua: &Lua) -> Result<()> {
-        spend(lua, std::mem::take(&mut self.unpaid_steps))
+    pub fn finish(self) -> Result<()> {
+        spend(self.lua, self.unpaid_steps)
+    }
+}
+
+impl Drop for Meter<'_> {
+    fn drop(&mut self) {
+        // This fails only for a state that mlua has not created.
+        let _ = self.lua.set_memory_limit(of(self.lua).ceiling);
     }
 }
 

@@ -20,7 +20,7 @@ pub(super) fn decode(call: &Call<'_>, settings: &Settings) -> Result<Value> {
     let mut decoder = Decoder {
         lua: call.lua,
         settings,
-        meter: Meter::default(),
+        meter: Meter::new(call.lua),
         text: &text,
         token: Token::End,
         start: 0,
@@ -28,9 +28,8 @@ pub(super) fn decode(call: &Call<'_>, settings: &Settings) -> Result<Value> {
     };
     decoder.advance()?;
     let value = decoder.document()?;
-    decoder.meter.pay(call.lua)?;
     match decoder.token {
-        Token::End => Ok(value),
+        Token::End => decoder.meter.finish().map(|()| value),
         _ => Err(decoder.expected("the end")),
     }
 }
@@ -51,7 +50,7 @@ enum Token {
 struct Decoder<'a> {
     lua: &'a Lua,
     settings: &'a Settings,
-    meter: Meter,
+    meter: Meter<'a>,
     text: &'a [u8],
     /// The first token that has not been used. It lies between `start` and `end`.
     token: Token,
@@ -181,7 +180,7 @@ impl Decoder<'_> {
             _ => self.number(rest)?,
         };
         (self.token, self.end) = (token, self.start + length);
-        self.meter.count(self.lua, self.end - previous_end)
+        self.meter.count(self.end - previous_end)
     }
 
     /// Returns the number at the start of `text` and its length.

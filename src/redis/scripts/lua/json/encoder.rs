@@ -27,7 +27,7 @@ pub(super) fn encode(call: &Call<'_>, settings: &Settings) -> Result<LuaString> 
         settings,
         max_depth: settings.depth(Setting::EncodeDepth)?,
         precision: settings.get(Setting::Precision)?,
-        meter: Meter::default(),
+        meter: Meter::new(lua),
         open: Vec::new(),
         text: Vec::with_capacity(128),
     };
@@ -35,7 +35,7 @@ pub(super) fn encode(call: &Call<'_>, settings: &Settings) -> Result<LuaString> 
     while let Some(innermost) = encoder.open.pop() {
         encoder.resume(innermost)?;
     }
-    encoder.meter.pay(lua)?;
+    encoder.meter.finish()?;
     budget::require_room(lua, 2 * encoder.text.len())?;
     lua.create_string(encoder.text)
 }
@@ -54,7 +54,7 @@ struct Encoder<'a> {
     settings: &'a Settings,
     max_depth: usize,
     precision: usize,
-    meter: Meter,
+    meter: Meter<'a>,
     open: Vec<Open>,
     text: Vec<u8>,
 }
@@ -62,7 +62,7 @@ struct Encoder<'a> {
 impl Encoder<'_> {
     fn put(&mut self, bytes: &[u8]) -> Result<()> {
         budget::extend(self.lua, &mut self.text, bytes)?;
-        self.meter.count(self.lua, bytes.len())
+        self.meter.count(bytes.len())
     }
 
     /// Writes a scalar, or opens a table.
@@ -171,7 +171,7 @@ impl Encoder<'_> {
     fn array_length(&mut self, table: &Table) -> Result<usize> {
         let (mut length, mut count) = (0, 0);
         for pair in table.pairs::<Value, Value>() {
-            self.meter.count(self.lua, 0)?;
+            self.meter.count(0)?;
             match as_number(&pair?.0) {
                 Some(key) if key >= 1.0 && key == f64::from(key as i32) => {
                     length = length.max(key as usize)

@@ -82,3 +82,13 @@ fn what_earlier_scripts_left_behind_gives_no_extra_room() {
         assert_no_room(fixture);
     }
 }
+
+#[test]
+fn the_memory_limit_holds_during_and_after_a_long_json_document() {
+    for source in [
+        "cjson.decode('[' .. ('{},'):rep(1e5) .. '1]')",
+        "pcall(cjson.decode, '[' .. ('1,'):rep(500)) local s = 'x' for i = 1, 22 do s = s .. s end",
+    ] {
+        assert_eq!(Fixture::new().run(source, PATIENT), Err(Stopped::Memory));
+    }
+}
