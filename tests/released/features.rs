@@ -184,8 +184,11 @@ fn scripts_databases_and_messages_are_shared_with_nodes_of_a4b07b1() {
         );
         assert_eq!(client.call("DBSIZE"), format!(":{KEYS}"));
         assert_eq!(client.call("PUBLISH c m"), ":4");
+        let replies = client.pipeline(&["MULTI", "DEL none", "PUBLISH c n", "EXEC"]);
+        assert_eq!(replies[3], "[:0, :4]");
         for subscriber in &mut subscribers {
             assert_eq!(subscriber.receive().unwrap(), "[\"message, \"c, \"m]");
+            assert_eq!(subscriber.receive().unwrap(), "[\"message, \"c, \"n]");
         }
     }
 }
