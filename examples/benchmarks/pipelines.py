@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Measures what order costs: pipelines on random keys, with both values of --redis-pipelines and beside Valkey.
+"""Measures pipelines on random keys, with both values of --redis-pipelines and beside Valkey.
 
 Build the commands with `cargo build --release --bins` first. The script starts its own servers on 127.0.0.1.
 """
@@ -44,7 +44,9 @@ def pipeline(workload: list[str]) -> bytes:
 
 def rate(port: int, pipelines: list[bytes], connections: int) -> float:
     with ExitStack() as stack, selectors.DefaultSelector() as selector:
-        clients = [stack.enter_context(socket.create_connection(("127.0.0.1", port))) for _ in range(connections)]
+        clients = [
+            stack.enter_context(socket.create_connection(("127.0.0.1", port))) for _ in range(connections)
+        ]
         began, done = time.monotonic(), 0
         for client in clients:
             selector.register(client, selectors.EVENT_READ, (client, bytearray()))
@@ -76,7 +78,9 @@ def main() -> None:
     print("|---" * 4 + "|")
     with ExitStack() as stack:
         clusters = [start_store(stack, options.beside, 3) if options.beside else start_redis(stack, 3)]
-        clusters += [start_store(stack, options.commands, 3, "--redis-pipelines", m) for m in ("by-kind", "ordered")]
+        clusters += [
+            start_store(stack, options.commands, 3, "--redis-pipelines", m) for m in ("by-kind", "ordered")
+        ]
         for name, workload in WORKLOADS.items():
             pipelines = [pipeline(workload) for _ in range(500)]
             rounds = [
@@ -84,7 +88,9 @@ def main() -> None:
                 for _ in range(options.rounds)
             ]
             ratios = [f"{median(rates[mode] / rates[0] for rates in rounds):.3f}" for mode in (1, 2)]
-            print(f"| {name} | {median(rates[0] for rates in rounds):,.0f} | {' | '.join(ratios)} |", flush=True)
+            print(
+                f"| {name} | {median(rates[0] for rates in rounds):,.0f} | {' | '.join(ratios)} |", flush=True
+            )
 
 
 if __name__ == "__main__":
