@@ -73,6 +73,7 @@ const REDIS: Table = &[
     (WRITERS, "getset a:k 1, setex a:k 9 1, psetex a:k 9 1, getdel a:k, delifeq a:k 1, append a:k 1, persist a:k"),
     (WRITERS, "setrange a:k 0 1, setbit a:k 0 0, expire a:k 9, pexpire a:k 9, expireat a:k 9, pexpireat a:k 9"),
     (WRITERS, "del a:k, unlink a:k, mset a:k 1 a:l 1, multi; set a:k 1, eval redis.call('set',KEYS[1],1) 1 a:k"),
+    (WRITERS, "eval return␣redis.acl_check_cmd('del','a:k')␣or␣{err='NOPERM␣no'} 0"),
     ("owner backup", "dbsize, randomkey, keys *, keys a*, keys ?:*, scan 0, scan 0 match a:* match *, mget a:k c:k"),
     ("owner backup", "eval redis.call('get','c:k') 1 a:k"),
     ("owner", "mset a:k 1 c:k 1, del a:k c:k"),

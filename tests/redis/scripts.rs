@@ -63,15 +63,10 @@ fn a_script_that_computes_its_key_keeps_its_place_in_a_pipeline() {
 fn a_script_that_unexpectedly_uses_another_key_overwrites_no_later_write() {
     let node = start(&[]);
     let mut client = connect(&node);
-    let set = |key: &str| {
-        eval(
-            "return redis.call('set', ARGV[1], 'script')",
-            &format!("1 a {key}"),
-        )
-    };
-    client.call(&set("a"));
+    let set = |arguments: &str| eval("return redis.call('set', ARGV[1], ARGV[2])", arguments);
+    client.call(&set("1 a a first"));
     for first_reply in ["-TRYAGAIN", "+OK"] {
-        let replies = client.pipeline(&[&set("b"), "SET b later"]);
+        let replies = client.pipeline(&[set("1 a b earlier"), set("1 b b later")]);
         assert!(replies[0].starts_with(first_reply), "{replies:?}");
         assert_eq!(client.call("GET b"), "\"later");
     }
