@@ -23,8 +23,9 @@ use super::broadcast;
 use super::names::pack;
 use crate::diststore::{BusMessage, BusTopic};
 use crate::redis::wire::reply::Reply;
+use crate::store::access::OPERATION_TIMEOUT;
 use crate::store::thrift_port::StoreHandler;
-use crate::sys::{random_bits, thread};
+use crate::sys::{Instant, random_bits, thread};
 
 /// The first and the longest pause while earlier announcements are open.
 const FIRST_PAUSE: Duration = Duration::from_micros(100);
@@ -82,9 +83,13 @@ impl Announcement {
     /// Publishes the messages after those of the key's earlier writes. Returns the number of receivers of each, or None
     /// if a member may lack them. Blocks.
     pub fn publish(mut self, messages: &[Arc<BusMessage>]) -> Option<Vec<i64>> {
-        // This wait ends, because the members let announcements expire.
+        // Earlier announcements expire long before this deadline, except at a node that is leaving.
+        let deadline = Instant::now() + 2 * OPERATION_TIMEOUT;
         let mut pause = Duration::ZERO;
         while !self.is_first {
+            if Instant::now() >= deadline {
+                return None;
+            }
             thread::sleep(pause);
             self.ask_if_first(BusTopic::CHECK_ANNOUNCEMENT).ok()?;
             pause = (2 * pause).clamp(FIRST_PAUSE, MAX_PAUSE);
