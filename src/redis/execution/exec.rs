@@ -1,6 +1,6 @@
 //! `Exec`: turns the commands of a transaction into one task for each key, and their replies into the reply to `EXEC`.
 //!
-//! The messages of a transaction on one key go out with its write. Those of a transaction on several keys go out after
+//! A transaction on one key publishes its messages with its write. A transaction on several keys publishes them after
 //! all its tasks. The commands about the server and the connection also run then.
 
 use std::collections::BTreeMap;

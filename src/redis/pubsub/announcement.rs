@@ -4,10 +4,10 @@
 //! read the key -> ANNOUNCE -> conditional write -> CHECK until first -> PUBLISH, END
 //! ```
 //!
-//! **Order.** All members have an announcement before its write is made. The key's next write depends on a read of that
-//! write, so it is announced later. Every member therefore has the announcements of the successful writes in the order
-//! of those writes, and a sender publishes once its announcement is the first everywhere. A sender whose write has
-//! failed waits for nobody, so no wait is circular.
+//! **Order.** All members have an announcement before its write is made. The key's next writer must first read the
+//! result, so it announces later. Every member therefore has the announcements of the successful writes in the order of
+//! the writes, and a sender publishes once its announcement is the first everywhere. A sender whose write has failed
+//! waits for nobody, so no wait is circular.
 //!
 //! **Loss.** If a sender dies, or cannot tell whether its write has happened, its messages never come. Each member's
 //! `Board` then disconnects the subscribers of the announced channels.
@@ -80,8 +80,8 @@ impl Announcement {
         self.on_drop = Some(BusTopic::END_ANNOUNCEMENT);
     }
 
-    /// Publishes the messages after those of the key's earlier writes. Returns the number of receivers of each, or None
-    /// if a member may lack them. Blocks.
+    /// Publishes the messages once the key's earlier writers have published. Returns the number of receivers of each
+    /// message, or None if a member may lack them. Blocks.
     pub fn publish(mut self, messages: &[Arc<BusMessage>]) -> Option<Vec<i64>> {
         // Earlier announcements expire long before this deadline, except at a node that is leaving.
         let deadline = Instant::now() + 2 * OPERATION_TIMEOUT;
