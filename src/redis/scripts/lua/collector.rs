@@ -18,10 +18,13 @@ const MIN_GROWTH_PERCENT: usize = 5;
 /// The most growth between two collections. It allows for live data that grow in a leap after the pace was set.
 const MAX_GROWTH_PERCENT: usize = 50;
 
+/// How often a script may copy a new string before the pace is set again.
+const MAX_COPIES: usize = 32;
+
 #[derive(PartialEq)]
 pub(super) enum Collector {
-    /// Nothing is collected until the heap has this size, which a short script never reaches.
-    OffUntil(usize),
+    /// Nothing is collected until the heap reaches the size `until`, or leaps from its `last` size.
+    Off { until: usize, last: usize },
     /// A collection begins when the heap has this percentage of its size after the last one.
     On(usize),
 }
@@ -30,7 +33,11 @@ impl Collector {
     /// Turns collections off at the start of a run, so that the previous run's pace has no effect.
     pub fn start(lua: &Lua, memory_limit: usize) -> Collector {
         lua.gc_stop();
-        Collector::OffUntil(lua.used_memory() + memory_limit / 6)
+        let used = lua.used_memory();
+        Collector::Off {
+            until: used + memory_limit / 6,
+            last: used,
+        }
     }
 
     /// Lets garbage fill a quarter of the room between `used` and `ceiling`.
@@ -38,13 +45,16 @@ impl Collector {
     /// The pace applies after the next collection. The remaining room is for data that become live until then, and for
     /// the allocation that sets off a collection.
     pub fn pace(&mut self, lua: &Lua, used: usize, ceiling: usize) {
-        if let Collector::OffUntil(size) = *self {
-            if used < size {
+        let room = ceiling.saturating_sub(used);
+        if let Collector::Off { until, last } = self {
+            let leap = TOLERATED_GARBAGE.max(room / MAX_COPIES);
+            if used < *until && used < *last + leap {
+                *last = used;
                 return;
             }
             lua.gc_restart();
         }
-        let growth = ceiling.saturating_sub(used) / 4 / used.div_ceil(100);
+        let growth = room / 4 / used.div_ceil(100);
         let pause = 100 + growth.clamp(MIN_GROWTH_PERCENT, MAX_GROWTH_PERCENT);
         if mem::replace(self, Collector::On(pause)) == Collector::On(pause) {
             return;

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use super::script::MAX_SOURCE_BYTES;
 use super::{Arguments, Host, Interpreter, Limits, Script, Stopped};
+use crate::redis::wire::arguments::integer;
 use crate::redis::wire::reply::{OK, Reply, Resp};
 
 const SMALL: Limits = Limits {
@@ -68,7 +69,13 @@ impl Host for Recorder {
         self.commands += 1;
         Some(match words[0] {
             b"fail" => Reply::failure("failed"),
-            b"big" => Reply::Bytes(vec![self.commands as u8; 2 << 20]),
+            b"big" => {
+                let length = words.get(1).map(|word| integer(word).unwrap());
+                Reply::Bytes(vec![
+                    self.commands as u8;
+                    length.unwrap_or(2 << 20) as usize
+                ])
+            }
             b"map" => Reply::fields(vec![("a", Reply::text("b".into()))]),
             word => Reply::Array(vec![OK, Reply::Nil, Reply::Bytes(word.into())]),
         })

@@ -39,6 +39,21 @@ fn large_pieces_of_garbage_do_not_stop_a_script() {
 }
 
 #[test]
+fn copies_of_a_large_value_do_not_fill_the_memory_between_two_hooks() {
+    for length in [1_000_000, 3_000_000, 5_000_000] {
+        // The idle rounds move the first hook to each instruction of the copying.
+        for rounds in 0..32 {
+            let source = format!(
+                "for i = 1, {rounds} do end
+                local s = redis.call('big', {length}) for i = 1, 12 do s = s .. 'x' end"
+            );
+            let result = Fixture::new().run(&source, LARGE);
+            assert_eq!(result, Ok(Reply::Nil), "{source}");
+        }
+    }
+}
+
+#[test]
 fn small_pieces_of_garbage_do_not_stop_a_script() {
     for others in [0, 30, 500] {
         let mut fixture = after_scripts(others);
