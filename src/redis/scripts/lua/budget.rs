@@ -64,7 +64,7 @@ struct ErrorBytes(usize);
 /// Adds up the charges for many small values, because reaching the budget costs as much as handling such a value.
 ///
 /// While the allocator has a limit, mlua creates a closure for each access to a table. A meter therefore lifts that
-/// limit for as long as the values up to its next charge cannot reach it.
+/// limit while the heap is far below it, and checks again at each charge.
 pub(super) struct Meter<'a> {
     lua: &'a Lua,
     unpaid_steps: usize,

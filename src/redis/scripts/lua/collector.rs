@@ -18,12 +18,13 @@ const MIN_GROWTH_PERCENT: usize = 5;
 /// The most growth between two collections. It allows for live data that grow in a leap after the pace was set.
 const MAX_GROWTH_PERCENT: usize = 50;
 
-/// How often a script may copy a new string before the pace is set again.
+/// The most copies that a script can make of a string between two hooks, at one copy per instruction.
 const MAX_COPIES: usize = 32;
 
 #[derive(PartialEq)]
 pub(super) enum Collector {
-    /// Nothing is collected until the heap reaches the size `until`, or leaps from its `last` size.
+    /// Nothing is collected until the heap reaches the size `until`, or is much larger than at the `last` check.
+    /// Such a leap may be one large string, whose copies could fill the heap before the next check.
     Off { until: usize, last: usize },
     /// A collection begins when the heap has this percentage of its size after the last one.
     On(usize),
