@@ -9,7 +9,7 @@ use crate::service::handler::PlainLocator;
 /// Runs the command and returns its exit status.
 pub fn main() -> ExitCode {
     // One arena is enough, because the small allocations of a lookup come from its thread's own cache.
-    cli::allocator::tune("location", 1);
+    cli::allocator::tune(1);
     cli::run_service(
         "Run a location node, which tracks the members of its cluster and the owner of each key",
         "locator.Locator",

@@ -188,7 +188,7 @@ fn cache_prefix(text: &str) -> Result<String, &'static str> {
 
 /// Runs the command and returns its exit status.
 pub fn main() -> ExitCode {
-    cli::allocator::tune("storeserver", 2 * processors());
+    cli::allocator::tune(2 * processors());
     cli::run(false, |options: Options| {
         if options.hash_password {
             return cli::print_password_hash();

@@ -12,6 +12,9 @@ const MAPPINGS_PER_THREAD: usize = 4;
 /// One in this many memory mappings is left for data.
 const DATA_MAPPINGS: usize = 4;
 
+/// The part of `RLIMIT_DATA` that each thread needs. It is twice the stack of a connection.
+const DATA_PER_THREAD: usize = 2 << 20;
+
 /// Version 1 of cgroups shows the absence of a memory limit as a number above this.
 const NO_MEMORY_LIMIT: u64 = 1 << 62;
 
@@ -62,6 +65,7 @@ impl Files<'_> {
                 "the cgroup's pids.max",
             ),
             (self.threads_by_mappings(), "vm.max_map_count"),
+            (self.threads_by_data_size(), "`ulimit -d`"),
         ];
         let limits = limits
             .into_iter()
@@ -101,6 +105,12 @@ impl Files<'_> {
     fn threads_by_mappings(&self) -> Option<usize> {
         let mappings = number(&self.0.join("proc/sys/vm/max_map_count"))? as usize;
         Some((mappings - mappings.div_ceil(DATA_MAPPINGS)) / MAPPINGS_PER_THREAD)
+    }
+
+    /// The whole stack of a thread counts towards `RLIMIT_DATA`, however little of it is used. About half of the limit
+    /// must remain for data, because Rust aborts if an allocation fails.
+    fn threads_by_data_size(&self) -> Option<usize> {
+        Some(field(&self.read("proc/self/limits"), "Max data size")? / DATA_PER_THREAD)
     }
 
     fn memory_limit(&self) -> Option<u64> {

@@ -109,6 +109,39 @@ fn a_node_with_few_file_descriptors_accepts_fewer_connections_and_logs_how_many(
     drop(idle);
 }
 
+#[test]
+fn a_node_with_a_limit_on_its_data_has_memory_left_beside_many_idle_clients() {
+    let command = shell(
+        "ulimit -d 500000;",
+        "",
+        "storeserver",
+        &["--bootstrap", "-p", "0"],
+    );
+    let mut node = NodeProcess::spawn_command(command, "storeserver with 500 MB".into());
+    node.wait_until_it_serves();
+    node.wait_for("`ulimit -d` leaves this node 244 threads");
+    let _idle: Vec<TcpStream> = (0..550).map(|_| connect(&node)).collect();
+    let client = StoreClient::new(node.location.clone());
+    client.put(b"large", &vec![1; 8 << 20]).unwrap();
+    assert!(node.interrupt().success());
+}
+
+#[test]
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
+fn a_node_behind_a_link_to_another_name_tunes_its_allocator_and_keeps_its_name() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let [link, file] = ["storeserver", "storeserver-1.0"].map(|name| directory.path().join(name));
+    fs::hard_link(command_path("storeserver"), &file).unwrap();
+    std::os::unix::fs::symlink(&file, &link).unwrap();
+    let mut command = Command::new(link);
+    command.args(["--bootstrap", "-p", "0"]);
+    let mut node = NodeProcess::spawn_command(command, "storeserver behind a link".into());
+    node.wait_until_it_serves();
+    let read = |name| fs::read_to_string(format!("/proc/{}/{name}", node.id())).unwrap();
+    assert!(read("environ").contains("MALLOC_TRIM_THRESHOLD_="));
+    assert_eq!(read("comm"), "storeserver\n");
+}
+
 /// Returns a command that runs `prlimit` as `user`, to set the limit on threads. Each test has a user who runs no
 /// other program, so that no other threads are counted.
 fn limit_threads(user: u32, limit: &str) -> Command {
