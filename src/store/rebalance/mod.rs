@@ -66,6 +66,7 @@
 //! | `admission` | How a new node gets a placement list, and when it may start to serve. |
 //! | `agreed` | The additional rules for clusters whose members are chosen by consensus. |
 //! | `terms`, `witnesses`, `vetting` | How a node keeps its lineage, and whom it asks about missed deletions. |
+//! | `imports` | How a returning member's keys reach all their replicas, even if it dies meanwhile. |
 //! | `gaps` | Which keys have lost all their replicas, and who may bring them back. |
 //! | `merge`, `outdated` | The rules for nodes that return from a network partition or from being out of service. |
 //! | `saved`, `restore`, `offer` | What a node saves on disk, when a cluster restarts from it, and with which keys. |
@@ -80,6 +81,7 @@ mod admission;
 mod agreed;
 mod exchange;
 mod gaps;
+mod imports;
 mod merge;
 mod offer;
 mod outdated;

@@ -86,6 +86,8 @@ pub struct Rebalance {
     pub(super) attempt_id: AttemptId,
     /// The position of the next page to request from each source, or None if the source has sent everything.
     pub(super) sources: BTreeMap<ProcessId, Option<Cursor>>,
+    /// The sources whose pages are being stored, each with the attempt that has requested the page.
+    pub(super) storing: BTreeMap<ProcessId, AttemptId>,
     /// The number that orders the read placement in time. A later read placement has a higher number.
     pub(super) switch_number: u64,
     /// The latest runs of this node whose keys it holds: the runs that its directory lists, and each later run
@@ -141,6 +143,7 @@ impl Rebalance {
             draining: Vec::new(),
             attempt_id: 0,
             sources: BTreeMap::new(),
+            storing: BTreeMap::new(),
             switch_number: 0,
             synced_as: Vec::new(),
             expected_members: BTreeSet::new(),

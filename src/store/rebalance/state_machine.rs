@@ -115,7 +115,8 @@ impl Rebalance {
             return;
         }
         let placement = Placement::new(members.live.iter().cloned());
-        if placement.id() != self.current().id() {
+        let has_missed_source = self.has_missed_source(&members);
+        if placement.id() != self.current().id() || has_missed_source {
             self.end_term();
         }
         if members.me != self.me {
@@ -126,7 +127,7 @@ impl Rebalance {
         let is_alone = self.members.live.iter().all(|node| *node == self.me);
         self.had_peers |= !is_alone || !self.members.leaving.is_empty();
 
-        if placement.id() != self.current().id() {
+        if placement.id() != self.current().id() || has_missed_source {
             self.install(Arc::new(placement));
         } else {
             // The placement is unchanged, but the set of leaving members may have changed. Leaving members

@@ -111,26 +111,6 @@ impl Rebalance {
         true
     }
 
-    /// Records that this node is about to import keys, if some member may bring any.
-    pub(super) fn record_imported_keys(&mut self) {
-        let (Some(read), Phase::Drained) = (&self.read_placement, self.phase) else {
-            return;
-        };
-        if !self.is_vetted || self.lineage().has_imported_keys {
-            return;
-        }
-        let has_returned = |(node, lineage): (&ProcessId, &Arc<Lineage>)| {
-            let base = lineage.base.as_ref();
-            base.is_some_and(|base| base.holder != *node || base.term.placement != read.id())
-        };
-        // A node that has stopped during its first join is no witness, but it can fill a gap.
-        let mut awaited = self.gaps.iter().flat_map(|gap| &gap.awaited);
-        if self.witnesses().any(has_returned) || awaited.any(|node| self.is_inherited(node)) {
-            self.record
-                .update(|lineage| lineage.has_imported_keys = true);
-        }
-    }
-
     /// Records a process id of this node, so that the node is recognized if it returns at another address.
     pub(crate) fn record_process(&mut self, process: &ProcessId) {
         if !self.lineage().processes.contains(process) {

@@ -227,6 +227,9 @@ impl Rebalance {
         if !self.is_vetted {
             return None;
         }
+        if self.expects_keys_to_pass_on() {
+            return None;
+        }
         // Without a placement list, this node cannot tell which keys it is responsible for.
         if self.read_placement.is_none() && !self.offers_all {
             return None;

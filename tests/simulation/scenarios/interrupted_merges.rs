@@ -1,12 +1,13 @@
 //! Tests merges that end early, because the network splits again or a node loses power.
 
 use thrifty_p2p::diststore::Phase;
+use thrifty_p2p::locator::TLocatorSyncClient;
 
 use super::absences::assert_safe;
 use super::sides::{DETECTION, HOUR};
 use crate::churn::{CACHE, forget_deletions, overfill_caches};
-use crate::cluster::stats;
-use crate::kernel::{Health, Host, Link, ms, sleep};
+use crate::cluster::{call, stats};
+use crate::kernel::{Health, Host, Link, Trap, eventually, ms, sleep};
 use crate::run::{simulate, simulate_seeds};
 use crate::scene::{NO_PULLS, Scene, next_call};
 
@@ -197,4 +198,66 @@ fn an_earlier_move_does_not_keep_a_node_from_replacing_its_own_unrecorded_proces
         assert_safe(3);
         scene.finish();
     });
+}
+
+/// Lets only `early` get the keys of `lone`, which dies while `early` is about to store them.
+fn die_during_import(scene: &Scene, [lone, early, late]: [Host; 3]) {
+    scene.spoil(&[late], &[lone], NO_PULLS);
+    scene.spoil(&[early], &[lone], Link::DelaysCalls("pull", ms(3_000)));
+    while next_call("pull") != (early, lone) {}
+    sleep(ms(2_900));
+    let trap = Trap::set(early, "", "Stripe");
+    trap.catch();
+    // Without a refused connection, `early` is the last to notice.
+    scene.spoil(&[early], &[lone], Link::Drops);
+    scene.kill(lone);
+    sleep(DETECTION);
+}
+
+#[test]
+fn a_page_that_is_stored_after_its_source_has_died_is_passed_on() {
+    simulate(2, || {
+        let (scene, hosts @ [lone, _, _]) = Scene::of("");
+        write_apart(&scene, lone);
+        heal_after_pause(&scene);
+        die_during_import(&scene, hosts);
+        scene.finish();
+    });
+}
+
+#[test]
+fn the_keys_of_a_member_that_returns_only_to_leave_and_die_are_passed_on() {
+    simulate(2, || {
+        let (scene, hosts @ [lone, _, _]) = Scene::of("");
+        write_apart(&scene, lone);
+        heal_after_pause(&scene);
+        scene.split(&[lone], NO_STATUS);
+        wait_for_return(hosts);
+        scene.interrupt(lone);
+        sleep(ms(200));
+        scene.heal();
+        die_during_import(&scene, hosts);
+        scene.finish();
+    });
+}
+
+#[test]
+fn a_node_copies_the_keys_of_a_member_that_has_returned_and_left_unseen() {
+    simulate(2, || {
+        let (scene, hosts @ [lone, _, slow]) = Scene::of("");
+        write_apart(&scene, lone);
+        heal_after_pause(&scene);
+        let trap = Trap::set(slow, "", "Rebalance");
+        wait_for_return(hosts);
+        scene.interrupt(lone);
+        sleep(ms(200));
+        drop(trap);
+        scene.wait_for_end(lone);
+        scene.finish();
+    });
+}
+
+fn wait_for_return(hosts: [Host; 3]) {
+    let knows_all = |host| call(host, |node| node.get_all()).is_ok_and(|ring| ring.len() == 3);
+    assert!(eventually(ms(60_000), || hosts.into_iter().all(knows_all)));
 }

@@ -1,0 +1,71 @@
+//! Ensures that the keys which a returning member brings reach either all their replicas or none.
+//!
+//! Each replica *imports* such keys by itself, so the member can die when only some replicas have them. The replicas
+//! would then give different answers for good. A node that may have imported keys therefore offers all its keys once
+//! their source may be lost, and it sends nothing while a page from that source may still arrive.
+
+use super::progress::Phase;
+use super::state::{AttemptId, MemberSnapshot, Rebalance};
+use crate::protocol::placement::ProcessId;
+
+impl Rebalance {
+    /// Records that this node is about to import keys, if some member may bring any.
+    pub(super) fn record_imported_keys(&mut self) {
+        if self.phase != Phase::Drained || self.read_placement.is_none() || !self.is_vetted {
+            return;
+        }
+        // A node that has stopped during its first join is no witness, but it can fill a gap.
+        let mut awaited = self.gaps.iter().flat_map(|gap| &gap.awaited);
+        if !self.lineage().has_imported_keys
+            && (self.returned_members().next().is_some()
+                || awaited.any(|node| self.is_inherited(node)))
+        {
+            self.record
+                .update(|lineage| lineage.has_imported_keys = true);
+        }
+        // The loss of a live member restarts the phases, which makes this offer. The loss of a leaving member does not.
+        self.offers_all |= self.is_importing_from_leaver();
+    }
+
+    /// Returns the witnesses whose keys are not from the read placement.
+    fn returned_members(&self) -> impl Iterator<Item = &ProcessId> {
+        self.witnesses().filter_map(|(node, lineage)| {
+            let (base, read) = (lineage.base.as_ref()?, self.read_placement.as_ref()?);
+            (base.holder != *node || base.term.placement != read.id()).then_some(node)
+        })
+    }
+
+    fn is_importing_from_leaver(&self) -> bool {
+        let has_more_pages = |node| self.sources.get(node).is_some_and(Option::is_some);
+        self.returned_members()
+            .any(|node| self.members.leaving.contains(node) && has_more_pages(node))
+    }
+
+    /// Returns true if this node may yet store keys that its peers cannot get from their source any more.
+    pub(super) fn expects_keys_to_pass_on(&self) -> bool {
+        self.is_importing_from_leaver()
+            || self
+                .storing
+                .values()
+                .any(|attempt| *attempt != self.attempt_id)
+    }
+
+    /// Returns true if `members` has a process that has joined and left unseen, after this node had copied its keys.
+    pub(super) fn has_missed_source(&self, members: &MemberSnapshot) -> bool {
+        self.phase > Phase::Drained && members.leaving.iter().any(|node| self.is_down(node))
+    }
+
+    /// Returns true if the caller may store a page from `source`, and must then call
+    /// [`end_storing`](Rebalance::end_storing). The page of an abandoned attempt may come too late to be passed on.
+    pub(crate) fn begin_storing(&mut self, attempt_id: AttemptId, source: &ProcessId) -> bool {
+        if attempt_id != self.attempt_id {
+            return false;
+        }
+        self.storing.insert(source.clone(), attempt_id);
+        true
+    }
+
+    pub(crate) fn end_storing(&mut self, source: &ProcessId) {
+        self.storing.remove(source);
+    }
+}
