@@ -683,6 +683,7 @@ struct RebalanceStatus {
     /**
      * Says which operations the sender supports. It is 0 if it is absent. Level 1 adds updates and watches.
      * Level 2 adds databases, turns, `deliver`, the clearance of tombstones and eviction.
+     * Level 3 adds reads at every replica, with `mark_committed` and `idle_times`.
      */
     16: optional i32 feature_level,
     /**
@@ -1089,7 +1090,7 @@ service Store extends locator.Locator {
     list<WriteResult> recall_writes(1: list<WriteId> ids) throws (1: Refused refused),
     /** Reads keys from this node's own table, as their replica in the given placement. */
     list<ReadResult> fetch_as_owner(1: list<binary> keys, 2: i64 placement_id) throws (1: Refused refused),
-    /** A forwarded `wait_for_change`. It is refused if this node does not serve the key's reads. */
+    /** A forwarded `wait_for_change`. It is refused unless this node is the key's first live replica. */
     ReadResult wait_as_owner(1: binary key, 2: i64 version, 3: i32 timeout) throws (1: Refused refused),
     /**
      * Waits up to five seconds for this node to commit a write of a key that starts with `prefix`. The
@@ -1153,4 +1154,11 @@ service Store extends locator.Locator {
      * Returns the number of evicted keys, or -1 if there are no such keys.
      */
     i32 evict(1: NodeId replica, 2: i64 bytes),
+    /**
+     * Returns for each key how many milliseconds ago this node last read its present value, or -1 if it has not. Only
+     * a node with a cache keeps track of that.
+     */
+    list<i64> idle_times(1: list<binary> keys),
+    /** Reports commits in the same way as `replicate`, for a primary that has no further writes to send. */
+    void mark_committed(1: NodeId primary, 2: i64 finished),
 }

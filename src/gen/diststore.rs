@@ -5272,6 +5272,7 @@ pub struct RebalanceStatus {
   pub saved_in_join: Option<Saved>,
   /// Says which operations the sender supports. It is 0 if it is absent. Level 1 adds updates and watches.
   /// Level 2 adds databases, turns, `deliver`, the clearance of tombstones and eviction.
+  /// Level 3 adds reads at every replica, with `mark_committed` and `idle_times`.
   pub feature_level: Option<i32>,
   /// False if the sender has no keys yet, or has missed writes while it was out of service. It counts as
   /// true if it is absent.
@@ -8263,7 +8264,7 @@ pub trait TStoreSyncClient : locator::TLocatorSyncClient {
   fn recall_writes(&mut self, ids: Vec<WriteId>) -> thrift::Result<Vec<WriteResult>>;
   /// Reads keys from this node's own table, as their replica in the given placement.
   fn fetch_as_owner(&mut self, keys: Vec<Vec<u8>>, placement_id: i64) -> thrift::Result<Vec<ReadResult>>;
-  /// A forwarded `wait_for_change`. It is refused if this node does not serve the key's reads.
+  /// A forwarded `wait_for_change`. It is refused unless this node is the key's first live replica.
   #[allow(unused_variables)]
   fn wait_as_owner(&mut self, key: Vec<u8>, version: i64, timeout: i32) -> thrift::Result<ReadResult> {
     Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method wait_as_owner"))
@@ -8339,6 +8340,17 @@ pub trait TStoreSyncClient : locator::TLocatorSyncClient {
   #[allow(unused_variables)]
   fn evict(&mut self, replica: NodeId, bytes: i64) -> thrift::Result<i32> {
     Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method evict"))
+  }
+  /// Returns for each key how many milliseconds ago this node last read its present value, or -1 if it has not. Only
+  /// a node with a cache keeps track of that.
+  #[allow(unused_variables)]
+  fn idle_times(&mut self, keys: Vec<Vec<u8>>) -> thrift::Result<Vec<i64>> {
+    Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method idle_times"))
+  }
+  /// Reports commits in the same way as `replicate`, for a primary that has no further writes to send.
+  #[allow(unused_variables)]
+  fn mark_committed(&mut self, primary: NodeId, finished: i64) -> thrift::Result<()> {
+    Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method mark_committed"))
   }
 }
 
@@ -9570,6 +9582,60 @@ impl <C: TThriftClient + TStoreSyncClientMarker + locator::TLocatorSyncClientMar
       result.ok_or()
     }
   }
+  fn idle_times(&mut self, keys: Vec<Vec<u8>>) -> thrift::Result<Vec<i64>> {
+    (
+      {
+        self.increment_sequence_number();
+        let message_ident = TMessageIdentifier::new("idle_times", TMessageType::Call, self.sequence_number());
+        let call_args = StoreIdleTimesArgs { keys };
+        self.o_prot_mut().write_message_begin(&message_ident)?;
+        call_args.write_to_out_protocol(self.o_prot_mut())?;
+        self.o_prot_mut().write_message_end()?;
+        self.o_prot_mut().flush()
+      }
+    )?;
+    {
+      let message_ident = self.i_prot_mut().read_message_begin()?;
+      verify_expected_sequence_number(self.sequence_number(), message_ident.sequence_number)?;
+      verify_expected_service_call("idle_times", &message_ident.name)?;
+      if message_ident.message_type == TMessageType::Exception {
+        let remote_error = thrift::Error::read_application_error_from_in_protocol(self.i_prot_mut())?;
+        self.i_prot_mut().read_message_end()?;
+        return Err(thrift::Error::Application(remote_error))
+      }
+      verify_expected_message_type(TMessageType::Reply, message_ident.message_type)?;
+      let result = StoreIdleTimesResult::read_from_in_protocol(self.i_prot_mut())?;
+      self.i_prot_mut().read_message_end()?;
+      result.ok_or()
+    }
+  }
+  fn mark_committed(&mut self, primary: NodeId, finished: i64) -> thrift::Result<()> {
+    (
+      {
+        self.increment_sequence_number();
+        let message_ident = TMessageIdentifier::new("mark_committed", TMessageType::Call, self.sequence_number());
+        let call_args = StoreMarkCommittedArgs { primary, finished };
+        self.o_prot_mut().write_message_begin(&message_ident)?;
+        call_args.write_to_out_protocol(self.o_prot_mut())?;
+        self.o_prot_mut().write_message_end()?;
+        self.o_prot_mut().flush()
+      }
+    )?;
+    {
+      let message_ident = self.i_prot_mut().read_message_begin()?;
+      verify_expected_sequence_number(self.sequence_number(), message_ident.sequence_number)?;
+      verify_expected_service_call("mark_committed", &message_ident.name)?;
+      if message_ident.message_type == TMessageType::Exception {
+        let remote_error = thrift::Error::read_application_error_from_in_protocol(self.i_prot_mut())?;
+        self.i_prot_mut().read_message_end()?;
+        return Err(thrift::Error::Application(remote_error))
+      }
+      verify_expected_message_type(TMessageType::Reply, message_ident.message_type)?;
+      let result = StoreMarkCommittedResult::read_from_in_protocol(self.i_prot_mut())?;
+      self.i_prot_mut().read_message_end()?;
+      result.ok_or()
+    }
+  }
 }
 
 //
@@ -9709,7 +9775,7 @@ pub trait StoreSyncHandler : locator::LocatorSyncHandler {
   fn handle_recall_writes(&self, ids: Vec<WriteId>) -> thrift::Result<Vec<WriteResult>>;
   /// Reads keys from this node's own table, as their replica in the given placement.
   fn handle_fetch_as_owner(&self, keys: Vec<Vec<u8>>, placement_id: i64) -> thrift::Result<Vec<ReadResult>>;
-  /// A forwarded `wait_for_change`. It is refused if this node does not serve the key's reads.
+  /// A forwarded `wait_for_change`. It is refused unless this node is the key's first live replica.
   #[allow(unused_variables)]
   fn handle_wait_as_owner(&self, key: Vec<u8>, version: i64, timeout: i32) -> thrift::Result<ReadResult> {
     Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method wait_as_owner"))
@@ -9785,6 +9851,17 @@ pub trait StoreSyncHandler : locator::LocatorSyncHandler {
   #[allow(unused_variables)]
   fn handle_evict(&self, replica: NodeId, bytes: i64) -> thrift::Result<i32> {
     Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method evict"))
+  }
+  /// Returns for each key how many milliseconds ago this node last read its present value, or -1 if it has not. Only
+  /// a node with a cache keeps track of that.
+  #[allow(unused_variables)]
+  fn handle_idle_times(&self, keys: Vec<Vec<u8>>) -> thrift::Result<Vec<i64>> {
+    Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method idle_times"))
+  }
+  /// Reports commits in the same way as `replicate`, for a primary that has no further writes to send.
+  #[allow(unused_variables)]
+  fn handle_mark_committed(&self, primary: NodeId, finished: i64) -> thrift::Result<()> {
+    Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method mark_committed"))
   }
 }
 
@@ -9932,6 +10009,12 @@ impl <H: StoreSyncHandler> StoreSyncProcessor<H> {
   }
   fn process_evict(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     TStoreProcessFunctions::process_evict(&self.handler, incoming_sequence_number, i_prot, o_prot)
+  }
+  fn process_idle_times(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    TStoreProcessFunctions::process_idle_times(&self.handler, incoming_sequence_number, i_prot, o_prot)
+  }
+  fn process_mark_committed(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    TStoreProcessFunctions::process_mark_committed(&self.handler, incoming_sequence_number, i_prot, o_prot)
   }
   fn process_join(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     locator::TLocatorProcessFunctions::process_join(&self.handler, incoming_sequence_number, i_prot, o_prot)
@@ -12504,6 +12587,80 @@ impl TStoreProcessFunctions {
       },
     }
   }
+  pub fn process_idle_times<H: StoreSyncHandler>(handler: &H, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let args = StoreIdleTimesArgs::read_from_in_protocol(i_prot)?;
+    match handler.handle_idle_times(args.keys) {
+      Ok(handler_return) => {
+        let message_ident = TMessageIdentifier::new("idle_times", TMessageType::Reply, incoming_sequence_number);
+        o_prot.write_message_begin(&message_ident)?;
+        let ret = StoreIdleTimesResult { result_value: Some(handler_return) };
+        ret.write_to_out_protocol(o_prot)?;
+        o_prot.write_message_end()?;
+        o_prot.flush()
+      },
+      Err(e) => {
+        match e {
+          thrift::Error::Application(app_err) => {
+            let message_ident = TMessageIdentifier::new("idle_times", TMessageType::Exception, incoming_sequence_number);
+            o_prot.write_message_begin(&message_ident)?;
+            thrift::Error::write_application_error_to_out_protocol(&app_err, o_prot)?;
+            o_prot.write_message_end()?;
+            o_prot.flush()
+          },
+          _ => {
+            let ret_err = {
+              ApplicationError::new(
+                ApplicationErrorKind::Unknown,
+                e.to_string()
+              )
+            };
+            let message_ident = TMessageIdentifier::new("idle_times", TMessageType::Exception, incoming_sequence_number);
+            o_prot.write_message_begin(&message_ident)?;
+            thrift::Error::write_application_error_to_out_protocol(&ret_err, o_prot)?;
+            o_prot.write_message_end()?;
+            o_prot.flush()
+          },
+        }
+      },
+    }
+  }
+  pub fn process_mark_committed<H: StoreSyncHandler>(handler: &H, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let args = StoreMarkCommittedArgs::read_from_in_protocol(i_prot)?;
+    match handler.handle_mark_committed(args.primary, args.finished) {
+      Ok(_) => {
+        let message_ident = TMessageIdentifier::new("mark_committed", TMessageType::Reply, incoming_sequence_number);
+        o_prot.write_message_begin(&message_ident)?;
+        let ret = StoreMarkCommittedResult {  };
+        ret.write_to_out_protocol(o_prot)?;
+        o_prot.write_message_end()?;
+        o_prot.flush()
+      },
+      Err(e) => {
+        match e {
+          thrift::Error::Application(app_err) => {
+            let message_ident = TMessageIdentifier::new("mark_committed", TMessageType::Exception, incoming_sequence_number);
+            o_prot.write_message_begin(&message_ident)?;
+            thrift::Error::write_application_error_to_out_protocol(&app_err, o_prot)?;
+            o_prot.write_message_end()?;
+            o_prot.flush()
+          },
+          _ => {
+            let ret_err = {
+              ApplicationError::new(
+                ApplicationErrorKind::Unknown,
+                e.to_string()
+              )
+            };
+            let message_ident = TMessageIdentifier::new("mark_committed", TMessageType::Exception, incoming_sequence_number);
+            o_prot.write_message_begin(&message_ident)?;
+            thrift::Error::write_application_error_to_out_protocol(&ret_err, o_prot)?;
+            o_prot.write_message_end()?;
+            o_prot.flush()
+          },
+        }
+      },
+    }
+  }
 }
 
 impl <H: StoreSyncHandler> TProcessor for StoreSyncProcessor<H> {
@@ -12644,6 +12801,12 @@ impl <H: StoreSyncHandler> TProcessor for StoreSyncProcessor<H> {
       },
       "evict" => {
         self.process_evict(message_ident.sequence_number, i_prot, o_prot)
+      },
+      "idle_times" => {
+        self.process_idle_times(message_ident.sequence_number, i_prot, o_prot)
+      },
+      "mark_committed" => {
+        self.process_mark_committed(message_ident.sequence_number, i_prot, o_prot)
       },
       "join" => {
         self.process_join(message_ident.sequence_number, i_prot, o_prot)
@@ -18851,6 +19014,235 @@ impl StoreEvictResult {
       o_prot.write_i32(fld_var)?;
       o_prot.write_field_end()?
     }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
+// StoreIdleTimesArgs
+//
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+struct StoreIdleTimesArgs {
+  keys: Vec<Vec<u8>>,
+}
+
+impl StoreIdleTimesArgs {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<StoreIdleTimesArgs> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<Vec<Vec<u8>>> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let list_ident = i_prot.read_list_begin()?;
+          let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
+          for _ in 0..list_ident.size {
+            let list_elem_75 = i_prot.read_bytes()?;
+            val.push(list_elem_75);
+          }
+          i_prot.read_list_end()?;
+          f_1 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    verify_required_field_exists("StoreIdleTimesArgs.keys", &f_1)?;
+    let ret = StoreIdleTimesArgs {
+      keys: f_1.expect("auto-generated code should have checked for presence of required fields"),
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 1))?;
+    o_prot.write_list_begin(&TListIdentifier::new(TType::String, self.keys.len() as i32))?;
+    for e in &self.keys {
+      o_prot.write_bytes(e)?;
+    }
+    o_prot.write_list_end()?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
+// StoreIdleTimesResult
+//
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+struct StoreIdleTimesResult {
+  result_value: Option<Vec<i64>>,
+}
+
+impl StoreIdleTimesResult {
+  fn ok_or(self) -> thrift::Result<Vec<i64>> {
+    if self.result_value.is_some() {
+      Ok(self.result_value.unwrap())
+    } else {
+      Err(
+        thrift::Error::Application(
+          ApplicationError::new(
+            ApplicationErrorKind::MissingResult,
+            "no result received for StoreIdleTimes"
+          )
+        )
+      )
+    }
+  }
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<StoreIdleTimesResult> {
+    i_prot.read_struct_begin()?;
+    let mut f_0: Option<Vec<i64>> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        0 => {
+          let list_ident = i_prot.read_list_begin()?;
+          let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
+          for _ in 0..list_ident.size {
+            let list_elem_76 = i_prot.read_i64()?;
+            val.push(list_elem_76);
+          }
+          i_prot.read_list_end()?;
+          f_0 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = StoreIdleTimesResult {
+      result_value: f_0,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    if let Some(ref fld_var) = self.result_value {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 0))?;
+      o_prot.write_list_begin(&TListIdentifier::new(TType::I64, fld_var.len() as i32))?;
+      for e in fld_var {
+        o_prot.write_i64(*e)?;
+      }
+      o_prot.write_list_end()?;
+      o_prot.write_field_end()?
+    }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
+// StoreMarkCommittedArgs
+//
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+struct StoreMarkCommittedArgs {
+  primary: NodeId,
+  finished: i64,
+}
+
+impl StoreMarkCommittedArgs {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<StoreMarkCommittedArgs> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<NodeId> = None;
+    let mut f_2: Option<i64> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let val = NodeId::read_from_in_protocol(i_prot)?;
+          f_1 = Some(val);
+        },
+        2 => {
+          let val = i_prot.read_i64()?;
+          f_2 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    verify_required_field_exists("StoreMarkCommittedArgs.primary", &f_1)?;
+    verify_required_field_exists("StoreMarkCommittedArgs.finished", &f_2)?;
+    let ret = StoreMarkCommittedArgs {
+      primary: f_1.expect("auto-generated code should have checked for presence of required fields"),
+      finished: f_2.expect("auto-generated code should have checked for presence of required fields"),
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
+    self.primary.write_to_out_protocol(o_prot)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 2))?;
+    o_prot.write_i64(self.finished)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
+// StoreMarkCommittedResult
+//
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+struct StoreMarkCommittedResult {
+}
+
+impl StoreMarkCommittedResult {
+  fn ok_or(self) -> thrift::Result<()> {
+    Ok(())
+  }
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<StoreMarkCommittedResult> {
+    i_prot.read_struct_begin()?;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = StoreMarkCommittedResult {};
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
   }

@@ -150,6 +150,8 @@ impl Replies {
             "finish_writes" => client.finish_writes(0).map(drop),
             "clear_tombstones" => client.clear_tombstones(0, Vec::new()),
             "vet" => client.vet(0, Default::default(), Vec::new()).map(drop),
+            "idle_times" => client.idle_times(Vec::new()).map(drop),
+            "mark_committed" => client.mark_committed(Default::default(), 0),
             "evict" => client.evict(Default::default(), 0).map(drop),
             "forget_directories" => client.forget_directories(),
             "deliver" => client.deliver(0, 0, 0, Vec::new()).map(drop),

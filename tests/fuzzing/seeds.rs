@@ -398,6 +398,10 @@ fn requests() -> Vec<Seed> {
         request("vet", |c| {
             c.vet(UNIX_MILLIS, TermId::new(1, PLACEMENT_ID), vec![pair(None)])
         }),
+        request("idle_times", |c| c.idle_times(vec![key()])),
+        request("mark_committed", |c| {
+            c.mark_committed(Default::default(), 7)
+        }),
         request("evict", |c| c.evict(Default::default(), 7)),
         request("forget_directories", |c| c.forget_directories()),
         request("deliver", |c| {
@@ -575,6 +579,11 @@ fn replies() -> Vec<Seed> {
         empty_reply("end_turn"),
         empty_reply("check_admin"),
         empty_reply("forget_directories"),
+        reply("idle_times", TType::List, &|o| {
+            o.write_list_begin(&TListIdentifier::new(TType::I64, 1))?;
+            o.write_i64(7)
+        }),
+        empty_reply("mark_committed"),
         reply("evict", TType::I32, &|o| o.write_i32(7)),
         empty_reply("clear_tombstones"),
         reply("vet", TType::List, &|o| {

@@ -382,7 +382,7 @@ class Iface(thrifty_p2p.gen.locator.Locator.Iface):
 
     def wait_as_owner(self, key, version, timeout):
         """
-        A forwarded `wait_for_change`. It is refused if this node does not serve the key's reads.
+        A forwarded `wait_for_change`. It is refused unless this node is the key's first live replica.
 
         Parameters:
          - key
@@ -570,6 +570,28 @@ class Iface(thrifty_p2p.gen.locator.Locator.Iface):
         Parameters:
          - replica
          - bytes
+
+        """
+        pass
+
+    def idle_times(self, keys):
+        """
+        Returns for each key how many milliseconds ago this node last read its present value, or -1 if it has not. Only
+        a node with a cache keeps track of that.
+
+        Parameters:
+         - keys
+
+        """
+        pass
+
+    def mark_committed(self, primary, finished):
+        """
+        Reports commits in the same way as `replicate`, for a primary that has no further writes to send.
+
+        Parameters:
+         - primary
+         - finished
 
         """
         pass
@@ -1695,7 +1717,7 @@ class Client(thrifty_p2p.gen.locator.Locator.Client, Iface):
 
     def wait_as_owner(self, key, version, timeout):
         """
-        A forwarded `wait_for_change`. It is refused if this node does not serve the key's reads.
+        A forwarded `wait_for_change`. It is refused unless this node is the key's first live replica.
 
         Parameters:
          - key
@@ -2315,6 +2337,75 @@ class Client(thrifty_p2p.gen.locator.Locator.Client, Iface):
             return result.success
         raise TApplicationException(TApplicationException.MISSING_RESULT, "evict failed: unknown result")
 
+    def idle_times(self, keys):
+        """
+        Returns for each key how many milliseconds ago this node last read its present value, or -1 if it has not. Only
+        a node with a cache keeps track of that.
+
+        Parameters:
+         - keys
+
+        """
+        self.send_idle_times(keys)
+        return self.recv_idle_times()
+
+    def send_idle_times(self, keys):
+        self._oprot.writeMessageBegin('idle_times', TMessageType.CALL, self._seqid)
+        args = idle_times_args()
+        args.keys = keys
+        args.write(self._oprot)
+        self._oprot.writeMessageEnd()
+        self._oprot.trans.flush()
+
+    def recv_idle_times(self):
+        iprot = self._iprot
+        (fname, mtype, rseqid) = iprot.readMessageBegin()
+        if mtype == TMessageType.EXCEPTION:
+            x = TApplicationException()
+            x.read(iprot)
+            iprot.readMessageEnd()
+            raise x
+        result = idle_times_result()
+        result.read(iprot)
+        iprot.readMessageEnd()
+        if result.success is not None:
+            return result.success
+        raise TApplicationException(TApplicationException.MISSING_RESULT, "idle_times failed: unknown result")
+
+    def mark_committed(self, primary, finished):
+        """
+        Reports commits in the same way as `replicate`, for a primary that has no further writes to send.
+
+        Parameters:
+         - primary
+         - finished
+
+        """
+        self.send_mark_committed(primary, finished)
+        self.recv_mark_committed()
+
+    def send_mark_committed(self, primary, finished):
+        self._oprot.writeMessageBegin('mark_committed', TMessageType.CALL, self._seqid)
+        args = mark_committed_args()
+        args.primary = primary
+        args.finished = finished
+        args.write(self._oprot)
+        self._oprot.writeMessageEnd()
+        self._oprot.trans.flush()
+
+    def recv_mark_committed(self):
+        iprot = self._iprot
+        (fname, mtype, rseqid) = iprot.readMessageBegin()
+        if mtype == TMessageType.EXCEPTION:
+            x = TApplicationException()
+            x.read(iprot)
+            iprot.readMessageEnd()
+            raise x
+        result = mark_committed_result()
+        result.read(iprot)
+        iprot.readMessageEnd()
+        return
+
 
 class Processor(thrifty_p2p.gen.locator.Locator.Processor, Iface, TProcessor):
     def __init__(self, handler):
@@ -2364,6 +2455,8 @@ class Processor(thrifty_p2p.gen.locator.Locator.Processor, Iface, TProcessor):
         self._processMap["clear_tombstones"] = Processor.process_clear_tombstones
         self._processMap["vet"] = Processor.process_vet
         self._processMap["evict"] = Processor.process_evict
+        self._processMap["idle_times"] = Processor.process_idle_times
+        self._processMap["mark_committed"] = Processor.process_mark_committed
         self._on_message_begin = None
 
     def on_message_begin(self, func):
@@ -3516,6 +3609,52 @@ class Processor(thrifty_p2p.gen.locator.Locator.Processor, Iface, TProcessor):
             msg_type = TMessageType.EXCEPTION
             result = TApplicationException(TApplicationException.INTERNAL_ERROR, 'Internal error')
         oprot.writeMessageBegin("evict", msg_type, seqid)
+        result.write(oprot)
+        oprot.writeMessageEnd()
+        oprot.trans.flush()
+
+    def process_idle_times(self, seqid, iprot, oprot):
+        args = idle_times_args()
+        args.read(iprot)
+        iprot.readMessageEnd()
+        result = idle_times_result()
+        try:
+            result.success = self._handler.idle_times(args.keys)
+            msg_type = TMessageType.REPLY
+        except TTransport.TTransportException:
+            raise
+        except TApplicationException as ex:
+            logging.exception('TApplication exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = ex
+        except Exception:
+            logging.exception('Unexpected exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = TApplicationException(TApplicationException.INTERNAL_ERROR, 'Internal error')
+        oprot.writeMessageBegin("idle_times", msg_type, seqid)
+        result.write(oprot)
+        oprot.writeMessageEnd()
+        oprot.trans.flush()
+
+    def process_mark_committed(self, seqid, iprot, oprot):
+        args = mark_committed_args()
+        args.read(iprot)
+        iprot.readMessageEnd()
+        result = mark_committed_result()
+        try:
+            self._handler.mark_committed(args.primary, args.finished)
+            msg_type = TMessageType.REPLY
+        except TTransport.TTransportException:
+            raise
+        except TApplicationException as ex:
+            logging.exception('TApplication exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = ex
+        except Exception:
+            logging.exception('Unexpected exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = TApplicationException(TApplicationException.INTERNAL_ERROR, 'Internal error')
+        oprot.writeMessageBegin("mark_committed", msg_type, seqid)
         result.write(oprot)
         oprot.writeMessageEnd()
         oprot.trans.flush()
@@ -5667,6 +5806,82 @@ class evict_result(TBase):
 all_structs.append(evict_result)
 evict_result.thrift_spec = (
     (0, TType.I32, 'success', None, None, ),  # 0
+)
+
+
+class idle_times_args(TBase):
+    """
+    Attributes:
+     - keys
+
+    """
+
+    __slots__ = (
+        'keys',
+    )
+
+
+    def __init__(self, keys=None,):
+        self.keys = keys
+all_structs.append(idle_times_args)
+idle_times_args.thrift_spec = (
+    None,  # 0
+    (1, TType.LIST, 'keys', (TType.STRING, 'BINARY', False), None, ),  # 1
+)
+
+
+class idle_times_result(TBase):
+    """
+    Attributes:
+     - success
+
+    """
+
+    __slots__ = (
+        'success',
+    )
+
+
+    def __init__(self, success=None,):
+        self.success = success
+all_structs.append(idle_times_result)
+idle_times_result.thrift_spec = (
+    (0, TType.LIST, 'success', (TType.I64, None, False), None, ),  # 0
+)
+
+
+class mark_committed_args(TBase):
+    """
+    Attributes:
+     - primary
+     - finished
+
+    """
+
+    __slots__ = (
+        'primary',
+        'finished',
+    )
+
+
+    def __init__(self, primary=None, finished=None,):
+        self.primary = primary
+        self.finished = finished
+all_structs.append(mark_committed_args)
+mark_committed_args.thrift_spec = (
+    None,  # 0
+    (1, TType.STRUCT, 'primary', [NodeId, None], None, ),  # 1
+    (2, TType.I64, 'finished', None, None, ),  # 2
+)
+
+
+class mark_committed_result(TBase):
+
+    __slots__ = (
+    )
+
+all_structs.append(mark_committed_result)
+mark_committed_result.thrift_spec = (
 )
 fix_spec(all_structs)
 del all_structs

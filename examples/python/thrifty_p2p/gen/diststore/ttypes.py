@@ -1348,6 +1348,7 @@ class RebalanceStatus(TBase):
     an older node could mistake such a state for the newest one.
      - feature_level: Says which operations the sender supports. It is 0 if it is absent. Level 1 adds updates and watches.
     Level 2 adds databases, turns, `deliver`, the clearance of tombstones and eviction.
+    Level 3 adds reads at every replica, with `mark_committed` and `idle_times`.
      - holds_store: False if the sender has no keys yet, or has missed writes while it was out of service. It counts as
     true if it is absent.
      - brings_writes: True if the sender may have writes from another side of a network partition that are not merged yet.
