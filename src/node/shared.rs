@@ -342,7 +342,9 @@ impl Node {
     /// Returns true if another member has recently answered this node, or if the node is alone. Otherwise
     /// the other members may have declared it down.
     pub(crate) fn has_contact(&self) -> bool {
-        self.shared.isolation_at(self.shared.millis()).is_none()
+        // Every read asks this, and the first check spares it a look at the view.
+        let now = self.shared.millis();
+        self.shared.silence_at(now) < ISOLATED_AFTER || self.shared.isolation_at(now).is_none()
     }
 
     /// Returns how often this node has been isolated, whether or not any request noticed the isolation.

@@ -210,8 +210,14 @@ impl Placement {
 
     /// Returns true if the process is a replica of `key`. `replicas` is the replication factor.
     pub fn owns(&self, node: &ProcessId, key: Key<'_>, replicas: usize) -> bool {
-        self.index_of(node)
-            .is_some_and(|index| self.owner_indexes(key, replicas).contains(&index))
+        // Generations are quicker to compare than locations, and a small cluster needs no search of the ring.
+        let is_node = |member: &ProcessId| {
+            member.generation == node.generation && member.location == node.location
+        };
+        if self.members.len() <= replicas {
+            return self.members.iter().any(is_node);
+        }
+        self.owners(key, replicas).any(is_node)
     }
 
     /// Returns the index of the process among the sorted members, or None if it is not a member.

@@ -15,6 +15,9 @@ pub(crate) const BUFFER: usize = 64 * 1024;
 /// The largest buffer that a connection keeps while it is empty.
 const IDLE_BUFFER: usize = 256;
 
+/// A larger buffer grows by at least this many bytes, so that it moves only once for the replies of most pipelines.
+const GROWTH: usize = 2048;
+
 /// A stored value of up to this many bytes takes less memory as a copy than as a [`Part`] of its own.
 const SHORT_VALUE: usize = 128;
 
@@ -177,6 +180,10 @@ impl Sink for Output {
     fn put(&mut self, bytes: &[u8]) {
         self.length += bytes.len();
         if self.has_room_for(bytes.len()) {
+            let needed = self.buffer.len() + bytes.len();
+            if needed > self.buffer.capacity().max(IDLE_BUFFER) {
+                self.buffer.reserve(bytes.len().max(GROWTH));
+            }
             return self.buffer.extend_from_slice(bytes);
         }
         for piece in bytes.chunks(BUFFER) {

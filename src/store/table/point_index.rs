@@ -29,17 +29,28 @@ impl PointIndex {
 
     /// Returns the position at which `key` belongs, and its slot if it has a row.
     pub fn search(&self, key: Key<'_>, rows: &Rows) -> (Position, Option<Slot>) {
-        let is_before = |slot| rows.key(slot) < key.bytes;
+        // Nearly every key is alone at its point, and the ranks then suffice to find its position.
+        match self.search_by(key.point, |_| false) {
+            (_, Some(slot)) if rows.key(slot) != key.bytes => {
+                let (position, slot) = self.search_by(key.point, |slot| rows.key(slot) < key.bytes);
+                (position, slot.filter(|slot| rows.key(*slot) == key.bytes))
+            }
+            found => found,
+        }
+    }
+
+    /// Skips the items with smaller points, and the items at `point` that satisfy `is_before`. Returns the position of
+    /// the next item, and its slot if it is at `point`.
+    fn search_by(&self, point: u32, is_before: impl Fn(Slot) -> bool) -> (Position, Option<Slot>) {
         let block = self.lasts.partition_point(|last| {
-            last.rank < key.point || last.rank == key.point && is_before(last.slot)
+            last.rank < point || last.rank == point && is_before(last.slot)
         });
         let Some(found) = self.blocks.get(block) else {
             return (Position { block, offset: 0 }, None);
         };
-        let offset = found.seek(&self.arena, key.point, is_before);
+        let offset = found.seek(&self.arena, point, is_before);
         let Item { rank, slot } = found.get(&self.arena, offset);
-        let is_match = rank == key.point && rows.key(slot) == key.bytes;
-        (Position { block, offset }, is_match.then_some(slot))
+        (Position { block, offset }, (rank == point).then_some(slot))
     }
 
     /// Returns the slots from a position on.
