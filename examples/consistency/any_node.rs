@@ -1,6 +1,6 @@
 //! `AnyNode`: a client that rotates between the nodes of a store.
 //!
-//! Single-key calls go to each node in turn, and that node forwards them. Batched calls go directly to the
+//! Single-key calls go to each node in turn, which answers or forwards them. Batched calls go directly to the
 //! primaries through a [`RingClient`].
 
 use std::sync::Arc;

@@ -10,7 +10,7 @@
 use crate::base::refusal::{RefusalKind, StoreError};
 
 /// The feature level of this release. Nodes that report no level, and legacy nodes, have level 0.
-pub const FEATURE_LEVEL: i32 = 2;
+pub const FEATURE_LEVEL: i32 = 3;
 
 /// A group of operations that older nodes do not support.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -33,6 +33,9 @@ pub enum Feature {
     Reclaiming,
     /// Queues for the waiters of a lock. Without this feature, all waiters watch the lock's key.
     LockQueues,
+    /// Reads at every replica. They wait for the last upgrade, because an older primary would evict the keys that only
+    /// the other replicas read, and an older node that returns sends its keys before all members know of the rebalance.
+    LocalReads,
 }
 
 impl Feature {
@@ -45,6 +48,7 @@ impl Feature {
             | Feature::Bus
             | Feature::Reclaiming
             | Feature::LockQueues => level >= 2,
+            Feature::LocalReads => level >= 3,
         }
     }
 
@@ -57,6 +61,7 @@ impl Feature {
             Feature::LockQueues => "queues for locks",
             Feature::KeyIndex => "indexed listings",
             Feature::Databases => "databases other than 0",
+            Feature::LocalReads => "reads at every replica",
             Feature::Turns => "turns",
             Feature::Reclaiming => "evictions",
             Feature::Bus => "messages between Redis ports",

@@ -4,7 +4,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use super::rebalance::ReadRoute;
+pub(crate) use super::replica_reads::Purpose;
 use super::replica_reads::{Answer, ForwardedRead};
 use super::store::Store;
 pub(crate) use super::table::Count;
@@ -104,36 +104,36 @@ impl<'a> Calls<'a> {
     pub fn read(
         &mut self,
         keys: Vec<KeyBytes>,
+        purpose: Purpose,
         has_room: impl HasRoom,
         on_done: impl FnOnce(Result<Vec<Found>, Vec<KeyBytes>>) + Send + 'static,
     ) {
-        let found = self.add_reads(&keys, has_room);
+        let found = self.add_reads(&keys, purpose, has_room);
         found.then(|found| on_done(Option::from_iter(found).ok_or(keys)));
     }
 
-    fn add_reads(&mut self, keys: &[KeyBytes], has_room: impl HasRoom) -> Collector<Found> {
+    fn add_reads(
+        &mut self,
+        keys: &[KeyBytes],
+        purpose: Purpose,
+        has_room: impl HasRoom,
+    ) -> Collector<Found> {
         let (fetcher, found) = (&self.store.fetcher, Collector::with_capacity(keys.len()));
         for key in keys {
             let (key, slot) = (Key::new(key), found.add_slot());
-            match fetcher.direct_route(key) {
-                ReadRoute::Local => {
-                    // The table shares a large value with its readers.
-                    let has_room = |length| length >= Value::MIN_MAPPED || has_room(length);
-                    slot.fill(
-                        fetcher
-                            .dated_entry_at_hand(key)
-                            .map(|entry| Found::of(entry, has_room)),
-                    );
-                }
-                ReadRoute::Remote(placement_id, replica) => {
-                    let has_room = has_room.clone();
-                    let on_answer = move |answer: Answer| {
-                        slot.fill(answer.map(|entry| Found::of(entry, &has_room)))
-                    };
-                    self.reads
-                        .push(fetcher.prepare_fetch(key, (placement_id, replica), on_answer));
-                }
-                ReadRoute::Unavailable => slot.fill(None),
+            if let Some(entry) = fetcher.dated_entry_at_hand(key, purpose) {
+                // The table shares a large value with its readers.
+                let has_room = |length| length >= Value::MIN_MAPPED || has_room(length);
+                slot.fill(Some(Found::of(entry, has_room)));
+            } else if let Some(route) = fetcher.direct_route(key) {
+                let has_room = has_room.clone();
+                let on_answer = move |answer: Answer| {
+                    slot.fill(answer.map(|entry| Found::of(entry, &has_room)))
+                };
+                self.reads
+                    .push(fetcher.prepare_fetch(key, route, on_answer));
+            } else {
+                slot.fill(None);
             }
         }
         found
@@ -208,15 +208,8 @@ impl Store {
 
     /// Returns the value of `key`, or the lack of one, if this node can tell at once. Never blocks.
     pub(crate) fn value_at_hand(&self, key: &[u8]) -> Option<Option<Value>> {
-        let key = Key::new(key);
-        if self.fetcher.direct_route(key) != ReadRoute::Local {
-            return None;
-        }
-        Some(
-            self.fetcher
-                .entry_at_hand(key)?
-                .and_then(|entry| entry.value),
-        )
+        let entry = self.fetcher.entry_at_hand(Key::new(key), Purpose::Value)?;
+        Some(entry.and_then(|entry| entry.value))
     }
 
     /// Returns the length of this node's copy of a value, or 0 if it has none. Never blocks.
@@ -229,20 +222,23 @@ impl Store {
     pub(crate) fn read_some(
         &self,
         keys: &[KeyBytes],
+        purpose: Purpose,
         has_room: impl HasRoom,
         deadline: Instant,
     ) -> Result<Vec<Found>, StoreError> {
         if let [key] = keys {
-            return Ok(vec![Found::Entry(self.fetcher.fetch_until(key, deadline)?)]);
+            return Ok(vec![Found::Entry(
+                self.fetcher.fetch_until(key, deadline, purpose)?,
+            )]);
         }
         let mut calls = Calls::new(self, 0);
-        let found = calls.add_reads(keys, has_room.clone());
+        let found = calls.add_reads(keys, purpose, has_room.clone());
         self.lookup.start_reads(calls.reads, SendMode::MayBlock);
         let mut found = found.wait();
         let mut open = Vec::from_iter((0..keys.len()).filter(|index| found[*index].is_none()));
         while !open.is_empty() {
             let rest = Vec::from_iter(open.iter().map(|index| Key::new(&keys[*index])));
-            let entries = self.fetcher.fetch_first(&rest, deadline)?;
+            let entries = self.fetcher.fetch_first(&rest, deadline, purpose)?;
             for (index, entry) in open.drain(..entries.len()).zip(entries) {
                 found[index] = Some(Found::of(entry, &has_room));
             }

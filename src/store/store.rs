@@ -25,7 +25,7 @@ use super::rebalance_driver::source::PageSource;
 use super::rebalance_driver::status_exchange::StatusExchange;
 use super::rebalance_driver::sweeper::Sweeper;
 use super::rebalance_driver::vetting::Vetting;
-use super::replica_reads::Lookup;
+use super::replica_reads::{Lookup, Purpose};
 use super::replication::coordinator::Coordinator;
 use super::replication::receiver::ReplicaReceiver;
 use super::restart::Restart;
@@ -115,9 +115,9 @@ impl Store {
             &coordinator,
         );
         let inbox = Inbox::new(&primary);
-        let writer = Writer::new(&view, &peers, &guard, &inbox, limits);
+        let writer = Writer::new(&view, &peers, &guard, &lookup, &inbox, limits);
         let expiry = Expiry::new(&view, &storage, &writer);
-        let fetcher = Fetcher::new(&view, &storage, &guard, &lookup, &expiry);
+        let fetcher = Fetcher::new(&view, &throttle, &guard, &lookup, &expiry);
         let members = Members::new(&view, &peers, &confirmations, &losses);
         let consensus = Consensus::new(node, view.agreement.clone(), members.clone(), stopped);
         let clearance = Clearance::new(&view, &peers, &storage, &receiver);
@@ -240,7 +240,9 @@ impl Store {
     /// # Errors
     /// Fails if no replica of the key replied in that time.
     pub fn fetch(&self, key: &[u8]) -> Result<Option<Entry>, Refusal> {
-        Ok(self.fetcher.fetch_until(key, call_deadline())?)
+        Ok(self
+            .fetcher
+            .fetch_until(key, call_deadline(), Purpose::Version)?)
     }
 
     /// Reads several keys, as [`fetch`](Store::fetch) does. If the values do not all fit into one message, it

@@ -29,11 +29,14 @@ const BUSY_ROOM_INTERVAL: Duration = Duration::from_millis(20);
 /// The main function of a background thread. It returns when the store stops.
 type Run = fn(&Store);
 
-const THREADS: [(&str, Run); 10] = [
+const THREADS: [(&str, Run); 11] = [
     ("status", |store| store.exchange.run()),
     ("mover", move_keys),
     ("stalled writes", |store| {
         resend_stalled_writes(&store.view, &store.storage, &store.coordinator)
+    }),
+    ("commit notices", |store| {
+        store.coordinator.notices.run(&store.view, &store.peers)
     }),
     ("expiry", expire_values),
     ("eviction", make_room),

@@ -56,7 +56,7 @@ const THRIFT: Table = &[
     (NODES, "join, add, remove, exchange, tunnel, health_probe, health_examine, health_verdict, ping_req to others"),
     (NODES, "replicate, wait_until_finished, recall_writes, fetch_as_owner, wait_as_owner, wait_for_commits, confirm"),
     (NODES, "report, rebalance_status, pull, pull_writes, count_keys, scan_from, take_turn, end_turn, deliver"),
-    (NODES, "finish_writes, clear_tombstones, vet, evict"),
+    (NODES, "finish_writes, clear_tombstones, vet, evict, idle_times, mark_committed"),
 ];
 
 /// A semicolon separates commands that are sent together. The last of them decides.

@@ -400,6 +400,8 @@ fn a_call_without_its_arguments_fails_and_harms_no_other_call() {
         "end_turn",
         "deliver",
         "evict",
+        "idle_times",
+        "mark_committed",
         "finish_writes",
         "clear_tombstones",
         "vet",

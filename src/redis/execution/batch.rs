@@ -38,7 +38,7 @@ use crate::redis::state::service::Service;
 use crate::redis::wire::reply::{Reply, TOO_MUCH_DATA};
 use crate::redis::workers::Effort;
 use crate::store::Entry;
-use crate::store::access::{ClientWrite, Found, OPERATION_TIMEOUT};
+use crate::store::access::{ClientWrite, Found, OPERATION_TIMEOUT, Purpose};
 use crate::store::store::Store;
 use crate::sys::Instant;
 
@@ -155,6 +155,11 @@ impl Batch {
                 self.memory.begin_step();
                 return Some(Need::Store(StoreCall::Read {
                     keys: keys.collect(),
+                    // `WATCH` has a batch of its own.
+                    purpose: match self.tasks[..] {
+                        [(_, Task::Plain(Operation::Version))] => Purpose::Transaction,
+                        _ => Purpose::Value,
+                    },
                     deadline: Instant::now() + OPERATION_TIMEOUT,
                     memory: Some(self.memory.step.clone()),
                 }));

@@ -27,7 +27,7 @@ use crate::redis::state::service::Service;
 use crate::redis::wire::reply::Reply;
 use crate::redis::workers::Effort;
 use crate::store::Entry;
-use crate::store::access::{ClientWrite, OPERATION_TIMEOUT, Turn};
+use crate::store::access::{ClientWrite, OPERATION_TIMEOUT, Purpose, Turn};
 use crate::sys::Instant;
 
 /// A round begins no further job, script or transaction once its scripts have run for this long.
@@ -108,6 +108,11 @@ impl Group {
         let deadlines = self.jobs.iter().map(|job| job.since + OPERATION_TIMEOUT);
         StoreCall::Read {
             keys: vec![self.key.clone()],
+            purpose: if self.is_watched() {
+                Purpose::Transaction
+            } else {
+                Purpose::Value
+            },
             deadline: deadlines.fold(Instant::now() + MIN_READ_TIME, Instant::max),
             memory: None,
         }

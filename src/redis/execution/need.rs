@@ -14,7 +14,7 @@ use crate::base::refusal::StoreError;
 use crate::diststore::BusMessage;
 use crate::protocol::placement::KeyBytes;
 use crate::protocol::request::Executed;
-use crate::store::access::{Calls, ClientWrite, Found, HasRoom};
+use crate::store::access::{Calls, ClientWrite, Found, HasRoom, Purpose};
 use crate::store::bus::Answers;
 use crate::store::store::Store;
 use crate::sys::Instant;
@@ -39,6 +39,7 @@ pub(crate) enum Need {
 pub(crate) enum StoreCall {
     Read {
         keys: Vec<KeyBytes>,
+        purpose: Purpose,
         deadline: Instant,
         /// Pays for the values. Without it, no value is dropped for lack of memory.
         memory: Option<Arc<StepMemory>>,
@@ -66,13 +67,15 @@ impl StoreCall {
         match self {
             StoreCall::Read {
                 keys,
+                purpose,
                 deadline,
                 memory,
-            } => calls.read(keys, has_room(memory.clone()), move |found| {
+            } => calls.read(keys, purpose, has_room(memory.clone()), move |found| {
                 on_done(match found {
                     Ok(found) => Ok(Answer::Read(Ok(found))),
                     Err(keys) => Err(StoreCall::Read {
                         keys,
+                        purpose,
                         deadline,
                         memory,
                     }),
@@ -94,13 +97,14 @@ impl StoreCall {
         match self {
             StoreCall::Read {
                 keys,
+                purpose,
                 deadline,
                 memory,
             } => {
                 if let Some(memory) = &memory {
                     memory.restart();
                 }
-                Answer::Read(store.read_some(&keys, has_room(memory), deadline))
+                Answer::Read(store.read_some(&keys, purpose, has_room(memory), deadline))
             }
             StoreCall::Write(writes) => Answer::Written(store.write_all(writes)),
             StoreCall::Publish(messages) => Answer::Published(store.bus.send(&messages)),

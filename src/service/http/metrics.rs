@@ -101,6 +101,8 @@ store_rebalance_phase gauge Phase of the current rebalance, from 0 (started) to 
 store_received_keys gauge Number of keys that this node has received in the current rebalance
 store_sent_keys counter Number of keys that this node has sent to other nodes during rebalances
 store_superseded_keys counter Number of keys that lost a value that was written during a network partition
+store_local_reads counter Number of times that this node has read a key for a client from its own table
+store_forwarded_reads counter Number of times that this node has asked another node to read a key for a client
 store_retries counter Number of times that this node has retried a call to another node
 store_watch_calls gauge Number of calls that are waiting on this node for a change of a key or a prefix
 store_disk_syncs counter Number of times that the data directory has been synced to disk

@@ -1,11 +1,12 @@
 //! `Fetcher`: answers a client's read of one key or several keys.
 //!
 //! [`Fetcher::fetch_until`] and [`Fetcher::fetch_many`] handle every case, and block until they have an answer.
-//! The other methods are shortcuts for the common cases. The caller gets the key's route from
-//! [`Fetcher::direct_route`], and then either reads the local table or forwards the read to another replica.
+//! The other methods are shortcuts for the common cases. The caller first tries
+//! [`Fetcher::entry_at_hand`], and then forwards the read along [`Fetcher::direct_route`].
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use log::debug;
 
@@ -13,11 +14,12 @@ use crate::base::refusal::StoreError;
 use crate::protocol::placement::{Key, KeyBytes, ProcessId};
 use crate::protocol::types::call_deadline;
 use crate::protocol::versions::Entry;
+use crate::store::cluster::throttle::Throttle;
 use crate::store::cluster::view::View;
 use crate::store::partitions::guard::PartitionGuard;
-use crate::store::rebalance::ReadRoute;
-use crate::store::replica_reads::{Answer, ForwardedRead, Lookup, cut_to_reply};
-use crate::store::storage::Storage;
+use crate::store::partitions::hidden_keys::check_entry_in;
+use crate::store::rebalance::{ReadRoute, Routing};
+use crate::store::replica_reads::{Answer, ForwardedRead, Lookup, Purpose, cut_to_reply};
 use crate::store::writing::expiry::Expiry;
 use crate::sys::Instant;
 
@@ -27,7 +29,7 @@ const MAX_QUICK_COPY: usize = 4096;
 /// Answers the reads of this node's clients. Shared between threads.
 pub(crate) struct Fetcher {
     view: Arc<View>,
-    storage: Arc<Storage>,
+    throttle: Arc<Throttle>,
     guard: Arc<PartitionGuard>,
     lookup: Arc<Lookup>,
     expiry: Arc<Expiry>,
@@ -36,14 +38,14 @@ pub(crate) struct Fetcher {
 impl Fetcher {
     pub fn new(
         view: &Arc<View>,
-        storage: &Arc<Storage>,
+        throttle: &Arc<Throttle>,
         guard: &Arc<PartitionGuard>,
         lookup: &Arc<Lookup>,
         expiry: &Arc<Expiry>,
     ) -> Arc<Fetcher> {
         Arc::new(Fetcher {
             view: view.clone(),
-            storage: storage.clone(),
+            throttle: throttle.clone(),
             guard: guard.clone(),
             lookup: lookup.clone(),
             expiry: expiry.clone(),
@@ -55,8 +57,14 @@ impl Fetcher {
     /// # Errors
     /// Fails if this node may not serve clients, if no replica answers in time, if an expired value cannot be
     /// deleted in time, or if the key is not found and may exist on the other side of a network partition.
-    pub fn fetch_until(&self, key: &[u8], deadline: Instant) -> Result<Option<Entry>, StoreError> {
-        let entries = self.read_for_client(&[Key::new(key)], deadline)?;
+    pub fn fetch_until(
+        &self,
+        key: &[u8],
+        deadline: Instant,
+        purpose: Purpose,
+    ) -> Result<Option<Entry>, StoreError> {
+        self.guard.admit_call()?;
+        let entries = self.read_unexpired(&[Key::new(key)], deadline, purpose)?;
         let entry = entries.into_iter().next().flatten();
         log_found(key, entry.as_ref());
         Ok(entry)
@@ -65,65 +73,40 @@ impl Fetcher {
     /// Works like [`fetch_until`](Fetcher::fetch_until), but does not count as a call, because an idle watcher
     /// does not keep the node busy.
     pub fn fetch_for_watcher(&self, key: &[u8]) -> Result<Option<Entry>, StoreError> {
-        let entries = self.read_unexpired(&[Key::new(key)], call_deadline())?;
+        let entries = self.read_unexpired(&[Key::new(key)], call_deadline(), Purpose::Version)?;
         Ok(entries.into_iter().next().flatten())
     }
 
-    /// Returns the route for a direct read of `key`. If the route is `Unavailable`, the caller must use
-    /// [`fetch_until`](Fetcher::fetch_until) instead.
-    pub fn direct_route(&self, key: Key<'_>) -> ReadRoute {
+    /// Returns the placement and the replica to which a read of `key` can be forwarded. Without them, the caller must
+    /// use [`fetch_until`](Fetcher::fetch_until).
+    pub fn direct_route(&self, key: Key<'_>) -> Option<(u64, ProcessId)> {
         // Only `fetch_until` can consult legacy nodes, or tell the client why a call is refused.
         if self.view.node.has_legacy() || !self.guard.admits_call_at_once() {
-            return ReadRoute::Unavailable;
+            return None;
         }
-        self.view.read_route(key)
+        match self.view.read_route(key) {
+            ReadRoute::Remote(placement_id, replica) => Some((placement_id, replica)),
+            ReadRoute::Local | ReadRoute::Unavailable => None,
+        }
     }
 
-    /// Returns the entry of `key` from the local table if it is committed, it has no expiry time, and this node
-    /// still answers for the key. Returns None otherwise, and the caller must then use
-    /// [`fetch_until`](Fetcher::fetch_until). Never blocks.
-    pub fn lasting_entry(&self, key: Key<'_>) -> Option<Entry> {
-        // Only the full read notices if a member brings the key back during the lookup.
-        if self.view.routing().is_in_gap(key, None) {
+    /// Reads `key` from this node's table, if that needs no message and no wait. The expiry stays in cluster time.
+    pub fn entry_at_hand(&self, key: Key<'_>, purpose: Purpose) -> Answer {
+        let routing = self.view.routing();
+        let entry = self.lookup.local.read(&routing, key, purpose)?;
+        if !self.is_final_answer(&routing, key, entry.as_ref()) {
             return None;
         }
-        let held = self.storage.table.look_up(key)?;
-        // A pending write must be waited for, and an expired value must be deleted. Both would block.
-        if !held.is_committed || held.entry.expires_at().is_some() {
-            return None;
-        }
-        // The caller checked the route before this read. The thread may have been paused since then, and if
-        // the node has been replaced in the meantime, its entry may be stale.
-        if self.view.read_route(key) != ReadRoute::Local {
-            return None;
-        }
-        log_found(key.bytes, Some(&held.entry));
-        Some(held.entry)
-    }
-
-    /// Like [`lasting_entry`](Fetcher::lasting_entry), but also answers for a value that expires later, and for a
-    /// missing key. The expiry stays in cluster time.
-    pub fn entry_at_hand(&self, key: Key<'_>) -> Answer {
-        if self.view.routing().is_in_gap(key, None) {
-            return None;
-        }
-        let entry = match self.storage.table.look_up(key) {
-            Some(held) if !held.is_committed => return None,
-            held => held.map(|held| held.entry),
-        };
-        // The route is checked last, for the same reason as in `lasting_entry`.
-        let still_answers = || self.view.read_route(key) == ReadRoute::Local;
-        if !self.is_final_answer(key, entry.as_ref()) || !still_answers() {
-            return None;
-        }
+        self.throttle.record_call();
+        self.lookup.local_reads.fetch_add(1, Relaxed);
         log_found(key.bytes, entry.as_ref());
         Some(entry)
     }
 
     /// Like [`entry_at_hand`](Fetcher::entry_at_hand), but the expiry is a date. Returns None if the conversion would
     /// have to copy a long value, which happens after the wall clock has been set.
-    pub fn dated_entry_at_hand(&self, key: Key<'_>) -> Answer {
-        let entry = self.entry_at_hand(key)?;
+    pub fn dated_entry_at_hand(&self, key: Key<'_>, purpose: Purpose) -> Answer {
+        let entry = self.entry_at_hand(key, purpose)?;
         if let Some(entry) = &entry
             && entry.value_len() > MAX_QUICK_COPY
             && entry
@@ -157,7 +140,11 @@ impl Fetcher {
     /// Turns another replica's entry into the answer for a client, if that is possible at once. `returns` is the
     /// routing's count of returns from before the read.
     pub fn accept_forwarded(&self, key: Key<'_>, entry: Option<Entry>, returns: u64) -> Answer {
-        if self.is_final_answer(key, entry.as_ref()) && self.view.routing().returns() == returns {
+        if let Some(entry) = &entry {
+            self.lookup.local.on_committed(key, entry.version);
+        }
+        let routing = self.view.routing();
+        if self.is_final_answer(&routing, key, entry.as_ref()) && routing.returns() == returns {
             log_found(key.bytes, entry.as_ref());
             return Some(entry.map(|entry| self.with_expiry_date(entry)));
         }
@@ -166,10 +153,10 @@ impl Fetcher {
 
     /// Returns true if a replica's answer can be passed to the client at once. That is not the case if the value
     /// has expired, or if absent members may hold the key's real entry.
-    fn is_final_answer(&self, key: Key<'_>, entry: Option<&Entry>) -> bool {
+    fn is_final_answer(&self, routing: &Routing, key: Key<'_>, entry: Option<&Entry>) -> bool {
         let expiry = entry.and_then(Entry::expires_at);
         let has_expired = expiry.is_some_and(|time| time <= self.view.node.time());
-        !has_expired && self.guard.hidden.check_entry(key, entry).is_ok()
+        !has_expired && check_entry_in(routing, key, entry).is_ok()
     }
 
     /// Returns the latest committed entries of as many keys as fit in one reply, starting with the first key.
@@ -179,7 +166,7 @@ impl Fetcher {
     /// Fails if any of the keys cannot be read, for the same reasons as [`fetch_until`](Fetcher::fetch_until).
     pub fn fetch_many(&self, keys: &[impl AsRef<[u8]>]) -> Result<Vec<Option<Entry>>, StoreError> {
         let keys: Vec<Key<'_>> = keys.iter().map(|key| Key::new(key.as_ref())).collect();
-        self.fetch_first(&keys, call_deadline())
+        self.fetch_first(&keys, call_deadline(), Purpose::Version)
     }
 
     /// Works like [`fetch_many`](Fetcher::fetch_many), with a deadline.
@@ -187,34 +174,27 @@ impl Fetcher {
         &self,
         keys: &[Key<'_>],
         deadline: Instant,
+        purpose: Purpose,
     ) -> Result<Vec<Option<Entry>>, StoreError> {
         self.guard.admit_call()?;
         let returns = self.view.routing().returns();
-        let first = self.lookup.read_first(keys, deadline)?;
-        let mut entries = self.without_expired(&keys[..first.len()], first, returns, deadline)?;
+        let first = self.lookup.read_first(keys, deadline, purpose)?;
+        let mut entries =
+            self.without_expired(&keys[..first.len()], first, returns, deadline, purpose)?;
         cut_to_reply(&mut entries);
         Ok(entries)
     }
 
     /// Returns the latest committed entries of these keys, after their expired values have been deleted.
-    fn read_for_client(
-        &self,
-        keys: &[Key<'_>],
-        deadline: Instant,
-    ) -> Result<Vec<Option<Entry>>, StoreError> {
-        self.guard.admit_call()?;
-        self.read_unexpired(keys, deadline)
-    }
-
-    /// Works like [`read_for_client`](Fetcher::read_for_client) for a call that has already been admitted.
     fn read_unexpired(
         &self,
         keys: &[Key<'_>],
         deadline: Instant,
+        purpose: Purpose,
     ) -> Result<Vec<Option<Entry>>, StoreError> {
         let returns = self.view.routing().returns();
-        let entries = self.lookup.read_latest(keys, deadline, true)?;
-        self.without_expired(keys, entries, returns, deadline)
+        let entries = self.lookup.read_latest(keys, deadline, purpose)?;
+        self.without_expired(keys, entries, returns, deadline, purpose)
     }
 
     /// Turns the `entries` that have been read for `keys` into the entries that a client may see. `returns` is
@@ -225,6 +205,7 @@ impl Fetcher {
         mut entries: Vec<Option<Entry>>,
         mut returns: u64,
         deadline: Instant,
+        purpose: Purpose,
     ) -> Result<Vec<Option<Entry>>, StoreError> {
         // An expired value is deleted instead of just being hidden. Otherwise a node with a slower clock could
         // return the value after this node has reported it as missing.
@@ -255,7 +236,7 @@ impl Fetcher {
             }
             self.expiry.expire(expired.into_iter(), deadline)?;
             returns = self.view.routing().returns();
-            entries = self.lookup.read_latest(keys, deadline, true)?;
+            entries = self.lookup.read_latest(keys, deadline, purpose)?;
         }
         let for_client = |entry: Option<Entry>| entry.map(|entry| self.with_expiry_date(entry));
         Ok(entries.into_iter().map(for_client).collect())

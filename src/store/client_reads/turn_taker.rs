@@ -13,8 +13,7 @@ use crate::protocol::types::wait_millis;
 use crate::protocol::wire::from_read_result;
 use crate::store::cluster::peers::Peers;
 use crate::store::cluster::view::View;
-use crate::store::rebalance::ReadRoute;
-use crate::store::replica_reads::Answer;
+use crate::store::replica_reads::{Answer, Purpose};
 use crate::store::storage::Storage;
 use crate::store::writing::turns::{Turn, Turns};
 use crate::sys::Instant;
@@ -88,10 +87,7 @@ impl TurnTaker {
         // A write that is under way would change the key after the read.
         let (key, deadline) = (Key::new(key), Instant::now() + READ_TIMEOUT);
         drop(self.storage.locks.lock(key, deadline));
-        if self.fetcher.direct_route(key) != ReadRoute::Local {
-            return None;
-        }
-        self.fetcher.entry_at_hand(key)
+        self.fetcher.entry_at_hand(key, Purpose::Write)
     }
 
     /// Ends a turn at this node.

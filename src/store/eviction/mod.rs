@@ -1,12 +1,15 @@
 //! Eviction: deletes the least recently used keys of a cache when a replica nears its memory limit.
 //!
-//! The replica knows that it needs room, but only a key's primary sees the reads of the key. So the replica asks the
+//! The replica knows that it needs room, but only a key's primary can delete the key. So the replica asks the
 //! primaries of its cache keys to evict, each in proportion to its share of them. It does so in small rounds, because
 //! the other replicas of those keys are usually doing the same.
 //!
-//! A primary samples a few stripes of its table, and takes the stripes in turn. It evicts the `victims` with ordinary
-//! replicated deletions, on the condition that their versions have not changed. Like an expiry, an eviction ranks
-//! just above the value that it removes, so it never beats what a client writes later on any side of a partition.
+//! A primary samples a few stripes of its table, and takes the stripes in turn. Every replica answers reads, so the
+//! primary asks the other replicas when they last read the sampled keys. The reads themselves cause no messages.
+//!
+//! The primary evicts the `victims` with ordinary replicated deletions, on the condition that their versions have not
+//! changed. Like an expiry, an eviction ranks just above the value that it removes, so it never beats what a client
+//! writes later on any side of a partition.
 //!
 //! This module calls `writing` and the parts below it.
 
@@ -21,7 +24,7 @@ use std::time::Duration;
 use log::debug;
 
 pub use self::cache_keys::CacheKeys;
-use self::victims::{MAX_VICTIMS, Victims};
+use self::victims::{Candidate, MAX_VICTIMS, Sample};
 use super::cluster::peers::Peers;
 use super::cluster::view::View;
 use super::dedup::deduplicator::Deduplicator;
@@ -51,7 +54,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(20);
 /// lose all its keys while the other primaries lost none. This distance divides the ring in the golden ratio.
 const STRIDE: usize = 159;
 
-/// The maximum number of primaries that are called at the same time.
+/// The maximum number of nodes that are called at the same time.
 const PARALLEL: usize = 8;
 
 /// Both sides of the `evict` call. Threads share one instance.
@@ -192,7 +195,7 @@ impl Evictor {
         drop(stalled);
         let routing = self.view.routing().clone();
         let (placement, replicas) = (routing.current(), routing.replicas()?);
-        let mut victims = Victims::new(bytes);
+        let mut sample = Sample::new(bytes);
         let is_shared = |point: u32| {
             let key = Key { point, bytes: b"" };
             placement.is_primary(routing.me(), key) && placement.owns(replica, key, replicas)
@@ -205,22 +208,23 @@ impl Evictor {
             self.cache
                 .each_in(&self.storage.table, stripe, |row, idle| {
                     if is_shared(row.key().point) {
-                        victims.consider(row, idle);
+                        sample.add(row, idle);
                     }
                 });
-            if victims.is_sample_complete() {
+            if sample.is_complete() {
                 break;
             }
         }
+        self.add_uses_at_replicas(&routing, &mut sample.candidates);
         let mut requests = Vec::new();
-        for (victim, id) in victims
-            .into_vec()
+        for (victim, id) in sample
+            .into_victims()
             .into_iter()
             .zip(WriteIds::default().several())
         {
             requests.push(WriteRequest {
                 condition: Some(Condition::Evictable(victim.version)),
-                ..WriteRequest::new((victim.key, None), id, CALL_TIMEOUT)
+                ..WriteRequest::new((victim.key.into_vec(), None), id, CALL_TIMEOUT)
             });
         }
         if requests.is_empty() {
@@ -231,6 +235,43 @@ impl Evictor {
         let count = self.remove_ended(&mut requests);
         self.stalled.lock().append(&mut requests);
         Some(count)
+    }
+
+    /// Lowers the idle time of each candidate to the shortest that one of its replicas reports.
+    fn add_uses_at_replicas(&self, routing: &Routing, candidates: &mut [Candidate]) {
+        let mut indexes: BTreeMap<&ProcessId, Vec<usize>> = BTreeMap::new();
+        for (index, candidate) in candidates.iter().enumerate() {
+            let key = Key {
+                point: candidate.point,
+                bytes: &candidate.key,
+            };
+            for replica in routing
+                .current()
+                .owners(key, routing.replicas().unwrap_or(0))
+                .skip(1)
+            {
+                indexes.entry(replica).or_default().push(index);
+            }
+        }
+        indexes.retain(|replica, _| routing.supports(replica, Feature::LocalReads));
+        let questions = Vec::from_iter(indexes);
+        let replies = parallel_map(&questions, PARALLEL, |(replica, indexes)| {
+            let keys = || {
+                indexes
+                    .iter()
+                    .map(|index| candidates[*index].key.to_vec())
+                    .collect()
+            };
+            self.peers
+                .ask(&replica.location, |client| client.idle_times(keys()))
+        });
+        for ((_, indexes), reply) in questions.into_iter().zip(replies) {
+            // Making room matters more than choosing well, so the eviction goes on without a reply.
+            for (index, millis) in indexes.into_iter().zip(reply.unwrap_or_default()) {
+                let idle = u64::try_from(millis).map_or(Duration::MAX, Duration::from_millis);
+                candidates[index].idle = candidates[index].idle.min(idle);
+            }
+        }
     }
 
     /// Removes the deletions that are not running any more, and returns how many of them have evicted their keys.

@@ -1,9 +1,11 @@
-//! `Victims`: picks the least recently used values from a sample.
+//! `Sample`: picks the least recently used values from a part of the cache.
 
 use std::cmp::Reverse;
-use std::collections::BinaryHeap;
 use std::time::Duration;
 
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::protocol::placement::KeyBytes;
 use crate::store::table::Row;
 
 /// The maximum number of keys that a primary evicts together.
@@ -12,67 +14,90 @@ pub(super) const MAX_VICTIMS: usize = 2_048;
 /// The sample is this many times as large as what is evicted from it.
 const SAMPLE_FACTOR: usize = 8;
 
-/// The minimum number of keys in a sample.
+/// The minimum number of keys in a sample that is not full.
 const MIN_SAMPLE: usize = 256;
 
-/// A value to evict. Victims are ordered from the least to the most recently used.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Victim {
-    idle: Reverse<Duration>,
+/// A sample is full with this many keys, or bytes of keys. It must fit into a message to the other replicas.
+const MAX_SAMPLE: usize = SAMPLE_FACTOR * MAX_VICTIMS;
+const MAX_KEY_BYTES: usize = 1 << 20;
+
+/// A value that may be evicted.
+pub(super) struct Candidate {
+    pub key: KeyBytes,
+    pub point: u32,
     pub version: i64,
-    pub key: Vec<u8>,
+    /// The time since its last use.
+    pub idle: Duration,
     size: usize,
 }
 
 #[derive(Default)]
-pub(super) struct Victims {
+pub(super) struct Sample {
     wanted_bytes: usize,
-    chosen: BinaryHeap<Victim>,
-    chosen_bytes: usize,
+    sampled_bytes: usize,
+    key_bytes: usize,
     sampled: usize,
+    pub candidates: Vec<Candidate>,
 }
 
-impl Victims {
-    pub fn new(wanted_bytes: usize) -> Victims {
-        Victims {
+impl Sample {
+    pub fn new(wanted_bytes: usize) -> Sample {
+        Sample {
             wanted_bytes,
-            ..Victims::default()
+            ..Sample::default()
         }
     }
 
-    /// Adds a value to the sample. `idle` is the time since its last use.
-    pub fn consider(&mut self, row: &Row<'_>, idle: Duration) {
+    /// Adds a value. `idle` is the time since its last use at this node.
+    pub fn add(&mut self, row: &Row<'_>, idle: Duration) {
+        let candidate = Candidate {
+            key: KeyBytes::from_slice(row.key().bytes),
+            point: row.key().point,
+            version: row.version,
+            idle,
+            size: row.size(),
+        };
         self.sampled += 1;
-        let has_enough = self.chosen_bytes >= self.wanted_bytes || self.chosen.len() == MAX_VICTIMS;
-        if has_enough
-            && self
-                .chosen
-                .peek()
-                .is_some_and(|newest| idle < newest.idle.0)
-        {
+        // One huge value must not complete the sample.
+        self.sampled_bytes += row.size().min(self.wanted_bytes);
+        if !self.is_full() {
+            self.key_bytes += candidate.key.len();
+            self.candidates.push(candidate);
             return;
         }
-        self.chosen_bytes += row.size();
-        self.chosen.push(Victim {
-            idle: Reverse(idle),
-            version: row.version,
-            key: row.key().bytes.to_vec(),
-            size: row.size(),
-        });
-        while let Some(newest) = self.chosen.peek()
-            && (self.chosen_bytes - newest.size >= self.wanted_bytes
-                || self.chosen.len() > MAX_VICTIMS)
-        {
-            self.chosen_bytes -= newest.size;
-            self.chosen.pop();
+        // A single stripe of a large table can overfill the sample. This is reservoir sampling, with the key's hash
+        // as the random number.
+        let index = xxh3_64(&candidate.key) as usize % self.sampled;
+        if let Some(replaced) = self.candidates.get_mut(index) {
+            *replaced = candidate;
         }
     }
 
-    pub fn is_sample_complete(&self) -> bool {
-        self.sampled >= MIN_SAMPLE.max(SAMPLE_FACTOR * self.chosen.len())
+    fn is_full(&self) -> bool {
+        self.candidates.len() == MAX_SAMPLE || self.key_bytes >= MAX_KEY_BYTES
     }
 
-    pub fn into_vec(self) -> Vec<Victim> {
-        self.chosen.into_vec()
+    pub fn is_complete(&self) -> bool {
+        let has_enough_bytes = self.sampled_bytes / SAMPLE_FACTOR >= self.wanted_bytes;
+        self.is_full() || (self.sampled >= MIN_SAMPLE && has_enough_bytes)
+    }
+
+    /// Returns the least recently used values that make up the wanted bytes.
+    pub fn into_victims(mut self) -> Vec<Candidate> {
+        self.candidates
+            .sort_unstable_by_key(|it| (Reverse(it.idle), it.version));
+        if self.is_full() {
+            self.candidates
+                .truncate(self.candidates.len().div_ceil(SAMPLE_FACTOR));
+        }
+        let (mut victims, mut bytes) = (Vec::new(), 0);
+        for candidate in self.candidates.into_iter().take(MAX_VICTIMS) {
+            if bytes >= self.wanted_bytes {
+                break;
+            }
+            bytes += candidate.size;
+            victims.push(candidate);
+        }
+        victims
     }
 }

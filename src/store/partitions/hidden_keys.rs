@@ -37,44 +37,15 @@ impl HiddenKeys {
     /// Checks that `entry`, which a lookup has returned for `key`, may be taken for the key's state. The caller
     /// must also check that [`Routing::returns`] has not changed since before the lookup.
     pub fn check_entry(&self, key: Key<'_>, entry: Option<&Entry>) -> Result<(), StoreError> {
-        let routing = self.view.routing();
-        // A tombstone proves that a key was deleted, whereas the lack of an entry proves nothing.
-        if entry.is_none() {
-            self.check_other_side(&routing)?;
-        }
-        if routing.is_in_gap(key, entry) {
-            return Err(gap_refusal(&routing));
-        }
-        Ok(())
+        check_entry_in(&self.view.routing(), key, entry)
     }
 
     /// Checks that this node may report every key that it does not find as missing.
     pub fn check_all_keys(&self) -> Result<(), StoreError> {
         let routing = self.view.routing();
-        self.check_other_side(&routing)?;
+        check_other_side(&routing)?;
         if routing.gap_members().next().is_some() {
             return Err(gap_refusal(&routing));
-        }
-        Ok(())
-    }
-
-    /// Fails if so many members went out of reach together that all replicas of a key could be among them.
-    fn check_other_side(&self, routing: &Routing) -> Result<(), StoreError> {
-        let out_of_reach = routing.other_side();
-        // Under consensus, no node answers a read if all replicas of its key are unreachable. So if a read
-        // has found no entry, the key really is missing.
-        if routing.is_agreed() {
-            return Ok(());
-        }
-        let Some(replicas) = routing.replicas() else {
-            return Ok(());
-        };
-        if out_of_reach >= replicas {
-            return Err(RefusalKind::Unavailable.because(format!(
-                "keys may be on the other side of a network partition, because this node cannot reach {} \
-                 {ADVICE}",
-                counted(out_of_reach, "member")
-            )));
         }
         Ok(())
     }
@@ -123,6 +94,43 @@ impl HiddenKeys {
         let is_away = |member: &&Location| is_settled || !ring.contains(member);
         routing.gap_members().filter(is_away).cloned().collect()
     }
+}
+
+/// Works like [`HiddenKeys::check_entry`] with a given snapshot.
+pub(crate) fn check_entry_in(
+    routing: &Routing,
+    key: Key<'_>,
+    entry: Option<&Entry>,
+) -> Result<(), StoreError> {
+    // A tombstone proves that a key was deleted, whereas the lack of an entry proves nothing.
+    if entry.is_none() {
+        check_other_side(routing)?;
+    }
+    if routing.is_in_gap(key, entry) {
+        return Err(gap_refusal(routing));
+    }
+    Ok(())
+}
+
+/// Fails if so many members went out of reach together that all replicas of a key could be among them.
+fn check_other_side(routing: &Routing) -> Result<(), StoreError> {
+    let out_of_reach = routing.other_side();
+    // Under consensus, no node answers a read if all replicas of its key are unreachable. So if a read
+    // has found no entry, the key really is missing.
+    if routing.is_agreed() {
+        return Ok(());
+    }
+    let Some(replicas) = routing.replicas() else {
+        return Ok(());
+    };
+    if out_of_reach >= replicas {
+        return Err(RefusalKind::Unavailable.because(format!(
+            "keys may be on the other side of a network partition, because this node cannot reach {} \
+             {ADVICE}",
+            counted(out_of_reach, "member")
+        )));
+    }
+    Ok(())
 }
 
 fn gap_refusal(routing: &Routing) -> StoreError {

@@ -20,7 +20,7 @@
 //! | restore | A restart of the whole cluster from the data directories of its nodes. |
 //!
 //! A write goes to the key's replicas in every placement on the list. A read goes to the key's first
-//! replica in the read placement, skipping replicas that are gone.
+//! replica in the read placement, skipping replicas that are gone. Once the cluster is settled, any replica answers.
 //!
 //! # Phases
 //!

@@ -97,6 +97,8 @@ pub struct Routing {
     pub(super) lost_sources: Vec<Location>,
     /// The [feature level](crate::protocol::features) of each active peer that has sent its status.
     pub(super) feature_levels: BTreeMap<ProcessId, i32>,
+    /// Whether all active peers support [`Feature::LocalReads`].
+    pub(super) has_local_reads: bool,
     /// Counts the writes that start with this snapshot. Installing a placement creates a new counter.
     pub(super) write_counter: Arc<WriteCounter>,
     /// Assigns sequence numbers to the writes that this process coordinates.
@@ -139,6 +141,7 @@ impl Routing {
             missing: Vec::new(),
             lost_sources: Vec::new(),
             feature_levels: BTreeMap::new(),
+            has_local_reads: false,
             write_counter: Arc::default(),
         }
     }
@@ -334,11 +337,19 @@ impl Routing {
         !placement.members().any(|node| self.is_gone(node))
     }
 
-    /// Returns the node that answers reads of `key`, which is the key's first replica in the read
+    /// Returns true if this node may answer for all keys of which it is a replica, and not only as their first replica.
+    ///
+    /// During a rebalance, a new replica may lack a key, and a node that returns can bring an entry that reaches the
+    /// replicas one after another. That node hands out nothing until it is vetted, for which every member must have
+    /// installed the new placement. No member is settled then.
+    pub(crate) fn reads_at_any_replica(&self) -> bool {
+        self.is_settled() && self.is_serving() && self.has_local_reads
+    }
+
+    /// Returns the node to which reads of `key` are forwarded, which is the key's first replica in the read
     /// placement that is not gone.
     ///
-    /// There is no fallback to another replica, however slow the first replica is. Another replica could
-    /// return an unacknowledged write, or give different answers than the first replica at the same time.
+    /// A read is never forwarded to another replica, however slow the first replica is.
     pub fn read_route(&self, key: Key<'_>) -> ReadRoute {
         if !self.is_serving() {
             return ReadRoute::Unavailable;
@@ -389,7 +400,7 @@ impl Routing {
             return false;
         };
         // The peer asks this node because it considers all earlier replicas of the key gone. This node must
-        // agree, or two replicas could answer for the same key at the same time.
+        // agree, because during a rebalance two replicas can give different answers.
         self.first_live_replica(placement, key, replicas) == Some(&self.me)
             && !self.may_lack_writes(placement)
     }

@@ -258,15 +258,15 @@ impl Sweeper {
     }
 
     /// Ends the pending writes of former members, which hold up every clearance. No replay ends such a write while a
-    /// later write of its key is pending, and an idle coordinator never reports that commit.
+    /// later write of its key is pending, and the notice of that commit may be lost.
     fn resolve_orphans(&self, routing: &Routing) {
         let mut coordinators = self.storage.pending.coordinators();
         coordinators.retain(|coordinator| routing.is_gone(coordinator));
         self.resolve_pending_writes(coordinators, |_| self.view.routing().is_settled());
     }
 
-    /// Asks for the results of the selected pending writes, which a coordinator otherwise reports along with later
-    /// writes. Returns false at the first write that is still pending.
+    /// Asks for the results of the selected pending writes, in case their coordinator's notice was lost or an
+    /// older release sent none. Returns false at the first write that is still pending.
     fn resolve_pending_writes(
         &self,
         coordinators: Vec<ProcessId>,

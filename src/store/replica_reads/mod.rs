@@ -1,7 +1,8 @@
 //! `Lookup`: finds the latest committed entry of a key, in this node's table or at another replica.
 //!
 //! Reads and writes both start with a lookup. It returns a committed entry that is at least as new as the
-//! key's last acknowledged write. It never returns a pending write. A lookup has these steps:
+//! key's last acknowledged write. It never returns a pending write. Most reads at a replica of their key are
+//! answered at once (`local`). All other lookups take these steps:
 //!
 //! 1. The routing snapshot names the first live replica of the key. If that replica is another node, the read
 //!    is forwarded there (`forwarder`), and that node takes the remaining steps.
@@ -15,14 +16,18 @@
 //! This module calls `cluster`, `storage` and `legacy`.
 
 mod forwarder;
+mod local;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use log::debug;
 
 pub(crate) use self::forwarder::ForwardedRead;
 use self::forwarder::{ReadForwarder, ReadReply, ReadRequest};
+use self::local::LocalReads;
+pub(crate) use self::local::Purpose;
 use crate::base::batches::fitting;
 use crate::base::refusal::{RefusalKind, StoreError};
 use crate::diststore::TStoreSyncClient;
@@ -70,6 +75,10 @@ pub(crate) struct Lookup {
     throttle: Arc<Throttle>,
     legacy: Arc<LegacyNodes>,
     forwarder: ReadForwarder,
+    pub local: LocalReads,
+    /// How many of its clients' reads this node has answered from its table, and how many it has forwarded.
+    pub local_reads: AtomicU64,
+    pub forwarded_reads: AtomicU64,
 }
 
 impl Lookup {
@@ -87,14 +96,15 @@ impl Lookup {
             throttle: throttle.clone(),
             legacy: legacy.clone(),
             forwarder: ReadForwarder::new(view.node.clone(), peers.owners.clone()),
+            local: LocalReads::new(view, storage),
+            local_reads: AtomicU64::default(),
+            forwarded_reads: AtomicU64::default(),
         })
     }
 
-    /// Returns the latest committed entry of each key, read from the key's first live replica.
+    /// Returns the latest committed entry of each key.
     ///
-    /// If `asks_legacy` is true, each key that this node reads locally is also looked up on the legacy node
-    /// that owns it. For a forwarded read, the replica always asks the legacy node, whatever `asks_legacy`
-    /// says.
+    /// The first replica also looks a key up on the legacy node that owns it, except before its own write.
     ///
     /// # Errors
     /// Fails if there is a key for which no replica answered before the deadline.
@@ -102,9 +112,9 @@ impl Lookup {
         &self,
         keys: &[Key<'_>],
         deadline: Instant,
-        asks_legacy: bool,
+        purpose: Purpose,
     ) -> Result<Vec<Option<Entry>>, StoreError> {
-        all_answered(self.read_available(keys, deadline, asks_legacy, usize::MAX))
+        all_answered(self.read_available(keys, deadline, purpose, usize::MAX))
     }
 
     /// Works like [`read_latest`](Lookup::read_latest) for as many of the first keys as fit in one reply, and at
@@ -113,9 +123,10 @@ impl Lookup {
         &self,
         keys: &[Key<'_>],
         deadline: Instant,
+        purpose: Purpose,
     ) -> Result<Vec<Option<Entry>>, StoreError> {
         let mut results = vec![None; keys.len()];
-        let mut remote = self.read_local_keys(keys, &mut results, true, MAX_REPLY);
+        let mut remote = self.read_local_keys(keys, &mut results, purpose, MAX_REPLY);
         let mut at_once = keys.len();
         loop {
             let mut entries: Vec<_> = results.iter().map_while(Answer::clone).collect();
@@ -139,7 +150,7 @@ impl Lookup {
             remote.extend(later);
         }
         // Some read has failed, and needs retries.
-        let mut entries = all_answered(self.read_available(keys, deadline, true, MAX_REPLY))?;
+        let mut entries = all_answered(self.read_available(keys, deadline, purpose, MAX_REPLY))?;
         cut_to_reply(&mut entries);
         Ok(entries)
     }
@@ -152,13 +163,13 @@ impl Lookup {
         &self,
         keys: &[Key<'_>],
         deadline: Instant,
-        asks_legacy: bool,
+        purpose: Purpose,
         max_copied: usize,
     ) -> Vec<Answer> {
         let mut results = vec![None; keys.len()];
         // Each attempt routes the unanswered keys again, so a read follows a failover or a rebalance.
         loop {
-            let mut remote = self.read_local_keys(keys, &mut results, asks_legacy, max_copied);
+            let mut remote = self.read_local_keys(keys, &mut results, purpose, max_copied);
             while !remote.is_empty() && Instant::now() < deadline {
                 remote = self.read_remote_keys(remote, &mut results);
             }
@@ -170,6 +181,7 @@ impl Lookup {
 
     /// Starts reads that [`prepare_read`](Lookup::prepare_read) has returned.
     pub fn start_reads(&self, reads: Vec<ForwardedRead>, mode: SendMode) {
+        self.forwarded_reads.fetch_add(reads.len() as u64, Relaxed);
         self.forwarder.start(reads, mode);
     }
 
@@ -198,17 +210,17 @@ impl Lookup {
         self.forwarder.prepare(target, request, on_reply)
     }
 
-    /// Finds the replica to read from for each key that has no answer in `results` yet. Reads the key at once
-    /// if that replica is this node. Returns the keys that must be read from other nodes. Shortens `results` to
-    /// the keys that it has reached when it has copied more than `max_copied` bytes.
+    /// Reads the keys that have no answer in `results` yet and for which this node can answer. Returns the keys that
+    /// must be read from other nodes. Shortens `results` to the keys that it has reached when it has copied more than
+    /// `max_copied` bytes.
     fn read_local_keys<'a>(
         &self,
         keys: &[Key<'a>],
         results: &mut Vec<Answer>,
-        asks_legacy: bool,
+        purpose: Purpose,
         max_copied: usize,
     ) -> Vec<RemoteKey<'a>> {
-        let mut remote = Vec::new();
+        let (routing, mut remote) = (self.view.routing(), Vec::new());
         let (mut local, mut copied) = (Vec::new(), 0);
         for (index, key) in keys.iter().enumerate().take(results.len()) {
             if copied > max_copied {
@@ -218,28 +230,36 @@ impl Lookup {
             if results[index].is_some() {
                 continue;
             }
-            match self.view.read_route(*key) {
-                ReadRoute::Local => {
-                    let is_local = || self.view.read_route(*key) == ReadRoute::Local;
-                    results[index] = self.read_local(*key, is_local);
-                    copied += results[index].as_ref().map_or(0, copied_bytes);
-                    if asks_legacy && results[index].is_some() {
-                        local.push(index);
+            results[index] = self.local.read(&routing, *key, purpose);
+            if results[index].is_none() {
+                match self.view.read_route(*key) {
+                    ReadRoute::Local => {
+                        let is_local = || self.view.read_route(*key) == ReadRoute::Local;
+                        results[index] = self.read_local(*key, is_local);
                     }
+                    ReadRoute::Remote(placement_id, replica) => remote.push(RemoteKey {
+                        index,
+                        key: *key,
+                        placement_id,
+                        replica,
+                        is_repeated: false,
+                    }),
+                    // The key stays unanswered, and the caller's next attempt routes it again.
+                    ReadRoute::Unavailable => (),
                 }
-                ReadRoute::Remote(placement_id, replica) => remote.push(RemoteKey {
-                    index,
-                    key: *key,
-                    placement_id,
-                    replica,
-                    is_repeated: false,
-                }),
-                // The key stays unanswered, and the caller's next attempt routes it again.
-                ReadRoute::Unavailable => (),
+            }
+            copied += results[index].as_ref().map_or(0, copied_bytes);
+            if purpose != Purpose::Write && results[index].is_some() {
+                local.push(index);
             }
         }
+        if purpose == Purpose::Write {
+            return remote;
+        }
+        self.local_reads.fetch_add(local.len() as u64, Relaxed);
+        self.forwarded_reads.fetch_add(remote.len() as u64, Relaxed);
         // A legacy node does not replicate the puts that it receives, so it may have a newer value.
-        if asks_legacy && self.view.node.has_legacy() {
+        if self.view.node.has_legacy() {
             let mut local_keys = Vec::with_capacity(local.len());
             let mut entries = Vec::with_capacity(local.len());
             for index in &local {
@@ -277,7 +297,12 @@ impl Lookup {
         let replies = self.forwarder.read(requests.collect());
         for (mut remote, reply) in unanswered.into_iter().zip(replies) {
             match reply {
-                Some(ReadReply::Held(entry)) => results[remote.index] = Some(entry),
+                Some(ReadReply::Held(entry)) => {
+                    if let Some(entry) = &entry {
+                        self.local.on_committed(remote.key, entry.version);
+                    }
+                    results[remote.index] = Some(entry);
+                }
                 Some(ReadReply::NoRoom) => {
                     remote.is_repeated = true;
                     to_repeat.push(remote);
@@ -387,8 +412,8 @@ impl Lookup {
         });
         match reply {
             Ok(true) => {
-                // Mark the write as committed now, because the coordinator's next batch, which would report
-                // the commit, may never come. Both calls name the version, so that a newer write stays
+                // Mark the write as committed now, because the coordinator's own report of the commit
+                // may never come. Both calls name the version, so that a newer write stays
                 // pending.
                 pending.of(&coordinator).remove(sequence, version);
                 self.storage.table.mark_committed(key, version);

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use log::debug;
 
+use super::commit_notices::CommitNotices;
 use super::execution::{Appended, Execution};
 use super::full_replicas::FullReplicas;
 use super::key_writes::KeyWrites;
@@ -56,6 +57,7 @@ pub(crate) struct Coordinator {
     legacy: Arc<LegacyNodes>,
     dedup: Arc<Deduplicator>,
     pub full_replicas: FullReplicas,
+    pub notices: CommitNotices,
     stragglers: Stragglers,
     /// The writes that wait to be picked up by the thread for stalled writes. The lock is held only to add
     /// or take writes.
@@ -79,6 +81,7 @@ impl Coordinator {
             legacy: legacy.clone(),
             dedup: dedup.clone(),
             full_replicas: FullReplicas::default(),
+            notices: CommitNotices::default(),
             stragglers: Stragglers::default(),
             stalled: Mutex::default(),
         })
@@ -148,6 +151,7 @@ impl Coordinator {
         let mut results = send_writes(
             &self.peers,
             &self.stragglers,
+            &self.notices,
             audience,
             &routing,
             &outgoing,

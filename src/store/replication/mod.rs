@@ -31,6 +31,7 @@
 //! | `execution` | Bundles that state with the key's lock, the deadline and the waiting requests. |
 //! | `coordinator` | Runs rounds of replication, and commits the writes that all replicas have. |
 //! | `sender`, `receiver` | Implement the two ends of the `replicate` call. |
+//! | `commit_notices` | Reports commits when no later `replicate` call follows. |
 //! | `stalled_writes` | Runs the background thread for stalled writes and replays. |
 //! | `replay` | Starts and ends replays. |
 //! | `full_replicas` | Remembers which replicas have no room. |
@@ -38,6 +39,7 @@
 //!
 //! This module calls `cluster`, `storage`, `partitions`, `legacy` and `dedup`.
 
+mod commit_notices;
 pub(super) mod coordinator;
 pub(super) mod execution;
 mod full_replicas;

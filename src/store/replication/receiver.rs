@@ -161,6 +161,14 @@ impl ReplicaReceiver {
         }
     }
 
+    /// Marks the writes of `primary` with sequence numbers below `committed_before` as committed. The writes of a
+    /// primary that is gone are left to their replays.
+    pub fn mark_committed(&self, primary: &ProcessId, committed_before: i64) {
+        if !self.view.routing().is_gone(primary) {
+            self.commit_before(&mut self.storage.pending.of(primary), committed_before);
+        }
+    }
+
     /// Marks the writes of each coordinator as committed up to the given sequence number, exclusive. Delayed copies
     /// of those writes are rejected from then on.
     pub fn close_before<'a>(&self, finished: impl Iterator<Item = (&'a ProcessId, i64)>) {

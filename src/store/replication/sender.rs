@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use log::debug;
 
+use super::commit_notices::CommitNotices;
 use super::key_writes::KeyWrites;
 use super::stragglers::{Audience, Stragglers};
 use crate::base::batches::batches;
@@ -59,6 +60,7 @@ pub(super) enum ReplicaResult {
 pub(super) fn send_writes(
     peers: &Peers,
     stragglers: &Stragglers,
+    notices: &CommitNotices,
     audience: Audience,
     routing: &Routing,
     outgoing: &[Outgoing<'_>],
@@ -113,6 +115,8 @@ pub(super) fn send_writes(
             match reply {
                 Ok(reply) => {
                     stragglers.on_answer(replica, sent.elapsed());
+                    let sequences = indexes.iter().map(|index| outgoing[*index].2.sequence);
+                    notices.on_answer(replica, sequences.fold(0, i64::max), sent);
                     on_reply(replica, &reply);
                     for (index, result) in indexes.iter().zip(decode_results(reply, indexes.len()))
                     {
@@ -161,7 +165,7 @@ fn send_message(
     let (_, first_writes, _) = outgoing[indexes[0]];
     let sequence = first_writes.ticket().sequence();
     let coordinator = sequence.coordinator().into();
-    // Each message also reports which earlier writes are committed, so a commit needs no message of its own.
+    // Each message also reports which earlier writes are committed, so under load a commit needs no message.
     let committed_before = sequence.first_pending();
     let encoded = indexes.iter().map(|index| {
         let (_, writes, write) = outgoing[*index];

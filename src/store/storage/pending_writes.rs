@@ -6,10 +6,12 @@
 //!
 //! A write stops being pending in one of three ways:
 //!
-//! - Each batch from a coordinator names a sequence number below which all its writes are committed. The
+//! - Each batch or notice from a coordinator names a sequence number below which all its writes are committed. The
 //!   replica then removes the marks of those writes (`replication::receiver`).
 //! - A read that finds a pending write asks the coordinator and waits for the commit (`replica_reads`).
 //! - If the coordinator is gone, the replica replays the write and commits it (`replication::replay`).
+//!
+//! A reply from the primary can clear the table's mark earlier (`replica_reads::local`).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

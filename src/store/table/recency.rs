@@ -7,7 +7,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use super::{LOCKED_SCAN, Row, Table};
-use crate::protocol::placement::KeyBytes;
+use crate::protocol::placement::{Key, KeyBytes};
+use crate::protocol::stripes::stripe_of;
 
 /// The milliseconds since a table was created. The number wraps after 49 days, which can only make a row seem
 /// younger than it is.
@@ -22,6 +23,14 @@ impl Table {
     /// Lets every later lookup of a value count as a use.
     pub fn track_reads(&self) {
         self.tracks_reads.store(true, Relaxed);
+    }
+
+    /// Returns the time since the present value of `key` was last looked up, if it has been. Storing the value does not
+    /// count, because all keys would then seem to be in use after a rebalance.
+    pub(crate) fn time_since_read(&self, key: Key<'_>) -> Option<Duration> {
+        let stripe = self.stripe(stripe_of(key));
+        let row = stripe.find(key).filter(|row| row.was_read)?;
+        Some(time_between(row.stamp, self.stamp()))
     }
 
     /// Visits the values of one stripe in the order of their keys, from `first` on, each with the time since its last
@@ -43,6 +52,25 @@ impl Table {
                 }
             }
             next = rows.next()?.key().bytes.into();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::versions::{Entry, Value};
+
+    #[test]
+    fn a_value_counts_as_read_only_after_a_lookup() {
+        let (table, key) = (Table::default(), Key::new(b"key"));
+        table.track_reads();
+        for version in 1..3 {
+            let value = Some(Value::of(key.bytes, b"value"));
+            table.apply(key, Entry { version, value });
+            assert_eq!(table.time_since_read(key), None);
+            table.look_up(key);
+            assert!(table.time_since_read(key).is_some());
         }
     }
 }

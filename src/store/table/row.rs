@@ -34,6 +34,7 @@ const PENDING: u8 = 2;
 const EXPIRES: u8 = 4;
 const MEDIUM: u8 = 8;
 const LARGE: u8 = 16;
+const READ: u8 = 32;
 
 /// Where the content of a stored row is.
 #[derive(Debug, Clone, Copy)]
@@ -85,6 +86,8 @@ pub(crate) struct Row<'a> {
     pub is_tombstone: bool,
     pub(super) is_pending: bool,
     pub(super) stamp: Stamp,
+    /// Whether the stamp comes from a read.
+    pub(super) was_read: bool,
     key: &'a [u8],
     /// Empty for a tombstone.
     value: &'a [u8],
@@ -117,6 +120,7 @@ impl<'a> Row<'a> {
             version: entry.version,
             is_tombstone: entry.is_tombstone(),
             is_pending: false,
+            was_read: false,
             stamp: 0,
             key: key.bytes,
             value: entry.value.as_deref().unwrap_or_default(),
@@ -156,6 +160,7 @@ impl<'a> Row<'a> {
             version: i64::from_ne_bytes(field(header, 0)),
             is_tombstone: flags & TOMBSTONE != 0,
             is_pending: flags & PENDING != 0,
+            was_read: flags & READ != 0,
             stamp: Stamp::from_ne_bytes(field(header, STAMP_AT)),
             key,
             value,
@@ -217,8 +222,9 @@ impl<'a> Row<'a> {
         encoded[FLAGS_AT] &= !PENDING;
     }
 
-    /// Sets the time stamp of an encoded row.
+    /// Records that an encoded row has been read at this time.
     pub(super) fn restamp(encoded: &mut [u8], stamp: Stamp) {
+        encoded[FLAGS_AT] |= READ;
         encoded[STAMP_AT..HEADER].copy_from_slice(&stamp.to_ne_bytes());
     }
 

@@ -36,8 +36,7 @@ use crate::rpc::caller;
 use crate::rpc::dispatch::FastPath;
 use crate::rpc::responder::Responder;
 use crate::store::client_reads::fetch::Fetcher;
-use crate::store::rebalance::ReadRoute;
-use crate::store::replica_reads::Lookup;
+use crate::store::replica_reads::{Lookup, Purpose};
 use crate::store::work_memory::WorkMemory;
 use crate::store::writing::writer::{Writer, Written};
 use crate::sys::{Instant, shares};
@@ -84,7 +83,7 @@ pub(super) fn fetch_within(
 ) -> Fetched {
     // A read that is repeated after a wait gets as much time as the first.
     let timeout = deadline.saturating_duration_since(Instant::now());
-    let read = || fetcher.fetch_until(key, Instant::now() + timeout);
+    let read = || fetcher.fetch_until(key, Instant::now() + timeout, Purpose::Version);
     tariffs::ordinary(budget).read_within(read, tariffs::of_entry)
 }
 
@@ -113,16 +112,18 @@ impl FastCalls {
         require(to_key(Action::Read, key))?;
         let length = call.len() - rest.len();
         let placed = Key::new(key);
-        let route = self.fetcher.direct_route(placed);
-        if route == ReadRoute::Local
-            && let Some(entry) = self.fetcher.lasting_entry(placed)
-            && entry.value_len() < UNIT
+        let answer = self.fetcher.dated_entry_at_hand(placed, Purpose::Version);
+        let is_local = answer.is_some();
+        // A larger value must wait for memory.
+        if let Some(entry) =
+            answer.filter(|entry| entry.as_ref().map_or(0, Entry::value_len) < UNIT)
         {
-            put_fetched(sequence, &Ok(Some(entry)), reply);
-        } else if let ReadRoute::Remote(placement_id, owner) = route
+            put_fetched(sequence, &Ok(entry), reply);
+        } else if !is_local
+            && let Some(route) = self.fetcher.direct_route(placed)
             && let Some(responder) = defer()
         {
-            self.forward_fetch(placed, (placement_id, owner), sequence, responder);
+            self.forward_fetch(placed, route, sequence, responder);
         } else {
             let held = fetch_within(&self.memory.requests, &self.fetcher, key, call_deadline());
             put_fetched(sequence, &held, reply);

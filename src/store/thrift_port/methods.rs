@@ -353,6 +353,16 @@ impl StoreSyncHandler for StoreHandler {
             .apply_replicated(&primary, writes, placement_id, committed_before))
     }
 
+    fn handle_mark_committed(
+        &self,
+        primary: wire::NodeId,
+        committed_before: i64,
+    ) -> thrift::Result<()> {
+        self.receiver
+            .mark_committed(&ProcessId::try_from(primary)?, committed_before);
+        Ok(())
+    }
+
     fn handle_wait_until_finished(&self, generation: i64, sequence: i64) -> thrift::Result<bool> {
         let routing = self.view.routing().clone();
         if routing.me().generation != generation {
@@ -484,6 +494,15 @@ impl StoreSyncHandler for StoreHandler {
             .evictor
             .evict(&replica, usize::try_from(bytes).unwrap_or(0));
         Ok(count.map_or(-1, |count| count as i32))
+    }
+
+    fn handle_idle_times(&self, keys: Vec<Vec<u8>>) -> thrift::Result<Vec<i64>> {
+        let times = keys
+            .iter()
+            .map(|key| self.storage.table.time_since_read(Key::new(key)));
+        Ok(times
+            .map(|idle| idle.map_or(-1, |idle| idle.as_millis() as i64))
+            .collect())
     }
 
     fn handle_confirm(&self, member: wire::NodeId, placement_id: i64) -> thrift::Result<bool> {

@@ -100,6 +100,8 @@ impl BaseHandler for StoreHandler {
             "clear_tombstones",
             "vet",
             "evict",
+            "idle_times",
+            "mark_committed",
         ])
     }
 
@@ -211,6 +213,7 @@ impl LocatorHandler for StoreHandler {
 
     fn stopped(&self) {
         self.view.stop();
+        self.coordinator.notices.stop();
         self.peers.cancel_pulls();
         self.consensus.say_goodbye();
         self.threads.join();

@@ -94,6 +94,11 @@ impl Source for VisibleStore {
         metrics.add("store_received_keys", store.puller.received.load(Relaxed));
         metrics.add("store_sent_keys", store.source.sent.load(Relaxed));
         metrics.add("store_superseded_keys", store.losses.total());
+        metrics.add("store_local_reads", store.lookup.local_reads.load(Relaxed));
+        metrics.add(
+            "store_forwarded_reads",
+            store.lookup.forwarded_reads.load(Relaxed),
+        );
         metrics.add("store_retries", store.view.retries.load(Relaxed));
         metrics.add("store_watch_calls", store.watches.waiting_calls());
         if let Some(disk) = store.storage.disk().stats() {

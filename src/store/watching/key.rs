@@ -1,6 +1,6 @@
 //! `KeyWaits`: waits for a change of one key, or for a lock to become free.
 //!
-//! The wait takes place at the replica that serves the key's reads, because every write reaches that replica
+//! The wait takes place at the key's first live replica, because every write reaches that replica
 //! before it is acknowledged. The replica reads the key after each hint, and when the value is due to expire. It
 //! also reads the key when the time is up, so a missing hint delays a change but does not lose it.
 
@@ -100,7 +100,7 @@ impl KeyWaits {
         )
     }
 
-    /// Waits at the replica that serves the reads of `key`, and moves to its successor after a failover.
+    /// Waits at the first live replica of `key`, and moves to its successor after a failover.
     fn at_replica<T>(
         &self,
         key: &[u8],
@@ -124,8 +124,8 @@ impl KeyWaits {
         }
     }
 
-    /// Waits on this node. Returns early if this node stops serving the reads of `key`, and fails if it does not
-    /// serve them at the start.
+    /// Waits on this node. Returns early if this node stops being the first live replica of `key`, and fails if it is
+    /// not that replica at the start.
     pub fn wait_here(
         &self,
         key: &[u8],

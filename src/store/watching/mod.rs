@@ -4,7 +4,7 @@
 //! and every state that a watcher sees comes from an ordinary linearizable read. Watches therefore add no rule to
 //! the replication protocol.
 //!
-//! - `key` waits for one key at the replica that serves its reads. Other nodes forward the call there.
+//! - `key` waits for one key at its first live replica. Other nodes forward the call there.
 //! - `lock_queue` orders the waiters of a lock at that replica, so that only the first one watches the key.
 //! - `prefix` answers the watchers of a prefix from a `feed`, which follows the commits of all members. A client
 //!   therefore needs one connection and no thread for a watch, and it need not be able to reach every member.

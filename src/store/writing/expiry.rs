@@ -117,8 +117,8 @@ impl Expiry {
         if is_behind && self.view.require(Feature::Reclaiming).is_ok() {
             self.storage.memory.promise(Relief::Expiry, BRIEF_LIFE);
         }
-        // Every replica finds the same expired values. To avoid duplicate deletions, only the replica that
-        // answers the reads of a key requests its deletion.
+        // Every replica finds the same expired values. To avoid duplicate deletions, only the first replica
+        // of a key requests its deletion.
         let is_local = |key: &&[u8]| self.view.read_route(Key::new(key)) == ReadRoute::Local;
         let expired: Vec<&[u8]> = page
             .keys

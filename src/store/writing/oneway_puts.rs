@@ -19,7 +19,7 @@ use crate::protocol::types::call_deadline;
 use crate::protocol::versions::{Entry, Value, written_at};
 use crate::store::cluster::view::View;
 use crate::store::legacy::{LegacyNodes, WaitingPut};
-use crate::store::replica_reads::Lookup;
+use crate::store::replica_reads::{Lookup, Purpose};
 use crate::store::storage::Storage;
 
 /// The maximum number of queued puts that one call of `execute_waiting_puts` executes.
@@ -157,7 +157,7 @@ impl OnewayPuts {
         }
         let latest = self
             .lookup
-            .read_latest(&[Key::new(key)], call_deadline(), false)?;
+            .read_latest(&[Key::new(key)], call_deadline(), Purpose::Write)?;
         let latest = latest.into_iter().next().flatten();
         if self.should_write(Key::new(key), put, latest.as_ref(), timing) {
             self.writer.write(key, Some(&put.value), None)?;

@@ -36,7 +36,7 @@ use crate::store::dedup::result_cache::WriteStatus;
 use crate::store::legacy::LegacyNodes;
 use crate::store::partitions::guard::PartitionGuard;
 use crate::store::rebalance::{Routing, WriteTicket};
-use crate::store::replica_reads::Lookup;
+use crate::store::replica_reads::{Lookup, Purpose};
 use crate::store::replication::coordinator::Coordinator;
 use crate::store::replication::execution::Execution;
 use crate::store::storage::Storage;
@@ -335,7 +335,7 @@ impl Primary {
         // it has copied that key.
         let mut results = self
             .lookup
-            .read_available(&keys, deadline, false, MAX_REPLACED);
+            .read_available(&keys, deadline, Purpose::Write, MAX_REPLACED);
         results.resize(keys.len(), None);
         let mut readable = Vec::with_capacity(ticketed.len());
         let mut latest = Vec::with_capacity(ticketed.len());

@@ -36,6 +36,7 @@ use crate::rpc::batcher::{Group, Recipient, SendMode};
 use crate::store::cluster::peers::Peers;
 use crate::store::cluster::view::View;
 use crate::store::partitions::guard::PartitionGuard;
+use crate::store::replica_reads::Lookup;
 use crate::sys::{Instant, Mutex, thread};
 
 /// The result of a write, as its caller receives it.
@@ -77,7 +78,19 @@ impl Group<WriteRequest, WriteReply> for Caller {
             Some(Err(e)) if request.may_restart && e.kind() == RefusalKind::Aborted => {
                 request.restart(WriteId::UNASSIGNED);
             }
-            Some(result) => return self.end(index, result),
+            Some(result) => {
+                // The client of a conditional write tends to read the key again before the commit has been reported.
+                if request.condition.is_some()
+                    && let Ok(executed) = &result
+                {
+                    let key = Key::new(&request.key);
+                    self.writer
+                        .lookup
+                        .local
+                        .on_committed(key, executed.outcome.version);
+                }
+                return self.end(index, result);
+            }
             // Without a reply, the write may already have run. Retrying is still safe, because the
             // primary recognizes the write's id.
             None => (),
@@ -105,6 +118,7 @@ impl Drop for Caller {
 pub(crate) struct Writer {
     view: Arc<View>,
     guard: Arc<PartitionGuard>,
+    lookup: Arc<Lookup>,
     limits: StoreLimits,
     /// Takes the writes whose primary is this node.
     inbox: Arc<Inbox>,
@@ -122,6 +136,7 @@ impl Writer {
         view: &Arc<View>,
         peers: &Peers,
         guard: &Arc<PartitionGuard>,
+        lookup: &Arc<Lookup>,
         inbox: &Arc<Inbox>,
         limits: StoreLimits,
     ) -> Arc<Writer> {
@@ -138,6 +153,7 @@ impl Writer {
         Arc::new(Writer {
             view: view.clone(),
             guard: guard.clone(),
+            lookup: lookup.clone(),
             limits,
             inbox: inbox.clone(),
             forwarded: WriteQueue::of_node(forwarder),

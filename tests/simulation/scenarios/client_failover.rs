@@ -44,7 +44,11 @@ fn a_ring_client_leaves_a_hanging_primary_as_fast_as_the_nodes_do() {
         sleep(up_to(2_000));
         scene.stop(hangs);
         within(FAILOVER, || match seed % 3 {
-            0 => assert_eq!(ring.get(key).unwrap().unwrap(), b"before"),
+            0 => {
+                // Another replica answers the read long before the failover, for which only a write has to wait.
+                assert_eq!(ring.get(key).unwrap().unwrap(), b"before");
+                ring.put(key, b"small").unwrap();
+            }
             1 => ring.put(key, b"small").unwrap(),
             // This value does not fit into the socket, so the client is still sending when it has to leave.
             _ => ring.put(key, &vec![0; 300_000]).unwrap(),

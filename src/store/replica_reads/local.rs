@@ -1,0 +1,95 @@
+//! `LocalReads`: answers a read from this node's table, without a message and without waiting.
+//!
+//! A write commits only after every live replica has stored it as pending. A replica whose entry is not pending
+//! therefore has the latest value, and a replica without an entry has missed no write. This is the read rule of the
+//! Hermes protocol. All replicas use it while the placement is [settled](Routing::reads_at_any_replica), and only the
+//! key's first replica does so during a rebalance. Expiry and gaps are left to the caller, as for a forwarded read.
+//!
+//! A replica that cannot answer forwards the read to the first replica. That is faster than waiting for a pending
+//! write, because the primary's table keeps the previous value until the commit.
+
+use std::sync::Arc;
+
+use super::Answer;
+use crate::protocol::placement::Key;
+use crate::protocol::versions::Entry;
+use crate::store::cluster::view::View;
+use crate::store::rebalance::{ReadRoute, Routing};
+use crate::store::storage::Storage;
+
+/// What a key is read for.
+///
+/// Each replica drops a tombstone in its own time, so the replicas agree that a deleted key has no value, but not on
+/// its version. A version that may become the condition of a write must be one that the primary accepts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    /// The client sees only the value. If the version makes a write fail, the node reads again at the primary.
+    Value,
+    /// The client gets the version of a tombstone. Without an entry it gets 0, which as a condition means "no value".
+    Version,
+    /// A Redis transaction watches the key, and fails if a tombstone appears or disappears.
+    Transaction,
+    /// This node is about to write the key.
+    Write,
+}
+
+impl Purpose {
+    fn accepts_from_any_replica(self, entry: Option<&Entry>) -> bool {
+        match self {
+            Purpose::Value => true,
+            Purpose::Version => entry.is_none_or(|entry| !entry.is_tombstone()),
+            Purpose::Transaction => entry.is_some_and(|entry| !entry.is_tombstone()),
+            Purpose::Write => false,
+        }
+    }
+}
+
+/// Shared between threads. No method blocks.
+pub(crate) struct LocalReads {
+    view: Arc<View>,
+    storage: Arc<Storage>,
+}
+
+impl LocalReads {
+    pub(super) fn new(view: &Arc<View>, storage: &Arc<Storage>) -> LocalReads {
+        LocalReads {
+            view: view.clone(),
+            storage: storage.clone(),
+        }
+    }
+
+    /// Returns the latest committed entry of `key`, if this node can be sure that it has that entry.
+    pub fn read(&self, routing: &Routing, key: Key<'_>, purpose: Purpose) -> Answer {
+        let is_first_replica = || routing.read_route(key) == ReadRoute::Local;
+        // A legacy node does not replicate the puts that it receives, so it must be asked too.
+        if self.view.node.has_legacy() || !(is_settled_replica(routing, key) || is_first_replica())
+        {
+            return None;
+        }
+        let entry = match self.storage.table.look_up(key) {
+            Some(held) if !held.is_committed => return None,
+            held => held.map(|held| held.entry),
+        };
+        if !purpose.accepts_from_any_replica(entry.as_ref()) && !is_first_replica() {
+            return None;
+        }
+        // These checks come last, because the thread may have been paused before it read the table. In that time the
+        // other members may have gone on without this node, or the key may have moved away.
+        if !self.view.is_current(routing) || !self.view.is_latest(routing) {
+            return None;
+        }
+        Some(entry)
+    }
+
+    /// Records that the primary has returned this version of `key`, which proves that it is committed. The next read
+    /// is then local even if the primary's report of the commit is late or lost.
+    pub fn on_committed(&self, key: Key<'_>, version: i64) {
+        if is_settled_replica(&self.view.routing(), key) {
+            self.storage.table.mark_committed(key, version);
+        }
+    }
+}
+
+fn is_settled_replica(routing: &Routing, key: Key<'_>) -> bool {
+    routing.reads_at_any_replica() && routing.is_current_replica(key)
+}
