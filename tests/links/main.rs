@@ -11,6 +11,7 @@ mod consensus;
 mod firewalls;
 mod half_alive;
 mod hosts;
+mod local_reads;
 mod production;
 mod splits;
 mod store;

@@ -14,6 +14,7 @@ mod crowds;
 mod differential;
 mod failover;
 mod keyspace;
+mod local_reads;
 mod memory;
 mod order_workload;
 mod pubsub;

@@ -250,7 +250,8 @@ impl Workload {
         let (judge, counters, key) = (self.judge(), &self.0.counters, any_key());
         // A failure is for the judge.
         let _ = match below(54) {
-            0..12 => judge.read(client, &key).map(drop),
+            0..10 => judge.read(client, &key).map(drop),
+            10..12 => self.read_everywhere(&key),
             12..22 => judge.put(client, &key),
             22..26 => judge.delete(client, &key).map(drop),
             26..29 => judge.swap(client, &key, None).map(drop),
@@ -272,6 +273,16 @@ impl Workload {
             53 => judge.put_and_renew(client, ms(1) + up_to(60), up_to(40)),
             _ => judge.read(client, LEASE).map(drop),
         };
+    }
+
+    /// Reads a key at one node after another, which shows whether its replicas agree.
+    fn read_everywhere(&self, key: &str) -> Result<(), Error> {
+        let mut nodes = self.0.nodes.lock().unwrap().clone();
+        let first = below(nodes.len());
+        nodes.rotate_left(first);
+        nodes
+            .into_iter()
+            .try_for_each(|node| self.judge().read(&client(node), key).map(drop))
     }
 
     /// Writes a value that expires, and looks for it if that is soon.

@@ -94,6 +94,19 @@ fn the_hit_rate_is_close_to_exact_lru_with_as_many_keys() {
 }
 
 #[test]
+fn keys_that_are_read_at_a_single_replica_are_not_evicted() {
+    simulate_seeds(2, |seed| {
+        Cluster::of(3, &format!("{CACHE} {}", mode(seed)));
+        let are_present = || (0..12).all(|number| client(3).get(&key(number)).unwrap().is_some());
+        fill(1, 0..90);
+        sleep(ms(1_000));
+        assert!(are_present());
+        fill(1, 90..110);
+        assert!(are_present());
+    });
+}
+
+#[test]
 fn writes_wait_while_the_evictions_are_slow_for_the_smallest_replica() {
     simulate_seeds(2, |seed| {
         let mut cluster = Cluster::of(2, &format!("{} {CACHE}00", mode(seed)));

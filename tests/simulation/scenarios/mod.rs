@@ -24,6 +24,7 @@ mod interrupted_merges;
 mod leases;
 mod leavers;
 mod limits;
+mod local_reads;
 mod lock_queues;
 mod locks;
 mod mixed;
