@@ -104,7 +104,7 @@ def limiter_load(stores: list[Store], rate: int) -> Callable[[int], None]:
 
 
 def cache_load(stores: list[Store], rate: int, key_count: int) -> Callable[[int], None]:
-    """Returns a function that reads a batch of keys, and writes those that were missing."""
+    """Returns a function that reads a batch of keys at one server, and writes the missing keys."""
     size = max(1, rate // BATCHES_PER_SECOND)
     weights = list(accumulate(rank**-ZIPF_EXPONENT for rank in range(1, key_count + 1)))
     choices = random.Random(0).choices
@@ -112,7 +112,7 @@ def cache_load(stores: list[Store], rate: int, key_count: int) -> Callable[[int]
     def send(batch: int) -> None:
         keys = [f"cache:{rank:08}" for rank in choices(range(key_count), cum_weights=weights, k=size)]
         for store in stores:
-            values = store.send([f"GET {key}" for key in keys], batch)
+            values = store.send([f"GET {key}" for key in keys])
             store.send([f"SET {key} {VALUE}" for key, value in zip(keys, values) if value is None], batch)
             store.requests += size
             store.hits += values.count(VALUE)

@@ -42,28 +42,32 @@ class Run:
 
 
 Start = Callable[[ExitStack, Path], list[Server]]
-Workload = Callable[[Path, Server], Run]
+Workload = Callable[[Path, list[Server]], Run]
 
 
 @dataclass
 class Side:
-    """How to start a system, and how to put load on its first server. Both get the store's commands."""
+    """How to start a system, and how to put load on its servers. Both get the store's commands."""
 
     start: Start
     workload: Workload
 
 
-def store(size: int, *options: str) -> Start:
-    return lambda stack, commands: start_store(stack, commands, size, *options)
+def store(size: int, *options: str, round_trip: float = 0) -> Start:
+    return lambda stack, commands: start_store(stack, commands, size, *options, round_trip=round_trip)
 
 
 def valkey(size: int, *options: str) -> Start:
     return lambda stack, _: start_redis(stack, size, *options)
 
 
+def etcd(round_trip: float) -> Start:
+    return lambda stack, _: start_etcd(stack, 3, round_trip)
+
+
 def redis_benchmark(test: str, count: int, *options: str) -> Workload:
-    def run(_: Path, server: Server) -> Run:
-        command = [tool("benchmark"), "-h", "127.0.0.1", "-p", str(server.port), "--csv", "-r", "10000"]
+    def run(_: Path, servers: list[Server]) -> Run:
+        command = [tool("benchmark"), "-h", "127.0.0.1", "-p", str(servers[0].port), "--csv", "-r", "10000"]
         command += ["-d", "100", "-t", test, "-n", str(count), *options]
         row = next(csv.DictReader(subprocess.check_output(command, text=True).splitlines()))
         return Run(count, float(row["rps"]), float(row["p99_latency_ms"]))
@@ -76,22 +80,23 @@ def with_keys(start: Start) -> Start:
 
     def start_and_fill(stack: ExitStack, commands: Path) -> list[Server]:
         servers = start(stack, commands)
-        redis_benchmark("set", 100_000, "-P", "16")(commands, servers[0])
+        redis_benchmark("set", 100_000, "-P", "16")(commands, servers)
         return servers
 
     return start_and_fill
 
 
-def storebench(protocol: str, count: int, *options: str) -> Workload:
-    def run(commands: Path, server: Server) -> Run:
+def storebench(protocol: str, count: int, *options: str, spread_over: int = 1) -> Workload:
+    def run(commands: Path, servers: list[Server]) -> Run:
         command = [str(commands / "storebench"), "--json", "--warm-up=0", f"--operations={count}", *options]
         with ExitStack() as stack:
             if protocol == "store":
-                command += ["-h", server.thrift]
+                command += ["-h", servers[0].thrift]
             else:
                 # storebench always measures a store first. That work must not count as the server's.
                 spare = start_store(stack, commands, 1)[0]
-                command += ["-h", spare.thrift, f"--{protocol}", f"127.0.0.1:{server.port}"]
+                addresses = ",".join(f"127.0.0.1:{server.port}" for server in servers[:spread_over])
+                command += ["-h", spare.thrift, f"--{protocol}", addresses]
             runs = {run["run"]: run for run in json.loads(subprocess.check_output(command))["runs"]}
         return Run(
             count + int(runs[f"load-{protocol}"]["keys"]), runs[protocol]["rate"], runs[protocol]["p99"]
@@ -100,8 +105,8 @@ def storebench(protocol: str, count: int, *options: str) -> Workload:
     return run
 
 
-def load(commands: Path, server: Server) -> Run:
-    count = 1_000_000
+def load(commands: Path, servers: list[Server]) -> Run:
+    server, count = servers[0], 1_000_000
     with tempfile.TemporaryDirectory() as directory:
         write_input(Path(directory), count)
         if server.thrift:
@@ -119,6 +124,7 @@ def cases() -> list[tuple[str, str, Side, Side]]:
         ("`GET` in pipelines, one node", 1, redis_benchmark("get", 2_000_000, "-P", "16")),
         ("`SET` in pipelines, one node", 1, redis_benchmark("set", 1_000_000, "-P", "16")),
         ("`GET`", 3, redis_benchmark("get", 200_000)),
+        ("`GET` in pipelines", 3, redis_benchmark("get", 2_000_000, "-P", "16")),
         ("`SET`", 3, redis_benchmark("set", 200_000)),
         ("`GET`, one connection", 3, redis_benchmark("get", 30_000, "-c", "1")),
         ("`SET`, one connection", 3, redis_benchmark("set", 15_000, "-c", "1")),
@@ -126,6 +132,10 @@ def cases() -> list[tuple[str, str, Side, Side]]:
         rows.append(
             (name, "Valkey", Side(with_keys(store(size)), workload), Side(with_keys(valkey(size)), workload))
         )
+    # Only the primary of Valkey takes writes and has current values, so it gets all connections.
+    zipf = ["--zipf", "--read-ratio=0.95", "--redis-wait=0"]
+    at_all, at_one = (storebench("redis", 200_000, *zipf, spread_over=count) for count in (3, 1))
+    rows.append(("95% `GET`, Zipf, at all nodes", "Valkey", Side(store(3), at_all), Side(valkey(3), at_one)))
     rows.append(("Loading a million keys, one node", "Valkey", Side(store(1), load), Side(valkey(1), load)))
 
     writes, counter = "--read-ratio=0", ["--increment", "--keys=1"]
@@ -142,18 +152,21 @@ def cases() -> list[tuple[str, str, Side, Side]]:
     ]:
         rows.append((name, "Valkey, `WAIT 2`", Side(store(3), ours), Side(valkey(3), theirs)))
 
-    synced = store(3, "--data=data", "--on-split=stop")
+    durable = ["--data=data", "--on-split=stop"]
+    synced = store(3, *durable)
     always = valkey(3, "--appendonly", "yes", "--appendfsync", "always")
     rows.append(("`SET`, synced", "Valkey, `appendfsync always`", Side(synced, sets), Side(always, sets)))
     rows.append(("`SET`, synced", "The same with `WAIT 2`", Side(synced, sets), Side(always, waits)))
-    for name, count, options in [
-        ("Thrift writes, synced", 30_000, [writes]),
-        ("Thrift reads", 50_000, ["--keys=100"]),
-        ("Thrift writes, synced, one connection", 2_000, [writes, "--keys=100", "--connections=1"]),
-        ("Thrift reads, one connection", 10_000, ["--keys=100", "--connections=1"]),
+    alone = ["--keys=100", "--connections=1"]
+    for name, count, round_trip, options in [
+        ("Thrift writes, synced", 30_000, 0, [writes]),
+        ("Thrift reads", 50_000, 0, ["--keys=100"]),
+        ("Thrift writes, synced, one connection", 2_000, 0, [writes, *alone]),
+        ("Thrift reads, one connection", 10_000, 0, alone),
+        ("The same, 1 ms between nodes", 3_000, 0.001, alone),
     ]:
-        etcd = Side(lambda stack, _: start_etcd(stack, 3), storebench("etcd", count, *options))
-        rows.append((name, "etcd", Side(synced, storebench("store", count, *options)), etcd))
+        nodes = Side(store(3, *durable, round_trip=round_trip), storebench("store", count, *options))
+        rows.append((name, "etcd", nodes, Side(etcd(round_trip), storebench("etcd", count, *options))))
     return rows
 
 
@@ -163,7 +176,7 @@ def measure(side: Side, commands: Path) -> list[float | None]:
         servers = side.start(stack, commands)
         pids = [server.process.pid for server in servers]
         before = sum(map(processor_seconds, pids))
-        run = side.workload(commands, servers[0])
+        run = side.workload(commands, servers)
         seconds = sum(map(processor_seconds, pids)) - before
         return [run.rate, seconds * 1e6 / run.operations, run.p99, sum(map(resident_bytes, pids)) / 1e6]
 

@@ -15,6 +15,8 @@ from dataclasses import dataclass
 from http.client import HTTPConnection
 from pathlib import Path
 
+import relay
+
 
 @dataclass
 class Server:
@@ -90,12 +92,23 @@ def spawn(stack: ExitStack, command: list[str]) -> subprocess.Popen[bytes]:
     return process
 
 
-def start_store(stack: ExitStack, commands: Path, size: int, *more: str) -> list[Server]:
+def address_for_peers(stack: ExitStack, port: int, round_trip: float) -> str:
+    """Returns the address at which a server's peers reach its port with this delay, in seconds."""
+    if not round_trip:
+        return "127.0.0.1"
+    relay.start_relay(stack, port, round_trip)
+    return relay.ADDRESS
+
+
+def start_store(
+    stack: ExitStack, commands: Path, size: int, *more: str, round_trip: float = 0
+) -> list[Server]:
     nodes: list[Server] = []
     for _ in range(size):
         port, thrift = free_port(), free_port()
         join = ["-h", nodes[0].thrift] if nodes else ["--bootstrap"]
         options = ["--bind", "127.0.0.1", "-p", str(thrift), "--redis", str(port), *join, *more]
+        options += ["--advertise", address_for_peers(stack, thrift, round_trip)]
         process = spawn(stack, [str(commands.resolve() / "storeserver"), *options])
         nodes.append(Server(process, port, f"127.0.0.1:{thrift}"))
         wait_until("the store has settled", lambda: all(is_settled(node, len(nodes)) for node in nodes))
@@ -122,18 +135,22 @@ def start_redis(stack: ExitStack, size: int, *more: str) -> list[Server]:
     return servers
 
 
-def start_etcd(stack: ExitStack, size: int) -> list[Server]:
+def start_etcd(stack: ExitStack, size: int, round_trip: float = 0) -> list[Server]:
     """Starts the members of a cluster. The leader comes first in the result."""
     if shutil.which("etcd") is None:
         raise SystemExit("etcd is not installed")
-    peers = {f"member{number}": f"http://127.0.0.1:{free_port()}" for number in range(size)}
+    ports = {f"member{number}": free_port() for number in range(size)}
+    peers = {
+        name: f"http://{address_for_peers(stack, port, round_trip)}:{port}" for name, port in ports.items()
+    }
     cluster = ",".join(f"{name}={url}" for name, url in peers.items())
     members = []
     for name, peer in peers.items():
         port = free_port()
         client = f"http://127.0.0.1:{port}"
         command = ["etcd", "--name", name, "--initial-cluster", cluster]
-        command += ["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer]
+        command += ["--listen-peer-urls", f"http://127.0.0.1:{ports[name]}"]
+        command += ["--initial-advertise-peer-urls", peer]
         command += ["--listen-client-urls", client, "--advertise-client-urls", client]
         members.append(Server(spawn(stack, command), port))
     wait_until("etcd has a leader", lambda: any(map(is_leader, members)))

@@ -18,7 +18,7 @@ mod worker;
 mod workload;
 
 use std::process::ExitCode;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use crate::base::error::Error;
 use crate::base::location::Location;
@@ -89,16 +89,22 @@ fn contenders<'a>(
         idle_connections,
         ..Contender::new("store+idle", false, || store.connect())
     }));
-    let mut compare_with = |name, server: &'a Option<Location>, protocol| {
-        contenders.extend(server.iter().map(|server| {
-            Contender::new(name, true, move || {
-                LineConnection::connect(server, protocol)
-            })
-        }));
+    let mut compare_with = |name, servers: &'a [Location], protocol| {
+        if !servers.is_empty() {
+            let opened = AtomicUsize::new(0);
+            contenders.push(Contender::new(name, true, move || {
+                let nth = opened.fetch_add(1, Relaxed) % servers.len();
+                LineConnection::connect(&servers[nth], protocol)
+            }));
+        }
     };
     let wait = options.redis_wait();
     compare_with("redis", &options.redis, Protocol::Redis { wait });
-    compare_with("memcached", &options.memcached, Protocol::Memcached);
+    compare_with(
+        "memcached",
+        options.memcached.as_slice(),
+        Protocol::Memcached,
+    );
     let etcd = options.etcd.iter();
     contenders.extend(etcd.map(|server| Contender::new("etcd", true, || Etcd::connect(server))));
     let sizes = store.read_sizes();

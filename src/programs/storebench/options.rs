@@ -85,8 +85,10 @@ pub struct Options {
     pub baseline: bool,
 
     /// Also measure this Redis server (the benchmark writes its keys there)
-    #[arg(long, value_name = "HOST:PORT")]
-    pub redis: Option<Location>,
+    ///
+    /// To spread the connections over the Redis ports of a store, separate them with commas.
+    #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
+    pub redis: Vec<Location>,
 
     /// Number of Redis replicas that each write waits for (0 means no waiting)
     #[arg(long, value_name = "N", default_value_t = 2, requires = "redis")]
@@ -111,7 +113,7 @@ pub struct Options {
 /// How calls are routed to the primary of each key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Routing {
-    /// All calls go to one node, which forwards each call to the key's primary
+    /// All calls go to one node, which forwards those that it cannot answer itself
     Proxy,
     /// Each worker has its own client, which calls the primary of each key directly
     Direct,

@@ -91,6 +91,7 @@ fn settings(options: &Options, store: &Store<'_>) -> Value {
         "idle_connections": options.idle_connections.unwrap_or(0),
         "keys": workload.key_count(),
         "forwarded_only": workload.forwarded_only,
+        "zipf": workload.zipf,
         "value_size": workload.value().len(),
         "batch": workload.batch,
         "read_ratio": workload.reads(),

@@ -77,7 +77,7 @@ impl<'a> Worker<'a> {
         for _ in 0..workload.batch {
             let index = match &mut self.to_load {
                 Some(indexes) => indexes.next(),
-                None => Some(self.random.below(workload.key_count())),
+                None => Some(workload.choose(&mut self.random)),
             };
             self.keys.extend(index.map(|index| workload.key(index)));
         }

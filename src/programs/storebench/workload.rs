@@ -5,6 +5,7 @@ use std::time::Duration;
 use clap::Args;
 
 use super::keys::{KeyBytes, MAX_KEYS, key};
+use crate::membership::Rng;
 
 /// The calls that the benchmark makes. Every server gets the same workload.
 #[derive(Args)]
@@ -17,9 +18,13 @@ pub struct Workload {
     #[arg(long, value_name = "N", default_value_t = 10_000, value_parser = from_1_to::<MAX_KEYS>)]
     pub keys: usize,
 
-    /// Use only keys whose primary is not the peer, so that the peer has to forward the calls
+    /// Use only keys whose primary is not the peer, so that the peer has to forward the writes
     #[arg(long)]
     pub forwarded_only: bool,
+
+    /// Choose keys by Zipf's law, so that a few keys get most calls
+    #[arg(long)]
+    pub zipf: bool,
 
     /// Size of each value
     #[arg(long, value_name = "BYTES", default_value_t = 100)]
@@ -65,6 +70,17 @@ impl Workload {
         vec![b'v'; self.value_size]
     }
 
+    /// Returns the index of a random key.
+    pub fn choose(&self, random: &mut Rng) -> usize {
+        let count = self.key_count();
+        if !self.zipf {
+            return random.below(count);
+        }
+        // With a uniform logarithm, the frequency of a rank is about inversely proportional to the rank.
+        let rank = ((count + 1) as f64).powf(random.fraction()) as usize;
+        rank.min(count) - 1
+    }
+
     /// Returns the key at this index.
     pub fn key(&self, index: usize) -> KeyBytes {
         key(self.forwarded.as_ref().map_or(index, |all| all[index]))
@@ -105,4 +121,25 @@ impl RunLength {
         time: RunLength::UNLIMITED,
         operations: u64::MAX,
     };
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use clap::{Command, FromArgMatches};
+
+    #[test]
+    fn with_zipf_each_decade_of_ranks_gets_the_same_share() {
+        let command = Workload::augment_args(Command::new("storebench"));
+        let options = command.get_matches_from(["storebench", "--zipf", "--keys=999"]);
+        let (workload, mut random) = (Workload::from_arg_matches(&options).unwrap(), Rng::new(1));
+        let mut calls = [0; 3];
+        for _ in 0..3_000 {
+            calls[(workload.choose(&mut random) + 1).ilog10() as usize] += 1;
+        }
+        assert!(
+            calls.iter().all(|count| (900..1_100).contains(count)),
+            "{calls:?}"
+        );
+    }
 }
