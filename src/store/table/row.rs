@@ -189,7 +189,7 @@ impl<'a> Row<'a> {
         header[FLAGS_AT] = u8::from(self.is_tombstone) * TOMBSTONE
             + u8::from(self.is_pending) * PENDING
             + u8::from(self.expires_at.is_some()) * EXPIRES;
-        Row::restamp(header, self.stamp);
+        header[STAMP_AT..].copy_from_slice(&self.stamp.to_ne_bytes());
         let (flag, position) = match home {
             Home::Slot => {
                 header[KEY_LEN_AT] = self.key.len() as u8;
