@@ -126,13 +126,13 @@ impl RunLength {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use clap::{Command, FromArgMatches};
+    use crate::programs::storebench::options::Options;
+    use clap::Parser;
 
     #[test]
     fn with_zipf_each_decade_of_ranks_gets_the_same_share() {
-        let command = Workload::augment_args(Command::new("storebench"));
-        let options = command.get_matches_from(["storebench", "--zipf", "--keys=999"]);
-        let (workload, mut random) = (Workload::from_arg_matches(&options).unwrap(), Rng::new(1));
+        let workload = Options::parse_from(["storebench", "--zipf", "--keys=999"]).workload;
+        let mut random = Rng::new(1);
         let mut calls = [0; 3];
         for _ in 0..3_000 {
             calls[(workload.choose(&mut random) + 1).ilog10() as usize] += 1;
