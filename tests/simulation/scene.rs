@@ -11,7 +11,7 @@ use thrifty_p2p::rpc::dialer::Dialer;
 
 use crate::cluster::{Cluster, client, location};
 use crate::judge::{Judge, value_of};
-use crate::kernel::{self, Host, Link, below, eventually, ms, wait_for_call};
+use crate::kernel::{self, Host, Link, Trap, below, eventually, ms, wait_for_call};
 
 /// The host of the calls that run in the background.
 pub const CLIENT: Host = 100;
@@ -20,6 +20,11 @@ pub const CLIENT: Host = 100;
 pub const NO_REPLICATION: Link = Link::DelaysCalls("replicate", ms(1_000_000));
 /// The same of the calls by which keys move.
 pub const NO_PULLS: Link = Link::DelaysCalls("pull", ms(60_000));
+
+/// Keeps the last writes of a primary pending at the other replicas, as if its commit notices were lost.
+pub fn hold_notices(primary: Host) -> Trap {
+    Trap::set(primary, "commit notices", "")
+}
 
 /// Derefs to its cluster.
 pub struct Scene {
@@ -74,7 +79,7 @@ impl Scene {
         (scene, wanted)
     }
 
-    /// Writes another key of the same replicas. Until then, they may consider the key's last write pending, and
+    /// Writes another key of the same replicas. Until then or a notice, they may consider the key's last write pending, and
     /// would replay it to new replicas even if the rebalance were broken.
     pub fn write_neighbor(&self, host: Host) {
         client(host).put(self.neighbor.as_bytes(), b"").unwrap();

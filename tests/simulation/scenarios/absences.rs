@@ -10,7 +10,7 @@ use crate::cluster::{Cluster, client, location, stats};
 use crate::judge::Judge;
 use crate::kernel::{Host, Link, eventually, ms, sleep, up_to};
 use crate::run::{simulate, simulate_seeds};
-use crate::scene::{NO_PULLS, NO_REPLICATION, Scene, next_call};
+use crate::scene::{NO_PULLS, NO_REPLICATION, Scene, hold_notices, next_call};
 
 pub fn assert_safe(host: Host) {
     let status = || StoreStatus::ask(&Dialer::default(), &location(host)).unwrap();
@@ -179,7 +179,7 @@ fn an_old_copy_of_a_directory_brings_no_deleted_key_back_in_a_restart_of_everyth
 
 #[test]
 fn nobody_reads_an_old_value_while_a_rebooted_node_brings_its_writes() {
-    simulate(1, || {
+    simulate(4, || {
         let (mut scene, [one, two, lone]) = Scene::of("--data");
         scene.split(&[lone], Link::Drops);
         sleep(DETECTION);
@@ -389,6 +389,7 @@ fn the_last_write_of_a_dead_member_keeps_no_tombstones_alive() {
     simulate(1, || {
         let (mut scene, [joins, former, _]) = Scene::before_join("");
         // Both writes stay pending at the third node, because neither primary sends another.
+        let _no_notices = [former, joins].map(hold_notices);
         assert!(scene.put(former));
         scene.start(joins);
         scene.settle();

@@ -9,9 +9,9 @@ use thrifty_p2p::locator::TLocatorSyncClient;
 use super::sides::{DETECTION, HOUR, MODES};
 use crate::cluster::{call, client, location};
 use crate::judge::Judge;
-use crate::kernel::{self, Host, Link, Trap, eventually, ms, sleep, up_to};
+use crate::kernel::{self, Host, Link, eventually, ms, sleep, up_to};
 use crate::run::{simulate, simulate_seeds};
-use crate::scene::{NO_PULLS, Scene, owners};
+use crate::scene::{NO_PULLS, Scene, hold_notices, owners};
 use crate::story::has_logged;
 
 /// Makes each kind of write whose result depends on the key's value, and returns the results.
@@ -322,7 +322,7 @@ fn a_former_replicas_copy_is_not_taken_for_the_value_while_all_replicas_are_away
     simulate(2, || {
         let (mut scene, [joins, second, former, _]) = Scene::before_join("--replicas 2");
         // The former replica cannot sweep while the last write that it has received is pending.
-        let _no_notices = Trap::set(joins, "commit notices", "");
+        let _no_notices = hold_notices(joins);
         scene.spoil(&[second], &[joins], NO_PULLS);
         scene.start(joins);
         sleep(ms(1_000));

@@ -155,13 +155,19 @@ fn a_rollback_is_remembered_by_a_replica_that_has_a_later_write() {
 
 #[test]
 fn a_reader_that_was_preempted_does_not_show_a_write_whose_rollback_its_node_has_missed() {
-    simulate_seeds(2, |seed| {
+    simulate_seeds(3, |seed| {
         let (mut scene, [joins, hangs, full]) = Scene::before_join("--data");
+        let placement_id = stats(hangs).unwrap().placement_id.unwrap();
         let reader = kernel::Trap::set(hangs, "connection", "Stripe");
         scene.begin(&[hangs], move |_, _, key| {
-            let read = call(hangs, |node| match seed % 2 {
+            let read = call(hangs, |node| match seed % 3 {
                 0 => node.fetch(key.into()),
-                _ => Ok(node.fetch_many(vec![key.into()])?.remove(0)),
+                1 => Ok(node.fetch_many(vec![key.into()])?.remove(0)),
+                // A peer whose forwarded read is refused tries again.
+                _ => match node.fetch_as_owner(vec![key.into()], placement_id) {
+                    Ok(mut reads) => Ok(reads.remove(0)),
+                    Err(_) => node.fetch(key.into()),
+                },
             });
             assert_ne!(read.unwrap().value.unwrap(), b"99");
         });

@@ -9,6 +9,7 @@ use crate::cluster::{Cluster, client, location, stats};
 use crate::defect::Defect;
 use crate::kernel::{Firewall, Host, NetworkFault, address_of, any, eventually, ms, sleep, up_to};
 use crate::run::simulate_seeds;
+use crate::scene::hold_notices;
 use crate::story::has_logged;
 
 const MODES: [&str; 2] = ["--on-split continue", "--on-split stop"];
@@ -18,6 +19,7 @@ const OUT: Host = 3;
 /// It got the old values by a rebalance if the cluster `began_with` two nodes, and as pending writes otherwise.
 fn with_outdated_node(options: &str, began_with: Host) -> Cluster {
     let mut cluster = Cluster::of(began_with, options);
+    let _no_notices = [1, 2].map(hold_notices);
     for key in ["kept", "changed", "deleted"] {
         client(1).put(key.as_bytes(), b"old").unwrap();
     }

@@ -105,7 +105,7 @@ fn commands_that_wait_for_a_failover_delay_no_other_connection() {
     long_test!();
     simulate_seeds(4, |seed| {
         let cluster = cluster_of(3, seed, "--replicas 2");
-        let (local, remote, stuck) = (key_at([1, 2]), key_at([2, 1]), key_at([3, 1]));
+        let (local, remote, stuck) = (key_at([1, 2]), key_at([2, 1]), key_at([3, 2]));
         let others = |_| {
             vec![
                 format!("GET {local}"),
