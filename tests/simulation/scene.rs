@@ -79,8 +79,8 @@ impl Scene {
         (scene, wanted)
     }
 
-    /// Writes another key of the same replicas. Until then or a notice, they may consider the key's last write pending, and
-    /// would replay it to new replicas even if the rebalance were broken.
+    /// Writes another key of the same replicas, which tells them at once that the key's last write is committed. They
+    /// would replay a pending write to new replicas even if the rebalance were broken.
     pub fn write_neighbor(&self, host: Host) {
         client(host).put(self.neighbor.as_bytes(), b"").unwrap();
     }

@@ -258,7 +258,7 @@ impl Sweeper {
     }
 
     /// Ends the pending writes of former members, which hold up every clearance. No replay ends such a write while a
-    /// later write of its key is pending, and the notice of that commit may be lost.
+    /// later write of its key is pending, and the later commit's notice may be lost.
     fn resolve_orphans(&self, routing: &Routing) {
         let mut coordinators = self.storage.pending.coordinators();
         coordinators.retain(|coordinator| routing.is_gone(coordinator));
