@@ -703,6 +703,11 @@ struct RebalanceStatus {
     22: optional LineageReport report,
     /** The members, present or out of reach, that may run such a release. */
     23: optional list<NodeId> older_members,
+    /**
+     * A logical clock that advances when an earlier placement returns. A receiver whose clock is behind adopts this
+     * value and restarts its phases. Releases up to 0.1.2 do not send this field.
+     */
+    24: optional i64 recurrences,
 }
 
 /** How far a node has finished the writes that it coordinates. */
@@ -1156,7 +1161,7 @@ service Store extends locator.Locator {
     i32 evict(1: NodeId replica, 2: i64 bytes),
     /**
      * Returns for each key how many milliseconds ago this node last read its present value, or -1 if it has not. Only
-     * a node with a cache keeps track of that.
+     * a node with a cache records these times.
      */
     list<i64> idle_times(1: list<binary> keys),
     /** Reports commits in the same way as `replicate`, for a primary that has no further writes to send. */

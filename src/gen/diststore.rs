@@ -5289,6 +5289,9 @@ pub struct RebalanceStatus {
   pub report: Option<LineageReport>,
   /// The members, present or out of reach, that may run such a release.
   pub older_members: Option<Vec<NodeId>>,
+  /// A logical clock that advances when an earlier placement returns. A receiver whose clock is behind adopts this
+  /// value and restarts its phases. Releases up to 0.1.2 do not send this field.
+  pub recurrences: Option<i64>,
 }
 
 impl RebalanceStatus {
@@ -5317,6 +5320,7 @@ impl RebalanceStatus {
       missing_directories: None,
       report: None,
       older_members: None,
+      recurrences: None,
     }
   }
 }
@@ -5347,6 +5351,7 @@ impl TSerializable for RebalanceStatus {
     let mut f_21: Option<Vec<MissingDirectory>> = None;
     let mut f_22: Option<LineageReport> = None;
     let mut f_23: Option<Vec<NodeId>> = None;
+    let mut f_24: Option<i64> = None;
     loop {
       let field_ident = i_prot.read_field_begin()?;
       if field_ident.field_type == TType::Stop {
@@ -5470,6 +5475,10 @@ impl TSerializable for RebalanceStatus {
           i_prot.read_list_end()?;
           f_23 = Some(val);
         },
+        24 => {
+          let val = i_prot.read_i64()?;
+          f_24 = Some(val);
+        },
         _ => {
           i_prot.skip(field_ident.field_type)?;
         },
@@ -5501,6 +5510,7 @@ impl TSerializable for RebalanceStatus {
       missing_directories: f_21,
       report: f_22,
       older_members: f_23,
+      recurrences: f_24,
     };
     Ok(ret)
   }
@@ -5638,6 +5648,11 @@ impl TSerializable for RebalanceStatus {
       o_prot.write_list_end()?;
       o_prot.write_field_end()?
     }
+    if let Some(fld_var) = self.recurrences {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 24))?;
+      o_prot.write_i64(fld_var)?;
+      o_prot.write_field_end()?
+    }
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
   }
@@ -5669,6 +5684,7 @@ impl Default for RebalanceStatus {
       missing_directories: Some(Vec::new()),
       report: None,
       older_members: Some(Vec::new()),
+      recurrences: Some(0),
     }
   }
 }
@@ -8342,7 +8358,7 @@ pub trait TStoreSyncClient : locator::TLocatorSyncClient {
     Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method evict"))
   }
   /// Returns for each key how many milliseconds ago this node last read its present value, or -1 if it has not. Only
-  /// a node with a cache keeps track of that.
+  /// a node with a cache records these times.
   #[allow(unused_variables)]
   fn idle_times(&mut self, keys: Vec<Vec<u8>>) -> thrift::Result<Vec<i64>> {
     Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method idle_times"))
@@ -9853,7 +9869,7 @@ pub trait StoreSyncHandler : locator::LocatorSyncHandler {
     Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method evict"))
   }
   /// Returns for each key how many milliseconds ago this node last read its present value, or -1 if it has not. Only
-  /// a node with a cache keeps track of that.
+  /// a node with a cache records these times.
   #[allow(unused_variables)]
   fn handle_idle_times(&self, keys: Vec<Vec<u8>>) -> thrift::Result<Vec<i64>> {
     Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method idle_times"))

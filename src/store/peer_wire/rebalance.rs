@@ -95,6 +95,7 @@ impl From<&RebalanceStatus> for wire::RebalanceStatus {
             feature_level: Some(status.feature_level),
             holds_store: Some(status.holds_store),
             brings_writes: Some(status.brings_writes),
+            recurrences: status.recurrences,
             node_id: None,
             older_members: None,
             report: status.report.as_ref().map(Into::into),
@@ -138,6 +139,7 @@ impl TryFrom<wire::RebalanceStatus> for RebalanceStatus {
             holds_store: status.holds_store.unwrap_or(true),
             brings_writes: status.brings_writes.unwrap_or(false),
             synced_as: nodes(synced_as)?,
+            recurrences: status.recurrences,
             report: status.report.map(TryInto::try_into).transpose()?,
         })
     }

@@ -38,6 +38,7 @@ impl Rebalance {
             holds_store: self.holds_store(),
             brings_writes: self.brings_writes(),
             synced_as: self.synced_as.clone(),
+            recurrences: Some(self.recurrences),
             report: Some(self.report_for(receiver)),
         }
     }
@@ -115,6 +116,7 @@ impl Rebalance {
             confirmed.insert(status.sender.clone());
         }
         self.is_considered_gone |= asked_at.is_some() && status.is_receiver_gone;
+        self.hear_recurrences(&status);
         self.hear_lineage(&mut status);
         self.statuses.insert(status.sender.clone(), status.clone());
         if let Some(history) = history
@@ -144,7 +146,7 @@ impl Rebalance {
 
     /// Returns true if the sender of `status` treats this process as a peer. It is not enough that the sender
     /// knows an earlier process at the same address.
-    fn is_counted_on_by(&self, status: &RebalanceStatus) -> bool {
+    pub(super) fn is_counted_on_by(&self, status: &RebalanceStatus) -> bool {
         status.seen_generation == Some(self.me.generation)
     }
 

@@ -17,7 +17,7 @@ impl Rebalance {
         // A node that has stopped during its first join is no witness, but it can fill a gap.
         let mut awaited = self.gaps.iter().flat_map(|gap| &gap.awaited);
         if !self.lineage().has_imported_keys
-            && (self.returned_members().next().is_some()
+            && (self.sources_of_imports().next().is_some()
                 || awaited.any(|node| self.is_inherited(node)))
         {
             self.record
@@ -25,6 +25,15 @@ impl Rebalance {
         }
         // The loss of a live member restarts the phases, which makes this offer. The loss of a leaving member does not.
         self.offers_all |= self.is_importing_from_leaver();
+    }
+
+    /// Returns the members that may bring keys, or pass on keys that they have imported themselves.
+    fn sources_of_imports(&self) -> impl Iterator<Item = &ProcessId> {
+        let importers = self
+            .lineages()
+            .filter(|(_, theirs)| theirs.has_imported_keys);
+        self.returned_members()
+            .chain(importers.map(|(node, _)| node))
     }
 
     /// Returns the witnesses whose keys are not from the read placement.
@@ -37,7 +46,7 @@ impl Rebalance {
 
     fn is_importing_from_leaver(&self) -> bool {
         let has_more_pages = |node| self.sources.get(node).is_some_and(Option::is_some);
-        self.returned_members()
+        self.sources_of_imports()
             .any(|node| self.members.leaving.contains(node) && has_more_pages(node))
     }
 
@@ -50,9 +59,9 @@ impl Rebalance {
                 .any(|attempt| *attempt != self.attempt_id)
     }
 
-    /// Returns true if `members` has a process that has joined and left unseen, after this node had copied its keys.
+    /// Returns true if `members` has a process that has joined and left unseen.
     pub(super) fn has_missed_source(&self, members: &MemberSnapshot) -> bool {
-        self.phase > Phase::Drained && members.leaving.iter().any(|node| self.is_down(node))
+        members.leaving.iter().any(|node| self.is_down(node))
     }
 
     /// Returns true if the caller may store a page from `source`, and must then call

@@ -49,6 +49,7 @@
 //! | Switch only when all members are synced. | A read could reach a replica that lacks the key. |
 //! | Settle only when all peers have switched. | A node would drop keys that a peer still reads from it. |
 //! | Restart the copy when a source is gone. | No node would send the keys that it had not sent yet. |
+//! | Ignore a status from before a placement recurred. | A node would settle while a peer still needs its keys. |
 //!
 //! The argument assumes that a member that was declared down has really stopped, or returns as a new
 //! process. A network partition breaks this assumption, because both sides keep running. When the
@@ -67,6 +68,7 @@
 //! | `agreed` | The additional rules for clusters whose members are chosen by consensus. |
 //! | `terms`, `witnesses`, `vetting` | How a node keeps its lineage, and whom it asks about missed deletions. |
 //! | `imports` | How a returning member's keys reach all their replicas, even if it dies meanwhile. |
+//! | `recurrence` | How all members repeat the rebalance when an earlier placement returns. |
 //! | `gaps` | Which keys have lost all their replicas, and who may bring them back. |
 //! | `merge`, `outdated` | The rules for nodes that return from a network partition or from being out of service. |
 //! | `saved`, `restore`, `offer` | What a node saves on disk, when a cluster restarts from it, and with which keys. |
@@ -86,6 +88,7 @@ mod merge;
 mod offer;
 mod outdated;
 mod progress;
+mod recurrence;
 mod restore;
 mod routing;
 mod saved;

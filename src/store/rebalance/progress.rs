@@ -65,6 +65,8 @@ pub struct RebalanceStatus {
     pub brings_writes: bool,
     /// The latest processes whose keys the sender holds. They include the sender once it is synced.
     pub synced_as: Vec<ProcessId>,
+    /// The sender's count of [recurrences](super::recurrence). None if it runs a release that does not count them.
+    pub(crate) recurrences: Option<i64>,
     /// None if the sender runs a release without lineages.
     pub(crate) report: Option<LineageReport>,
 }

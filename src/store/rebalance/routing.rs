@@ -341,7 +341,7 @@ impl Routing {
     ///
     /// During a rebalance, a new replica may lack a key, and a node that returns can bring an entry that reaches the
     /// replicas one after another. That node hands out nothing until it is vetted, for which every member must have
-    /// installed the new placement. No member is settled then.
+    /// heard of it and restarted its phases. No member is settled then.
     pub(crate) fn reads_at_any_replica(&self) -> bool {
         self.is_settled() && self.is_serving() && self.has_local_reads
     }

@@ -72,6 +72,8 @@ pub struct Rebalance {
     pub(super) confirmed_by: BTreeSet<ProcessId>,
     /// The latest status received from each member.
     pub(super) statuses: BTreeMap<ProcessId, RebalanceStatus>,
+    /// The highest count of [recurrences](super::recurrence) that this node has reached or heard of.
+    pub(super) recurrences: i64,
     /// Counts the changes that must be reported to peers or that a thread may be waiting for.
     pub(super) changes: u64,
     /// Whether requests can see a routing snapshot that has the current write counter. From then on, new
@@ -137,6 +139,7 @@ impl Rebalance {
             offers_all: false,
             confirmed_by: BTreeSet::new(),
             statuses: BTreeMap::new(),
+            recurrences: 0,
             changes: 0,
             is_published: false,
             has_quorum: true,
@@ -268,11 +271,12 @@ impl Rebalance {
         others.all(|node| self.has_reached(node, phase))
     }
 
-    /// Returns true if `node` has reported at least `phase` for the current placement.
+    /// Returns true if `node` has reported at least `phase` for the current placement, since its last recurrence.
     pub(super) fn has_reached(&self, node: &ProcessId, phase: Phase) -> bool {
         let current = self.current().id();
         let status = self.statuses.get(node);
         status.is_some_and(|status| status.placement_id == current && status.phase >= phase)
+            && !self.has_stale_status(node)
     }
 
     /// Returns true if every peer has reported that it has the current placement and is not admitted.

@@ -116,8 +116,10 @@ impl Rebalance {
             return;
         }
         let placement = Placement::new(members.live.iter().cloned());
-        let has_missed_source = self.has_missed_source(&members);
-        if placement.id() != self.current().id() || has_missed_source {
+        let must_install =
+            placement.id() != self.current().id() || self.has_missed_source(&members);
+        if must_install {
+            self.count_recurrence(&placement);
             self.end_term();
         }
         if members.me != self.me {
@@ -128,7 +130,7 @@ impl Rebalance {
         let is_alone = self.members.live.iter().all(|node| *node == self.me);
         self.had_peers |= !is_alone || !self.members.leaving.is_empty();
 
-        if placement.id() != self.current().id() || has_missed_source {
+        if must_install {
             self.install(Arc::new(placement));
         } else {
             // The placement is unchanged, but the set of leaving members may have changed. Leaving members

@@ -172,7 +172,7 @@ impl Rebalance {
         });
     }
 
-    /// Ends the current term, because another placement is about to be installed.
+    /// Ends the current term, because the phases are about to restart.
     pub(super) fn end_term(&mut self) {
         let term = self.current_term();
         if self.read_placement.is_some() {

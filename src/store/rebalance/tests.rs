@@ -113,6 +113,21 @@ fn of_two_statuses_the_later_one_counts() {
 }
 
 #[test]
+fn after_a_placement_has_recurred_a_node_copies_only_from_a_peer_that_has_restarted_too() {
+    let (one, other, guest) = (node(1, 1), node(2, 1), node(3, 1));
+    let (mut aware, mut unaware) = two_settled(&one, &other);
+    update(&mut aware, &one, &[&one, &other, &guest]);
+    update(&mut aware, &one, &[&one, &other]);
+
+    ask(&mut aware, &unaware);
+    assert_eq!(aware.phase(), Phase::Drained);
+    assert_eq!(aware.lagging_peers(), [other]);
+    ask(&mut unaware, &aware);
+    assert!(!unaware.is_settled());
+    settle(&mut aware, &mut unaware);
+}
+
+#[test]
 fn a_node_that_joins_two_networks_that_meet_keeps_the_list_of_one() {
     let [one, other, new] = [1, 2, 3].map(|port| node(port, 1));
     let [mut first, mut second, mut joins] = [&one, &other, &new].map(rebalance);

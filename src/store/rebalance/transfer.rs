@@ -138,8 +138,8 @@ impl SourceView {
 }
 
 impl Rebalance {
-    /// Returns the next page request for each source that has not sent everything yet. The list is empty
-    /// unless this node is in the drained phase.
+    /// Returns the next page request for each source that has begun this rebalance and has not sent everything yet.
+    /// The list is empty unless this node is in the drained phase.
     pub fn pulls(&self) -> Vec<(ProcessId, Pull)> {
         let (Some(read), Phase::Drained) = (&self.read_placement, self.phase) else {
             return Vec::new();
@@ -162,6 +162,10 @@ impl Rebalance {
             let Some(cursor) = cursor else {
                 continue;
             };
+            // Only the source's status shows that it has begun this rebalance, and whether it has imported keys.
+            if !self.has_reached(source, Phase::Installed) {
+                continue;
+            }
             let pull = Pull {
                 puller: self.me.clone(),
                 placement_id: self.current().id(),

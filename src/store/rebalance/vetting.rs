@@ -37,7 +37,8 @@ impl Rebalance {
         }
     }
 
-    /// Returns true if `peer` has said whether it is a witness. A node of an older release never is.
+    /// Returns true if `peer` has heard of this node, and has said whether it is a witness. A node of an older release
+    /// never is.
     pub(super) fn knows_role_of(&self, peer: &ProcessId) -> bool {
         let is_clear =
             |report: &LineageReport| report.lineage.is_some() && report.role != Role::Undecided;
@@ -45,6 +46,8 @@ impl Rebalance {
             || self.statuses.get(peer).is_some_and(|status| {
                 // In an earlier placement, the peer may have dropped tombstones since it sent the status.
                 status.placement_id == self.current().id()
+                    // If this node is leaving, a peer can have the same placement without knowing of it.
+                    && self.is_counted_on_by(status)
                     && status.report.as_ref().is_none_or(is_clear)
             })
     }

@@ -268,12 +268,15 @@ impl StatusExchange {
         history: Option<PlacementHistory>,
     ) {
         let routing = self.view.routing().clone();
-        if !routing.is_agreed() && !routing.knows(status.placement_id) {
+        // Placements and gossip digests cover only live members, so neither shows that a peer has missed a leaver.
+        let is_unknown_to_peer = status.seen_generation.is_none() && !status.is_receiver_gone;
+        let is_unknown_leaver = is_unknown_to_peer && !routing.current().contains(routing.me());
+        if !routing.is_agreed() && (!routing.knows(status.placement_id) || is_unknown_leaver) {
             // The peer knows different members. Exchanging member lists first lets this node evaluate the
             // status against the same members, without waiting for gossip to deliver them.
             let exchanged = self.view.node.push_pull(&peer.location).is_ok();
             debug!(
-                "{} has a different placement; member lists exchanged: {exchanged}",
+                "{} knows different members; member lists exchanged: {exchanged}",
                 peer.location
             );
             self.members.update_rebalance();

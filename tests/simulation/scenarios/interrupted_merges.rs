@@ -5,8 +5,9 @@ use thrifty_p2p::locator::TLocatorSyncClient;
 
 use super::absences::assert_safe;
 use super::sides::{DETECTION, HOUR};
+use super::tombstones::mode;
 use crate::churn::{CACHE, forget_deletions, overfill_caches};
-use crate::cluster::{call, stats};
+use crate::cluster::{call, location, stats};
 use crate::kernel::{Health, Host, Link, Trap, eventually, ms, sleep};
 use crate::run::{simulate, simulate_seeds};
 use crate::scene::{NO_PULLS, Scene, next_call};
@@ -253,6 +254,83 @@ fn a_node_copies_the_keys_of_a_member_that_has_returned_and_left_unseen() {
         sleep(ms(200));
         drop(trap);
         scene.wait_for_end(lone);
+        scene.finish();
+    });
+}
+
+#[test]
+fn a_status_from_before_a_merge_does_not_count_when_its_placement_returns() {
+    simulate(2, || {
+        let (scene, hosts @ [lone, early, late]) = Scene::of("");
+        write_apart(&scene, lone);
+        heal_after_pause(&scene);
+        scene.spoil(&[early], &[late], NO_STATUS);
+        scene.spoil(&[late], &[early], NO_STATUS);
+        let no_pulls = Trap::set(late, "mover", "Rebalance");
+        wait_for_return(hosts);
+        sleep(ms(10_000));
+        scene.kill_with_proof(&[lone]);
+        sleep(ms(10_000));
+        drop(no_pulls);
+        scene.finish();
+    });
+}
+
+#[test]
+fn a_node_passes_on_the_keys_that_another_node_has_imported() {
+    simulate(2, || {
+        let (mut scene, [joins, lone, early, late]) = Scene::before_join("--replicas 4");
+        write_apart(&scene, lone);
+        heal_after_pause(&scene);
+        let no_pulls = Trap::set(late, "mover", "Rebalance");
+        wait_for_return([lone, early, late]);
+        sleep(ms(3_000));
+        scene.kill_with_proof(&[lone]);
+        scene.start(joins);
+        sleep(ms(10_000));
+        scene.kill_with_proof(&[early]);
+        drop(no_pulls);
+        scene.finish();
+    });
+}
+
+/// Starts `visitor` and lets it leave at once, while no gossip reaches `unaware`.
+pub fn visit_unnoticed(scene: &mut Scene, [visitor, aware, unaware]: [Host; 3]) {
+    scene.start_with(visitor, &format!("-h {}", location(aware)));
+    scene.split(&[unaware], Link::DelaysCalls("exchange", HOUR));
+    next_call("rebalance_status");
+    sleep(ms(100));
+    scene.interrupt(visitor);
+}
+
+#[test]
+fn a_handoff_waits_for_a_new_owner_that_has_not_heard_of_the_leaver() {
+    simulate_seeds(4, |seed| {
+        let (mut scene, [visitor, unaware, aware]) =
+            Scene::of(&format!("--replicas 1 --data {}", mode(seed)));
+        scene.kill_with_proof(&[visitor]);
+        sleep(DETECTION);
+        visit_unnoticed(&mut scene, [visitor, aware, unaware]);
+        sleep(ms(1_500));
+        scene.heal();
+        scene.wait_for_end(visitor);
+        scene.finish();
+    });
+}
+
+#[test]
+fn a_leaver_introduces_itself_to_another_leaver_that_has_missed_the_rumors() {
+    simulate(2, || {
+        let (mut scene, hosts @ [visitor, stays, unaware]) = Scene::before_join("");
+        let no_pulls = Trap::set(stays, "mover", "Rebalance");
+        scene.interrupt(unaware);
+        sleep(ms(1_000));
+        visit_unnoticed(&mut scene, hosts);
+        sleep(ms(500));
+        scene.heal();
+        drop(no_pulls);
+        scene.wait_for_end(visitor);
+        scene.wait_for_end(unaware);
         scene.finish();
     });
 }

@@ -3,6 +3,7 @@
 use thrifty_p2p::client::StoreClient;
 use thrifty_p2p::diststore::{RebalanceStatus, TStoreSyncClient};
 
+use super::interrupted_merges::visit_unnoticed;
 use super::original::Original;
 use super::redis::resp::{Resp, eval};
 use super::redis::{OPTIONS as REDIS, connect};
@@ -164,29 +165,51 @@ fn a_reader_at_a_replica_that_is_being_replaced_does_not_find_the_key_missing() 
     });
 }
 
+/// Leaves an unacknowledged write on the disk of the first host, and lets the other two settle without it.
+fn scene_with_stranded_write(seed: u64) -> (Scene, [Host; 3]) {
+    let (mut scene, hosts @ [late, next, slow]) = quiet_scene(seed, "--data");
+    scene.spoil(&[late], &hosts, NO_REPLICATION);
+    scene.begin(&[late], Judge::put);
+    next_call("replicate");
+    sleep(ms(300));
+    hosts.iter().for_each(|host| scene.cut_power(*host));
+    scene.wait_for_calls();
+    scene.heal();
+    scene.start(next);
+    scene.start(slow);
+    scene.settle();
+    (scene, hosts)
+}
+
+fn read_alternately(scene: &Scene, hosts: [Host; 2]) {
+    for host in hosts.repeat(20) {
+        scene.begin(&[host], Judge::read);
+        sleep(ms(100));
+    }
+}
+
 #[test]
 fn a_write_that_returns_from_a_disk_is_not_shown_while_a_replica_is_still_settled() {
     simulate_seeds(2, |seed| {
-        let (mut scene, hosts @ [late, next, slow]) = quiet_scene(seed, "--data");
-        scene.spoil(&[late], &hosts, NO_REPLICATION);
-        scene.begin(&[late], Judge::put);
-        next_call("replicate");
-        sleep(ms(300));
-        hosts.iter().for_each(|host| scene.cut_power(*host));
-        scene.wait_for_calls();
-        scene.heal();
-        scene.start(next);
-        scene.start(slow);
-        scene.settle();
+        let (mut scene, [late, next, slow]) = scene_with_stranded_write(seed);
         let trap = Trap::set(slow, "", "Rebalance");
         // The first request for keys finds the returning node ready.
         scene.spoil(&[next], &[late], DelaysCalls("pull", ms(1_000)));
         scene.start(late);
-        for host in [next, slow].repeat(20) {
-            scene.begin(&[host], Judge::read);
-            sleep(ms(100));
-        }
+        read_alternately(&scene, [next, slow]);
         drop(trap);
+        scene.finish();
+    });
+}
+
+#[test]
+fn a_replica_that_has_missed_a_short_visit_shows_no_older_value_than_the_others() {
+    simulate_seeds(4, |seed| {
+        let (mut scene, [visitor, next, unaware]) = scene_with_stranded_write(seed);
+        visit_unnoticed(&mut scene, [visitor, next, unaware]);
+        read_alternately(&scene, [next, unaware]);
+        scene.heal();
+        scene.wait_for_end(visitor);
         scene.finish();
     });
 }

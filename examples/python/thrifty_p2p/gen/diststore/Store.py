@@ -577,7 +577,7 @@ class Iface(thrifty_p2p.gen.locator.Locator.Iface):
     def idle_times(self, keys):
         """
         Returns for each key how many milliseconds ago this node last read its present value, or -1 if it has not. Only
-        a node with a cache keeps track of that.
+        a node with a cache records these times.
 
         Parameters:
          - keys
@@ -2340,7 +2340,7 @@ class Client(thrifty_p2p.gen.locator.Locator.Client, Iface):
     def idle_times(self, keys):
         """
         Returns for each key how many milliseconds ago this node last read its present value, or -1 if it has not. Only
-        a node with a cache keeps track of that.
+        a node with a cache records these times.
 
         Parameters:
          - keys

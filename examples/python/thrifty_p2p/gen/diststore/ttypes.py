@@ -1357,6 +1357,8 @@ class RebalanceStatus(TBase):
      - missing_directories: The directories for which the sender keeps its tombstones.
      - report: Releases up to 0.1.2 do not send this field.
      - older_members: The members, present or out of reach, that may run such a release.
+     - recurrences: A logical clock that advances when an earlier placement returns. A receiver whose clock is behind adopts this
+    value and restarts its phases. Releases up to 0.1.2 do not send this field.
 
     """
 
@@ -1384,10 +1386,11 @@ class RebalanceStatus(TBase):
         'missing_directories',
         'report',
         'older_members',
+        'recurrences',
     )
 
 
-    def __init__(self, sender=None, placement_id=None, phase=None, admitted=None, read_placement_id=None, placement_ids=None, seen_generation=None, replicas=None, sequence=None, gave_up=None, stops_on_split=None, settlement=None, saved=None, is_forced=None, saved_in_join=None, feature_level=None, holds_store=None, brings_writes=None, synced_as=None, node_id=None, missing_directories=None, report=None, older_members=None,):
+    def __init__(self, sender=None, placement_id=None, phase=None, admitted=None, read_placement_id=None, placement_ids=None, seen_generation=None, replicas=None, sequence=None, gave_up=None, stops_on_split=None, settlement=None, saved=None, is_forced=None, saved_in_join=None, feature_level=None, holds_store=None, brings_writes=None, synced_as=None, node_id=None, missing_directories=None, report=None, older_members=None, recurrences=None,):
         self.sender = sender
         self.placement_id = placement_id
         self.phase = phase
@@ -1411,6 +1414,7 @@ class RebalanceStatus(TBase):
         self.missing_directories = missing_directories
         self.report = report
         self.older_members = older_members
+        self.recurrences = recurrences
 
 
 class FinishedWrites(TBase):
@@ -2326,6 +2330,7 @@ RebalanceStatus.thrift_spec = (
     (21, TType.LIST, 'missing_directories', (TType.STRUCT, [MissingDirectory, None], False), None, ),  # 21
     (22, TType.STRUCT, 'report', [LineageReport, None], None, ),  # 22
     (23, TType.LIST, 'older_members', (TType.STRUCT, [NodeId, None], False), None, ),  # 23
+    (24, TType.I64, 'recurrences', None, None, ),  # 24
 )
 all_structs.append(FinishedWrites)
 FinishedWrites.thrift_spec = (

@@ -1,0 +1,40 @@
+//! Makes all members repeat the rebalance when a placement recurs.
+//!
+//! If a node joins and then leaves or dies, the placement from before its join returns, with the same id. Some members
+//! may have imported keys from that node, while another member has never heard of it and is still settled. The id
+//! cannot tell that member's status from a new one.
+//!
+//! Nodes therefore count the recurrences in a logical clock. A node that hears of a higher count restarts its phases,
+//! and the phase in a status with a lower count is ignored. Older releases do not count, but beside them only a key's
+//! first replica answers reads.
+
+use super::progress::RebalanceStatus;
+use super::state::Rebalance;
+use crate::protocol::placement::{Placement, ProcessId};
+
+impl Rebalance {
+    /// Counts a recurrence if `placement`, which is about to be installed, is already on the list. The current
+    /// placement recurs if a node has joined and left unseen.
+    pub(super) fn count_recurrence(&mut self, placement: &Placement) {
+        if self.knows(placement.id()) {
+            self.recurrences = self.recurrences.saturating_add(1);
+        }
+    }
+
+    /// Restarts the phases if the sender of `status` knows of a recurrence that this node has missed.
+    pub(super) fn hear_recurrences(&mut self, status: &RebalanceStatus) {
+        if let Some(theirs) = status.recurrences
+            && theirs > self.recurrences
+        {
+            self.recurrences = theirs;
+            self.end_term();
+            self.restart_phases();
+        }
+    }
+
+    /// Returns true if the latest status of `peer` is from before the last recurrence.
+    pub(super) fn has_stale_status(&self, peer: &ProcessId) -> bool {
+        let theirs = self.statuses.get(peer).and_then(|it| it.recurrences);
+        theirs.is_some_and(|theirs| theirs < self.recurrences)
+    }
+}
