@@ -133,12 +133,14 @@ impl Membership {
         });
     }
 
-    /// Sends an `add` for each member that a legacy node does not list.
+    /// Sends an `add` for each member that a legacy node does not list. A suspected member is left out, because a
+    /// legacy node drops a put whose owner is dead.
     fn add_unlisted_to_legacy(&mut self, peer: &Location, listed: &BTreeSet<&Location>) {
         let unlisted = self
             .ring
             .iter()
-            .filter(|l| !listed.contains(l) && *l != peer);
+            .filter(|l| !listed.contains(l) && *l != peer)
+            .filter(|l| self.status_of(l) == Some(Status::Alive));
         // Send only as many calls as are allowed. The next probe sends the rest.
         let unlisted: Vec<Location> = unlisted.take(config::MAX_CALLS).cloned().collect();
         if !unlisted.is_empty() {

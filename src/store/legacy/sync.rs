@@ -126,11 +126,18 @@ impl LegacyNodes {
     /// Sends a legacy node the keys that it may be missing and for which this node is the primary. Returns true
     /// if the legacy node has all of them afterwards.
     fn put_all_in_doubt(&self, doubt: &Lag) -> bool {
+        // The placement follows the ring a moment later. Until then, some keys have a primary that is gone.
+        let (ring, placement) = (self.view.node.ring(), self.view.routing().current().clone());
+        if placement
+            .members()
+            .any(|node| !ring.contains(&node.location))
+        {
+            return false;
+        }
         // This node does not have all of its keys until the rebalance has copied them.
-        let placement_id = self.view.routing().current().id();
         let has_all = || {
             let routing = self.view.routing();
-            routing.phase() >= Phase::Synced && routing.current().id() == placement_id
+            routing.phase() >= Phase::Synced && routing.current().id() == placement.id()
         };
         let mut put = 0;
         // Send the missed writes before checking all other keys, because only this node knows which they are.

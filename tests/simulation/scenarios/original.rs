@@ -4,6 +4,7 @@ use std::sync::{Arc, OnceLock};
 
 use thrifty_p2p::client::ring::RingClient;
 use thrifty_p2p::diststore::TStoreSyncClient;
+use thrifty_p2p::locator::TLocatorSyncClient;
 use thrifty_p2p::rpc::dialer::Dialer;
 use thrifty_p2p::status::store::StoreStatus;
 use thrifty_p2p::sys::simulated::net::listen;
@@ -12,7 +13,7 @@ use crate::attempts::{attempt, write};
 use crate::cluster::{Cluster, call, client, location};
 use crate::kernel::Link::{DelaysCalls, Drops, Rejects};
 use crate::kernel::{
-    self, Health, Host, Link, ProcessId, address_of, below, eventually, ms, now, sleep,
+    self, Health, Host, Link, ProcessId, Trap, address_of, below, eventually, ms, now, sleep,
 };
 use crate::legacy_handler::{Handler, STORE};
 use crate::run::{simulate, simulate_seeds};
@@ -33,8 +34,9 @@ impl Original {
         let handler = Arc::new(OnceLock::new());
         let started = handler.clone();
         let process = kernel::start(host, move || {
-            let listener = listen((address_of(host), location(host).port()).into()).unwrap();
             let node = Handler::new(STORE, location(host), peer.map(location).as_ref());
+            // The original listens only after its join. An open port could block the peer, and thereby the join.
+            let listener = listen((address_of(host), location(host).port()).into()).unwrap();
             started.get_or_init(|| node).serve(&listener);
         });
         Original {
@@ -147,6 +149,43 @@ fn a_write_that_was_refused_beside_the_original_does_not_run_when_that_is_gone()
             attempt(ours, [write(2, "late", Some(b""), Some(0))])[0].refused,
             None
         );
+    });
+}
+
+#[test]
+fn the_original_gets_the_keys_of_a_dead_node_although_the_placement_changes_late() {
+    simulate(2, || {
+        let (scene, _) = Scene::of::<2>("");
+        let mut keys = (0..).map(|number| format!("old{number}"));
+        let key = keys.find(|key| owners(key) == [1, 3, 2]).unwrap();
+        client(1).put(key.as_bytes(), b"value").unwrap();
+        sleep(ms(10_000));
+        let original = join_original(&scene);
+        let traps = ["events", "status"].map(|thread| Trap::set(2, thread, "Rebalance"));
+        scene.kill(1);
+        sleep(ms(6_000));
+        drop(traps);
+        assert!(eventually(ms(2_000), || original.value_of(&key)
+            == Some(b"value".into())));
+    });
+}
+
+#[test]
+fn the_original_is_not_told_to_add_a_suspected_member() {
+    simulate(2, || {
+        let (scene, _) = Scene::of::<2>("");
+        let theirs = join_original(&scene).host;
+        scene.kill(2);
+        let suspicion = format!("suspecting {}", location(2));
+        assert!(eventually(ms(5_000), || has_logged(1, &suspicion)));
+        let all = [1, 2, theirs].map(|host| (&location(host)).into());
+        call(theirs, |node| {
+            node.remove((&location(2)).into(), all.into())
+        })
+        .unwrap();
+        let has_dropped_it = || call(theirs, |node| node.get_all()).unwrap().len() == 2;
+        assert!(eventually(ms(1_000), has_dropped_it));
+        assert!(!eventually(ms(3_000), || !has_dropped_it()));
     });
 }
 
