@@ -111,6 +111,24 @@ fn a_node_passes_on_what_a_member_that_stopped_during_its_first_join_has_brought
 }
 
 #[test]
+fn a_node_passes_on_the_keys_with_which_a_directory_without_a_base_has_filled_a_gap() {
+    simulate(2, || {
+        let (mut scene, [joins, first, second, _, late]) =
+            Scene::before_join(&format!("--replicas 2 --data {CACHE}"));
+        scene.start(joins);
+        merge_almost(&scene, first, &[joins]);
+        for host in [joins, first, second] {
+            scene.cut_power(host);
+        }
+        scene.settle();
+        scene.start(joins);
+        merge_almost(&scene, joins, &[late]);
+        scene.cut_power(joins);
+        scene.finish();
+    });
+}
+
+#[test]
 fn a_directory_that_gives_way_revives_no_key_if_the_power_fails_during_its_switch() {
     simulate_seeds(4, |seed| {
         let (mut scene, [joins, stays, former]) =
@@ -244,15 +262,16 @@ fn the_keys_of_a_member_that_returns_only_to_leave_and_die_are_passed_on() {
 
 #[test]
 fn a_node_copies_the_keys_of_a_member_that_has_returned_and_left_unseen() {
-    simulate(2, || {
-        let (scene, hosts @ [lone, _, slow]) = Scene::of("");
+    simulate_seeds(4, |seed| {
+        let (scene, hosts @ [lone, other, slow]) = Scene::of("");
         write_apart(&scene, lone);
         heal_after_pause(&scene);
-        let trap = Trap::set(slow, "", "Rebalance");
+        let blind = &[slow, other][..1 + seed as usize % 2];
+        let traps = Vec::from_iter(blind.iter().map(|host| Trap::set(*host, "", "Rebalance")));
         wait_for_return(hosts);
         scene.interrupt(lone);
         sleep(ms(200));
-        drop(trap);
+        drop(traps);
         scene.wait_for_end(lone);
         scene.finish();
     });
