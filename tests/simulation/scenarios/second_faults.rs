@@ -319,7 +319,9 @@ fn the_others_recover_from_a_second_fault_at_every_stage_of_a_verdict() {
             _ => nodes <= 4 && stage < Stage::Replaced,
         };
         if is_short_of_nodes {
-            sleep(up_to(8_000));
+            // A cut that the bad node cannot bridge is a partition. If it lasted, both sides would continue.
+            let may_split = fault == SecondFault::Cut && mode.ends_with("continue");
+            sleep(up_to(if may_split { 1_000 } else { 8_000 }));
             Defect::repair(&trial.cluster, trial.bad);
         }
         let meter = Meter::start(&trial.workload, &trial.healthy);
