@@ -733,6 +733,8 @@ struct PlacementHistory {
     /** The generation of the process that began the restore, which doubles as a timestamp. */
     8: optional i64 restored_at,
     9: optional list<Gap> gaps,
+    /** True until the sender has settled after that restore. Releases up to 0.1.2 do not send this field. */
+    10: optional bool is_restore_unfinished,
 }
 
 /** The reply to `rebalance_status`: the node's own status, and its history if that was requested. */

@@ -5791,6 +5791,8 @@ pub struct PlacementHistory {
   /// The generation of the process that began the restore, which doubles as a timestamp.
   pub restored_at: Option<i64>,
   pub gaps: Option<Vec<Gap>>,
+  /// True until the sender has settled after that restore. Releases up to 0.1.2 do not send this field.
+  pub is_restore_unfinished: Option<bool>,
 }
 
 impl PlacementHistory {
@@ -5805,6 +5807,7 @@ impl PlacementHistory {
       restored_settlement: restored_settlement.into(),
       restored_at: restored_at.into(),
       gaps: None,
+      is_restore_unfinished: None,
     }
   }
 }
@@ -5821,6 +5824,7 @@ impl TSerializable for PlacementHistory {
     let mut f_7: Option<i64> = None;
     let mut f_8: Option<i64> = None;
     let mut f_9: Option<Vec<Gap>> = None;
+    let mut f_10: Option<bool> = None;
     loop {
       let field_ident = i_prot.read_field_begin()?;
       if field_ident.field_type == TType::Stop {
@@ -5888,6 +5892,10 @@ impl TSerializable for PlacementHistory {
           i_prot.read_list_end()?;
           f_9 = Some(val);
         },
+        10 => {
+          let val = i_prot.read_bool()?;
+          f_10 = Some(val);
+        },
         _ => {
           i_prot.skip(field_ident.field_type)?;
         },
@@ -5905,6 +5913,7 @@ impl TSerializable for PlacementHistory {
       restored_settlement: f_7,
       restored_at: f_8,
       gaps: f_9,
+      is_restore_unfinished: f_10,
     };
     Ok(ret)
   }
@@ -5972,6 +5981,11 @@ impl TSerializable for PlacementHistory {
       o_prot.write_list_end()?;
       o_prot.write_field_end()?
     }
+    if let Some(fld_var) = self.is_restore_unfinished {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 10))?;
+      o_prot.write_bool(fld_var)?;
+      o_prot.write_field_end()?
+    }
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
   }
@@ -5989,6 +6003,7 @@ impl Default for PlacementHistory {
       restored_settlement: Some(0),
       restored_at: Some(0),
       gaps: Some(Vec::new()),
+      is_restore_unfinished: Some(false),
     }
   }
 }

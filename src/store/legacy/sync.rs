@@ -126,7 +126,7 @@ impl LegacyNodes {
     /// Sends a legacy node the keys that it may be missing and for which this node is the primary. Returns true
     /// if the legacy node has all of them afterwards.
     fn put_all_in_doubt(&self, doubt: &Lag) -> bool {
-        // The placement follows the ring a moment later. Until then, some keys have a primary that is gone.
+        // Until the placement has followed the ring, some keys have a primary that is gone.
         let (ring, placement) = (self.view.node.ring(), self.view.routing().current().clone());
         if placement
             .members()

@@ -193,6 +193,7 @@ impl From<&PlacementHistory> for wire::PlacementHistory {
                 .as_ref()
                 .map(|from| from.switch_number as i64),
             restored_at: history.restored.as_ref().map(|from| from.at),
+            is_restore_unfinished: history.restored.as_ref().map(|from| from.is_unfinished),
             gaps: Some(history.gaps.iter().map(Into::into).collect()),
         }
     }
@@ -221,6 +222,7 @@ impl TryFrom<wire::PlacementHistory> for PlacementHistory {
                 placement: placement(members)?,
                 switch_number: settlement.unwrap_or(0) as u64,
                 at: at.unwrap_or(0),
+                is_unfinished: history.is_restore_unfinished.unwrap_or(false),
             })
         };
         Ok(PlacementHistory {

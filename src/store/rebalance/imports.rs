@@ -59,7 +59,7 @@ impl Rebalance {
                 .any(|attempt| *attempt != self.attempt_id)
     }
 
-    /// Returns true if `members` has a process that has joined and left unseen.
+    /// Returns true if `members`, which are not applied yet, include a process that has joined and left unseen.
     pub(super) fn has_missed_source(&self, members: &MemberSnapshot) -> bool {
         members.leaving.iter().any(|node| self.is_down(node))
     }

@@ -2,7 +2,7 @@
 //!
 //! | the directory | offers |
 //! |---|---|
-//! | is of the placement from which the cluster was [restored](super::restore) | all keys |
+//! | is of the placement from which the cluster is being [restored](super::restore) | all keys |
 //! | has writes that some member has not seen, or has stopped during a merge of two sides | all keys |
 //! | has keys of which the cluster has lost all replicas | those keys |
 //! | any other | nothing |
@@ -106,9 +106,10 @@ impl Rebalance {
             // A directory that was saved after the restore belongs to an ordinary returning member.
             let mut members = saved.placement.iter().flat_map(|saved| saved.members());
             let predates_restore = members.all(|node| node.generation < from.at);
-            // A latecomer adds the last writes that the other disks had not synced. Much later, its lineage decides.
+            // An unfinished restore may need any key, however long it has waited. Soon after its end, a directory can
+            // still add the last writes that the other disks had not synced. Much later, the lineage decides.
             let is_in_time =
-                heard_at.is_none() || (predates_restore && now - from.at < MAX_ABSENCE_MS);
+                from.is_unfinished || (predates_restore && now - from.at < MAX_ABSENCE_MS);
             let is_forced = used.is_forced && heard_at.is_none();
             reloads_all = is_in_time && (is_up_to_date || is_recent || is_forced);
         }

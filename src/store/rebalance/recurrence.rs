@@ -5,7 +5,7 @@
 //! cannot tell that member's status from a new one.
 //!
 //! Nodes therefore count the recurrences in a logical clock. A node that hears of a higher count restarts its phases,
-//! and the phase in a status with a lower count is ignored. Older releases do not count, but beside them only a key's
+//! and the phase in a status with a lower count is ignored. Older releases keep no count, but beside them only a key's
 //! first replica answers reads.
 
 use super::progress::RebalanceStatus;

@@ -240,7 +240,15 @@ impl Rebalance {
             placement,
             switch_number: saved_number,
             at,
+            is_unfinished: true,
         })
+    }
+
+    /// Records that this node has settled, which ends a restore.
+    pub(super) fn end_restore(&mut self) {
+        if let Some(restored) = &mut self.restored {
+            restored.is_unfinished = false;
+        }
     }
 }
 

@@ -65,6 +65,8 @@ pub struct Restored {
     /// The time at which the cluster restarted, in milliseconds since 1970. It is the highest generation (the
     /// start time of a process) among the members that were present then.
     pub at: i64,
+    /// Whether the cluster has yet to settle after the restart. Until then it drops no tombstones.
+    pub is_unfinished: bool,
 }
 
 /// Describes when a data directory was last in use, and how the operator wants to restart from it.

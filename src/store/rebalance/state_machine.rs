@@ -344,6 +344,7 @@ impl Rebalance {
             self.routing.synced.insert(current.id());
             self.offers_all = false;
             self.end_merge();
+            self.end_restore();
             self.routing.phase = Phase::Settled;
         }
     }

@@ -163,6 +163,7 @@ impl Rebalance {
                 continue;
             };
             // Only the source's status shows that it has begun this rebalance, and whether it has imported keys.
+            // This node must record an import before it stores the first page.
             if !self.has_reached(source, Phase::Installed) {
                 continue;
             }

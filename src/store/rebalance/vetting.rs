@@ -38,7 +38,7 @@ impl Rebalance {
     }
 
     /// Returns true if `peer` has heard of this node, and has said whether it is a witness. A node of an older release
-    /// never is.
+    /// is never a witness.
     pub(super) fn knows_role_of(&self, peer: &ProcessId) -> bool {
         let is_clear =
             |report: &LineageReport| report.lineage.is_some() && report.role != Role::Undecided;

@@ -4,17 +4,19 @@ use std::fs;
 
 use thrifty_p2p::diststore::TStoreSyncClient;
 
+use super::sides::HOUR;
+use super::tombstones::mode;
 use super::updates::process;
 use crate::attempts::write;
 use crate::cluster::{Cluster, call, client, location, stats};
 use crate::judge::{Judge, bytes_of};
-use crate::kernel::Link::DelaysCalls;
+use crate::kernel::Link::{DelaysCalls, Drops};
 use crate::kernel::{
     self, Health, Host, any, below, eventually, ms, now, one_in, sleep, up_to, wait_for_call,
 };
 use crate::linearizable::Kind;
 use crate::run::{simulate, simulate_seeds};
-use crate::scene::{NO_REPLICATION, Scene, next_call};
+use crate::scene::{NO_PULLS, NO_REPLICATION, Scene, next_call};
 use crate::story::{has_logged, hosts_that_logged};
 
 fn has_state(host: Host) -> bool {
@@ -33,6 +35,85 @@ fn most_members_do_not_serve_while_the_others_are_all_replicas_of_a_key() {
         assert_eq!(stats(hosts[2]).unwrap().missing.unwrap().len(), 2);
         scene.start(hosts[0]);
         scene.finish();
+    });
+}
+
+/// Cuts the power of three nodes, lets `restart` start them again, and checks that no key is lost.
+fn assert_all_restored(mut cluster: Cluster, restart: impl FnOnce(&mut Cluster)) {
+    let keys = || (0..24).map(|number| format!("key{number}").into_bytes());
+    keys().for_each(|key| client(1).put(&key, b"value").unwrap());
+    (1..=3).for_each(|host| cluster.cut_power(host));
+    restart(&mut cluster);
+    cluster.settle();
+    assert_eq!(
+        keys()
+            .filter(|key| client(1).get(key).unwrap().is_none())
+            .count(),
+        0
+    );
+}
+
+#[test]
+fn every_directory_is_restored_although_a_dead_member_had_a_fast_clock() {
+    simulate_seeds(2, |seed| {
+        let mut cluster = Cluster::of(3, &format!("--data --replicas 2 {}", mode(seed)));
+        cluster.set_clock(3, 100_000);
+        cluster.black_out();
+        assert_all_restored(cluster, |cluster| {
+            (1..=2).for_each(|host| cluster.start(host))
+        });
+    });
+}
+
+#[test]
+fn every_directory_is_restored_although_the_network_returns_an_hour_after_the_power() {
+    simulate_seeds(2, |seed| {
+        let cluster = Cluster::of(3, &format!("--data --replicas 2 {}", mode(seed)));
+        assert_all_restored(cluster, start_an_hour_before_the_network);
+    });
+}
+
+fn start_an_hour_before_the_network(cluster: &mut Cluster) {
+    for host in 1..=3 {
+        cluster.split(&[host], Drops);
+        cluster.start(host);
+    }
+    sleep(ms(10_000));
+    cluster.skip(HOUR);
+    cluster.heal();
+}
+
+#[test]
+fn every_directory_is_restored_although_the_restore_has_begun_without_one() {
+    simulate(2, || {
+        assert_all_restored(Cluster::of(3, "--data --replicas 2"), |cluster| {
+            start_an_hour_before_the_network(cluster);
+            cluster.split(&[2], NO_PULLS);
+            cluster.split(&[3], Drops);
+            next_call("pull");
+            cluster.heal();
+            cluster.split(&[2], NO_PULLS);
+            sleep(ms(5_000));
+            cluster.kill_with_proof(&[2]);
+        });
+    });
+}
+
+#[test]
+fn every_directory_is_restored_although_one_fails_during_the_restore_for_an_hour() {
+    simulate_seeds(2, |seed| {
+        let cluster = Cluster::of(3, &format!("--data --replicas 2 {}", mode(seed)));
+        assert_all_restored(cluster, |cluster| {
+            cluster.spoil(&[1], &[2], NO_PULLS);
+            cluster.spoil(&[2], &[1], NO_PULLS);
+            (1..=2).for_each(|host| cluster.start(host));
+            next_call("pull");
+            cluster.cut_power(2);
+            sleep(ms(10_000));
+            cluster.skip(HOUR);
+            cluster.heal();
+            cluster.start(2);
+        });
     });
 }
 

@@ -144,6 +144,11 @@ fn what_was_saved_after_the_placement_that_was_restored_is_offered() {
     let [one_again, two_again, three_again] = [node(1, 20), node(2, 21), node(3, 21)];
     // The second and third nodes continued without the first node, but the first node restarts before them.
     let mut first = started(&one_again, &[&one_again], Some(saved(&one, &[&one], 5)));
+    first.on_reloaded(false);
+    while let Some(saved) = first.wanted_save() {
+        first.on_saved(saved);
+    }
+    assert!(first.is_settled());
     let live = [&one_again, &two_again];
     first.update_members(MemberSnapshot {
         me: one_again.clone(),

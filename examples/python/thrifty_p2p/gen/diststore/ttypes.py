@@ -1452,6 +1452,7 @@ class PlacementHistory(TBase):
      - restored_settlement: The sequence number of that placement, or 0 if the restore was forced without needed members.
      - restored_at: The generation of the process that began the restore, which doubles as a timestamp.
      - gaps
+     - is_restore_unfinished: True until the sender has settled after that restore. Releases up to 0.1.2 do not send this field.
 
     """
 
@@ -1465,10 +1466,11 @@ class PlacementHistory(TBase):
         'restored_settlement',
         'restored_at',
         'gaps',
+        'is_restore_unfinished',
     )
 
 
-    def __init__(self, placements=None, read_placement_id=None, replicas=None, stops_on_split=None, settlement=None, restored=None, restored_settlement=None, restored_at=None, gaps=None,):
+    def __init__(self, placements=None, read_placement_id=None, replicas=None, stops_on_split=None, settlement=None, restored=None, restored_settlement=None, restored_at=None, gaps=None, is_restore_unfinished=None,):
         self.placements = placements
         self.read_placement_id = read_placement_id
         self.replicas = replicas
@@ -1478,6 +1480,7 @@ class PlacementHistory(TBase):
         self.restored_settlement = restored_settlement
         self.restored_at = restored_at
         self.gaps = gaps
+        self.is_restore_unfinished = is_restore_unfinished
 
 
 class StatusReply(TBase):
@@ -2350,6 +2353,7 @@ PlacementHistory.thrift_spec = (
     (7, TType.I64, 'restored_settlement', None, None, ),  # 7
     (8, TType.I64, 'restored_at', None, None, ),  # 8
     (9, TType.LIST, 'gaps', (TType.STRUCT, [Gap, None], False), None, ),  # 9
+    (10, TType.BOOL, 'is_restore_unfinished', None, None, ),  # 10
 )
 all_structs.append(StatusReply)
 StatusReply.thrift_spec = (
