@@ -144,12 +144,6 @@ impl Rebalance {
                 .any(|status| self.is_counted_on_by(status))
     }
 
-    /// Returns true if the sender of `status` treats this process as a peer. It is not enough that the sender
-    /// knows an earlier process at the same address.
-    pub(super) fn is_counted_on_by(&self, status: &RebalanceStatus) -> bool {
-        status.seen_generation == Some(self.me.generation)
-    }
-
     /// Returns true if this node should adopt the placement list of the sender of `status`.
     fn should_adopt_list_of(&self, status: &RebalanceStatus) -> bool {
         // The list is usable only if the sender treats this node as a peer. Otherwise the sender does not

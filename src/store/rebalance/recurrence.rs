@@ -10,7 +10,7 @@
 
 use super::progress::RebalanceStatus;
 use super::state::Rebalance;
-use crate::protocol::placement::{Placement, ProcessId};
+use crate::protocol::placement::Placement;
 
 impl Rebalance {
     /// Counts a recurrence if `placement`, which is about to be installed, is already on the list. The current
@@ -30,11 +30,5 @@ impl Rebalance {
             self.end_term();
             self.restart_phases();
         }
-    }
-
-    /// Returns true if the latest status of `peer` is from before the last recurrence.
-    pub(super) fn has_stale_status(&self, peer: &ProcessId) -> bool {
-        let theirs = self.statuses.get(peer).and_then(|it| it.recurrences);
-        theirs.is_some_and(|theirs| theirs < self.recurrences)
     }
 }

@@ -274,9 +274,16 @@ impl Rebalance {
     /// Returns true if `node` has reported at least `phase` for the current placement, since its last recurrence.
     pub(super) fn has_reached(&self, node: &ProcessId, phase: Phase) -> bool {
         let current = self.current().id();
-        let status = self.statuses.get(node);
-        status.is_some_and(|status| status.placement_id == current && status.phase >= phase)
-            && !self.has_stale_status(node)
+        self.statuses.get(node).is_some_and(|status| {
+            let is_stale = status.recurrences.is_some_and(|it| it < self.recurrences);
+            status.placement_id == current && status.phase >= phase && !is_stale
+        })
+    }
+
+    /// Returns true if the sender of `status` treats this process as a peer. It is not enough that the sender
+    /// knows an earlier process at the same address.
+    pub(super) fn is_counted_on_by(&self, status: &RebalanceStatus) -> bool {
+        status.seen_generation == Some(self.me.generation)
     }
 
     /// Returns true if every peer has reported that it has the current placement and is not admitted.
