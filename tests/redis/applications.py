@@ -144,6 +144,65 @@ def flask_limiter(ports):
     assert sorted(statuses) == [200] * 25 + [429] * 15
 
 
+def check_limit(limiters, is_allowed, threads=8):
+    """Checks that two limiters together allow 25 of 40 requests."""
+    with ThreadPoolExecutor(threads) as pool:
+        assert sorted(pool.map(is_allowed, limiters * 20)) == [False] * 15 + [True] * 25
+
+
+def limits_moving_window(ports):
+    from limits import parse, storage, strategies
+
+    limit = parse("25 per hour")
+    one, other = (
+        strategies.MovingWindowRateLimiter(storage.storage_from_string(url(port))) for port in ports
+    )
+    check_limit([one, other], lambda limiter: limiter.hit(limit, "Ada"))
+    one.clear(limit, "Ada")
+    assert other.hit(limit, "Ada", cost=5) and one.get_window_stats(limit, "Ada").remaining == 20
+
+
+def throttled_token_bucket(ports):
+    from throttled import RedisStore, Throttled, per_day
+
+    stores = [RedisStore(server=url(port)) for port in ports]
+    one, other = (Throttled(using="token_bucket", quota=per_day(25), store=store) for store in stores)
+    check_limit([one, other], lambda limiter: not limiter.limit("Ada").limited)
+    assert not one.limit("Alan", cost=5).limited and other.peek("Alan").remaining == 20
+
+
+def pyrate_limiter(ports):
+    from pyrate_limiter import Duration, Limiter, Rate, RedisBucket
+
+    one, other = (
+        RedisBucket.init([Rate(25, Duration.HOUR)], redis.from_url(url(port)), "bucket") for port in ports
+    )
+    # The library ignores entries that are newer than the request, so a race admits too many on any server.
+    check_limit(
+        [Limiter(one), Limiter(other)], lambda limiter: limiter.try_acquire("Ada", blocking=False), threads=1
+    )
+    assert other.count() == 25
+    assert one.leak(one.now() + int(Duration.DAY)) == 25 and other.count() == 0
+
+
+def requests_cache(ports):
+    from flask import Flask, redirect
+    from requests_cache import CachedSession, RedisCache
+    from werkzeug.serving import make_server
+
+    app, pages = Flask(__name__), ["first", "second"]
+    app.add_url_rule("/old", "old", lambda: redirect("/new"))
+    app.add_url_rule("/new", "new", lambda: pages.pop(0))
+    server = make_server("127.0.0.1", 0, app)
+    threading.Thread(target=server.serve_forever, daemon=True).start()
+    old = f"http://127.0.0.1:{server.port}/old"
+    one, other = (CachedSession(backend=RedisCache(host="127.0.0.1", port=port)) for port in ports)
+    assert one.get(old).text == other.get(old).text == "first"
+    assert len(other.cache.redirects) == 1
+    one.cache.clear()
+    assert len(other.cache.redirects) == 0 and other.get(old).text == "second"
+
+
 def dogpile_region(port):
     from dogpile.cache import make_region
 

@@ -54,7 +54,9 @@ const tests = {
     const client = await nodeRedis(ports[1]);
     assert.deepEqual(await client.mGet(["fruit", "nothing"]), ["äpfel 🍎", null]);
     assert.deepEqual(await client.multi().incr("visits").persist("visits").exec(), [3, 1]);
-    await assert.rejects(client.hSet("hash", "field", "value"), /not supported/);
+    assert.equal(await client.hSet("user", "name", "Ada"), 1);
+    assert.deepEqual({ ...(await client.hGetAll("user")) }, { name: "Ada" });
+    await assert.rejects(client.blPop("jobs", 1), /not supported/);
     await client.quit();
   },
 
@@ -107,6 +109,37 @@ const tests = {
     await lock.unlock();
     await other.lock("job", 600_000);
     await assert.rejects(lock.unlock(), Redlock.LockError);
+  },
+
+  async redisSemaphore() {
+    const { Semaphore } = require("redis-semaphore");
+    const clients = ports.map(ioRedis);
+    const holders = [];
+    async function enter(client) {
+      const semaphore = new Semaphore(client, "pool", 25, { lockTimeout: 600_000, acquireAttemptsLimit: 1 });
+      if (!(await semaphore.tryAcquire())) return 429;
+      holders.push(semaphore);
+      return 200;
+    }
+    await checkLimit(clients, enter);
+    await holders[0].release();
+    assert.deepEqual([await enter(clients[1]), await enter(clients[0])], [200, 429]);
+  },
+
+  async nextCacheHandler() {
+    // The handler imports a function that node-redis dropped after version 4.
+    const redis4 = require("redis-4");
+    require.cache[require.resolve("redis")].exports = redis4;
+    const createHandler = require("@neshca/cache-handler/redis-strings").default;
+    const clients = await atEachNode((port) => redis4.createClient({ url: url(port) }).connect());
+    const [one, other] = clients.map((client) => createHandler({ client, timeoutMs: 60_000 }));
+    // There are more pages than the handler asks for in one HSCAN.
+    const pages = Array.from({ length: 600 }, (_, n) => ({ value: n, tags: [n % 2 ? "odd" : "even"] }));
+    const cached = (handler) => Promise.all(pages.map((_, n) => handler.get(`/${n}`, { implicitTags: [] })));
+    await Promise.all(pages.map((page, n) => one.set(`/${n}`, page)));
+    assert.deepEqual(await cached(other), pages);
+    await other.revalidateTag("odd");
+    assert.deepEqual(await cached(one), pages.map((page, n) => (n % 2 ? null : page)));
   },
 
   async keyv() {

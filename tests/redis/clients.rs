@@ -291,6 +291,41 @@ fn flask_limiter_trips_at_its_limit() {
 }
 
 #[test]
+fn the_moving_window_of_limits_trips_at_its_limit() {
+    run("applications.py", "limits", "limits_moving_window", DEFAULT);
+}
+
+#[test]
+fn the_token_bucket_of_throttled_trips_at_its_limit() {
+    run(
+        "applications.py",
+        "throttled",
+        "throttled_token_bucket",
+        DEFAULT,
+    );
+}
+
+#[test]
+fn pyrate_limiter_trips_at_its_limit() {
+    run(
+        "applications.py",
+        "pyrate_limiter",
+        "pyrate_limiter",
+        DEFAULT,
+    );
+}
+
+#[test]
+fn requests_cache_shares_responses_and_redirects_between_nodes() {
+    run(
+        "applications.py",
+        "requests_cache",
+        "requests_cache",
+        DEFAULT,
+    );
+}
+
+#[test]
 fn dogpile_caches_and_locks() {
     run("applications.py", "dogpile.cache", "dogpile", DEFAULT);
     run(
@@ -310,6 +345,18 @@ fn aiocache_caches_and_locks() {
 #[test]
 fn a_result_of_celery_reaches_a_caller_at_another_node() {
     run("applications.py", "celery", "celery", DEFAULT);
+}
+
+#[test]
+fn rq_and_celery_cannot_enqueue_by_default() {
+    run("job_queues.py", "rq", "refused_jobs", DEFAULT);
+}
+
+#[test]
+fn the_worker_of_a_job_queue_reports_an_error_and_leaves_the_jobs_queued() {
+    run("job_queues.py", "rq", "rq", PER_KEY);
+    run("job_queues.py", "celery", "celery", PER_KEY);
+    run("job_queues.py", "huey", "huey", DEFAULT);
 }
 
 #[test]
@@ -340,6 +387,21 @@ fn rate_limiter_flexible_trips_at_its_limit() {
 #[test]
 fn redlock_excludes_clients_of_other_nodes() {
     run("clients.js", "redlock", "redlock", DEFAULT);
+}
+
+#[test]
+fn redis_semaphore_admits_as_many_holders_as_its_limit() {
+    run("clients.js", "redis-semaphore", "redisSemaphore", DEFAULT);
+}
+
+#[test]
+fn the_cache_handler_for_next_js_drops_only_the_pages_with_a_tag() {
+    run(
+        "clients.js",
+        "@neshca/cache-handler",
+        "nextCacheHandler",
+        DEFAULT,
+    );
 }
 
 #[test]
