@@ -1,5 +1,6 @@
 //! `WriteQueue`: combines the writes that different threads make for the same primary into batches.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::placement::ProcessId;
@@ -34,21 +35,29 @@ pub(crate) trait Destination: Send + Sync + 'static {
 /// Batches writes by their primaries. It is shared between threads.
 pub(crate) struct WriteQueue {
     calls: Batcher<WriteRequest, WriteReply>,
+    /// A write that fills a message by itself is started here, so that small writes do not wait behind it.
+    large_calls: Batcher<WriteRequest, WriteReply>,
 }
 
 impl WriteQueue {
     pub fn new(destination: impl Destination) -> WriteQueue {
+        let destination = Arc::new(destination);
         let call = move |_: &Location, writes: &[WriteRequest], on_sent: &dyn Fn()| {
             destination.write(primary_of(&writes[0]), writes, on_sent)
         };
-        let calls = Batcher::new(MAX_BATCH, call);
-        WriteQueue { calls }
+        WriteQueue {
+            calls: Batcher::new(MAX_BATCH, call.clone()),
+            large_calls: Batcher::new(MAX_BATCH, call),
+        }
     }
 
     /// Creates a queue for the writes of a node's clients.
     pub fn of_node(destination: impl Destination) -> WriteQueue {
-        let calls = WriteQueue::new(destination).calls.for_node(MAX_PAUSE);
-        WriteQueue { calls }
+        let WriteQueue { calls, large_calls } = WriteQueue::new(destination);
+        WriteQueue {
+            calls: calls.for_node(MAX_PAUSE),
+            large_calls: large_calls.for_node(Duration::ZERO),
+        }
     }
 
     /// Sends writes to their primaries in parallel, and returns the replies in the same order. A reply is None
@@ -71,8 +80,16 @@ impl WriteQueue {
     /// Starts to send writes to their primaries, and passes each reply to the write's recipient, which must not
     /// block. The recipient gets None if the call failed, in which case the write may or may not have been
     /// executed.
-    pub fn start(&self, writes: Vec<Attempt>, mode: SendMode) {
+    pub fn start(&self, mut writes: Vec<Attempt>, mode: SendMode) {
         let write = |(write, recipient)| (primary_of(&write).location.clone(), write, recipient);
+        let large = Vec::from_iter(writes.extract_if(.., |(write, _)| write.size() >= MAX_BATCH));
+        let large_mode = if writes.is_empty() {
+            mode
+        } else {
+            SendMode::Background
+        };
+        self.large_calls
+            .start(large.into_iter().map(write), large_mode);
         self.calls.start(writes.into_iter().map(write), mode);
     }
 }
