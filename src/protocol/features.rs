@@ -10,7 +10,7 @@
 use crate::base::refusal::{RefusalKind, StoreError};
 
 /// The feature level of this release. Nodes that report no level, and legacy nodes, have level 0.
-pub const FEATURE_LEVEL: i32 = 3;
+pub const FEATURE_LEVEL: i32 = 4;
 
 /// A group of operations that older nodes do not support.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,6 +36,8 @@ pub enum Feature {
     /// Reads at every replica. They wait for the last upgrade, because an older primary would evict the keys that only
     /// the other replicas read, and an older node that returns sends its keys before all members know of the rebalance.
     LocalReads,
+    /// Creating hashes, sets, sorted sets and lists. An older node keeps them intact, but takes them for strings.
+    Collections,
 }
 
 impl Feature {
@@ -49,6 +51,7 @@ impl Feature {
             | Feature::Reclaiming
             | Feature::LockQueues => level >= 2,
             Feature::LocalReads => level >= 3,
+            Feature::Collections => level >= 4,
         }
     }
 
@@ -62,6 +65,7 @@ impl Feature {
             Feature::KeyIndex => "indexed listings",
             Feature::Databases => "databases other than 0",
             Feature::LocalReads => "reads at every replica",
+            Feature::Collections => "new hashes, sets, sorted sets and lists",
             Feature::Turns => "turns",
             Feature::Reclaiming => "evictions",
             Feature::Bus => "messages between Redis ports",

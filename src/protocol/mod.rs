@@ -4,12 +4,14 @@
 //! |---|---|
 //! | `placement`, `stripes` | Where a key is: on which nodes, and in which part of their tables. |
 //! | `databases` | How the keys of the Redis databases are kept apart. |
+//! | `collections` | How a hash, a set, a sorted set or a list is stored in a value. |
 //! | `versions`, `limits` | Entries with their versions, and how large they may be. |
 //! | `request`, `updates`, `lifetime` | What a caller can ask of a write, and the result. |
 //! | `wire`, `types`, `features` | The Thrift form of those types, the timeouts, and what older nodes lack. |
 //! | `write_queue`, `forwarder`, `primary_clocks` | How a write is sent to its primary. |
 //! | `scan` | How the keys of all members are read. |
 
+pub(crate) mod collections;
 pub(crate) mod databases;
 pub mod features;
 pub(crate) mod forwarder;

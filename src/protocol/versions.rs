@@ -126,6 +126,12 @@ impl Value {
         Some(i64::from_be_bytes(*time))
     }
 
+    /// Returns this value without its first `count` bytes, and copies nothing. They become a part of its key.
+    pub(crate) fn skip(mut self, count: usize) -> Value {
+        self.key_len += count.min(self.len()) as u32;
+        self
+    }
+
     /// Returns the same value in an allocation that it shares with `key`.
     pub(crate) fn with_key(self, key: &[u8]) -> Value {
         if self.key() == key {

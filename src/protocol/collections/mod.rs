@@ -1,0 +1,29 @@
+//! Hashes, sets, sorted sets and lists, each of which is one stored value.
+//!
+//! The type is a part of the value's bytes. The table, the disk, the wire and dumps therefore need not know about it,
+//! and an older node replicates a collection intact. It would drop a separate field, and no digest would notice.
+//!
+//! | part | job |
+//! |---|---|
+//! | `contents`, `display` | Tell a collection from a string, and show it. |
+//! | `collection` | Reads and changes the items of a collection. |
+//! | `edits`, `rope` | Hold the changes until the collection is encoded again. |
+//! | `packed`, `header` | Define the stored format. |
+//! | `item` | Defines the four kinds, and their items. |
+
+mod collection;
+mod contents;
+pub(crate) mod display;
+mod edits;
+mod header;
+mod item;
+mod packed;
+mod rope;
+#[cfg(test)]
+mod tests;
+
+pub(crate) use self::collection::Collection;
+pub(crate) use self::contents::{Contents, stored_string};
+pub(crate) use self::header::has_header;
+pub(crate) use self::item::{Item, Kind};
+pub(crate) use self::packed::{Damaged, MAX_ITEM_OVERHEAD};

@@ -1,0 +1,198 @@
+//! Compares collections with a plain vector, and fuzzes the decoder. `PROPTEST_CASES` makes the run longer.
+
+use proptest::collection::vec;
+use proptest::prelude::*;
+use proptest::sample::{Index, select};
+
+use super::header::{HEADER_LEN, begin_value};
+use super::packed::hash_of;
+use super::*;
+
+type Model = Vec<(Vec<u8>, Vec<u8>)>;
+
+/// Two names with the same hash.
+const TWINS: [&str; 2] = ["50446", "129050"];
+
+#[derive(Debug, Clone)]
+enum Step {
+    Add(String, usize, Index),
+    Remove(String),
+    RemoveAt(Index, usize),
+    Store,
+}
+
+fn steps(value_lengths: &'static [usize]) -> impl Strategy<Value = Vec<Step>> {
+    let name = || prop_oneof![4 => "[a-e]{0,2}", 1 => select(&TWINS[..]).prop_map(String::from)];
+    let step = prop_oneof![
+        8 => (name(), select(value_lengths), any::<Index>()).prop_map(|(name, size, at)| Step::Add(name, size, at)),
+        1 => name().prop_map(Step::Remove),
+        1 => (any::<Index>(), 0..5_usize).prop_map(|(at, count)| Step::RemoveAt(at, count)),
+        1 => Just(Step::Store),
+    ];
+    vec(step, 1..60)
+}
+
+fn decode(bytes: &[u8]) -> Option<Collection<'static>> {
+    match Contents::of(bytes.into()) {
+        Contents::Collection(collection) => Some(collection),
+        _ => None,
+    }
+}
+
+fn model_of(collection: &Collection<'_>) -> Model {
+    collection
+        .iter()
+        .map(|item| (item.name.into(), item.value.into()))
+        .collect()
+}
+
+/// Applies the steps to a collection and to its model, and checks that the two agree after each.
+fn follow(collection: &mut Collection<'_>, steps: Vec<Step>) {
+    let (kind, mut model) = (collection.kind(), model_of(collection));
+    for step in steps {
+        let (before, model_before) = (collection.clone(), model.clone());
+        match step {
+            Step::Add(name, _, at) if kind == Kind::List => {
+                let position = at.index(model.len() + 1);
+                collection.insert(position, name.as_bytes()).unwrap();
+                model.insert(position, (name.into(), Vec::new()));
+            }
+            Step::Add(name, size, _) => {
+                let value = match kind {
+                    Kind::Hash => vec![b'v'; size],
+                    Kind::SortedSet => (size as f64).to_le_bytes().into(),
+                    _ => Vec::new(),
+                };
+                collection.put(name.as_bytes(), &value).unwrap();
+                collection.compact();
+                match model.iter_mut().find(|(other, _)| other == name.as_bytes()) {
+                    Some((_, old)) => *old = value,
+                    None => model.push((name.into(), value)),
+                }
+                if kind == Kind::SortedSet {
+                    let key = |(name, value): &(Vec<u8>, Vec<u8>)| {
+                        (Item { name, value }.score(), name.clone())
+                    };
+                    model.sort_by(|one, other| key(one).partial_cmp(&key(other)).unwrap());
+                }
+            }
+            Step::Remove(name) if kind != Kind::List => {
+                collection.remove(name.as_bytes()).unwrap();
+                model.retain(|(other, _)| other != name.as_bytes());
+                assert_eq!(collection.find(name.as_bytes()), None);
+            }
+            Step::RemoveAt(at, count) => {
+                let start = at.index(model.len() + 1);
+                let positions = start..model.len().min(start + count);
+                collection.remove_at(positions.clone()).unwrap();
+                model.drain(positions);
+            }
+            Step::Store if !model.is_empty() => {
+                assert_eq!(collection.encode().len(), collection.encoded_len());
+                *collection = decode(&collection.encode()).unwrap();
+            }
+            Step::Remove(_) | Step::Store => (),
+        }
+        assert!(model_of(collection) == model && model_of(&before) == model_before);
+        if kind != Kind::List {
+            assert!(
+                model
+                    .iter()
+                    .all(|(name, value)| collection.find(name) == Some(Item { name, value }))
+            );
+            assert_eq!(collection.scan(0).count(), model.len());
+        }
+    }
+}
+
+proptest! {
+    #[test]
+    fn a_collection_behaves_like_a_vector(kind in select(&Kind::ALL[..]), steps in steps(&[0, 1, 2, 3, 100, 40_000])) {
+        follow(&mut Collection::empty(kind), steps);
+    }
+
+    #[test]
+    fn a_mutated_collection_is_refused_or_works(
+        kind in select(&Kind::ALL[..]),
+        [building, using] in [steps(&[0, 1, 30]), steps(&[0, 1])],
+        mutations in vec((any::<Index>(), prop_oneof![0..5_u8, any::<u8>()], 0..8), 40),
+    ) {
+        let mut collection = Collection::empty(kind);
+        follow(&mut collection, building);
+        prop_assume!(!collection.is_empty());
+        for mutations in mutations.chunks(1).chain(mutations.chunks(4)) {
+            let (mut type_number, mut body) = (kind as u8, collection.encode()[HEADER_LEN..].to_vec());
+            for &(at, byte, how) in mutations {
+                let at = at.index(body.len());
+                match how {
+                    0 => type_number = byte,
+                    1 => body.truncate(at + 1),
+                    2 => body.insert(at, byte),
+                    _ => body[at] = byte,
+                }
+            }
+            let Some(mut mutant) = decode(&[begin_value(type_number, HEADER_LEN + body.len()), body].concat()) else {
+                continue;
+            };
+            if mutant.kind() != Kind::List {
+                prop_assert!(mutant.clone().scan(u32::MAX / 2).count() <= mutant.len());
+            }
+            // Overlapping items would let a short value produce a huge reply.
+            prop_assert!(mutant.clone().iter().map(Item::len).sum::<usize>() < mutant.encoded_len());
+            match mutant.unpack() {
+                Ok(()) => follow(&mut mutant, using.iter().take(5).cloned().chain([Step::Store]).collect()),
+                Err(Damaged) => prop_assert_eq!(mutant.remove_at(0..1), Err(Damaged)),
+            }
+        }
+    }
+}
+
+#[test]
+fn encoding_1_keeps_its_bytes() {
+    const MARKER: &[u8] = b"\x99\x9c\x2a\x7a\x79\x7a\x0f\xf2\xf8\xd0\x95\x3a\x88\x3e\xc0\x15";
+    for (rest, shown) in [
+        (
+            &b"\x01\x01\x22\0\0\0\x01\x02\x01\x03\x04\x04\x01\0bxya"[..],
+            r#"hash {"b": "xy", "a": ""}"#,
+        ),
+        (
+            b"\x02\x01\x21\0\0\0\x01\x03\x01\x02\x03\0\x01\x02abc",
+            r#"set {"a", "b", "c"}"#,
+        ),
+        (
+            b"\x03\x01\x23\0\0\0\x01\x01\x09\0a\0\0\0\0\0\0\xf8\x3f",
+            r#"zset {"a": 1.5}"#,
+        ),
+        (
+            b"\x04\x01\x1c\0\0\0\x01\x02\x01\x02a\xff",
+            r#"list ["a", "\xff"]"#,
+        ),
+    ] {
+        let bytes = [MARKER, rest].concat();
+        let mut collection = decode(&bytes).unwrap();
+        assert_eq!(display::line(&collection), shown);
+        collection.unpack().unwrap();
+        assert_eq!(collection.encode(), bytes);
+    }
+    assert_eq!(hash_of(&b"abc".repeat(400)), 0xeaec_f8ca);
+    assert_eq!(TWINS.map(|name| hash_of(name.as_bytes())), [0xf9b5_6aa5; 2]);
+}
+
+#[test]
+fn only_a_value_with_a_whole_header_is_more_than_a_string() {
+    let mut list = Collection::empty(Kind::List);
+    list.insert(0, b"a").unwrap();
+    let mut bytes = list.encode().into_owned();
+    let is_string = |stored: &[u8], string: &[u8]| match Contents::of(stored.into()) {
+        Contents::String(found) => *found == *string,
+        _ => false,
+    };
+    assert!((0..bytes.len()).all(|length| is_string(&bytes[..length], &bytes[..length])));
+    let wrapped = stored_string(&bytes);
+    assert!(is_string(&wrapped, &bytes) && is_string(&stored_string(&wrapped), &wrapped));
+    bytes[17] = 2;
+    assert!(matches!(
+        Contents::of(bytes.into()),
+        Contents::Unreadable(_)
+    ));
+}
