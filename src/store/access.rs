@@ -212,6 +212,15 @@ impl Store {
         Some(entry.and_then(|entry| entry.value))
     }
 
+    /// Works like [`value_at_hand`](Store::value_at_hand), but lends the value to `inspect`, which must be quick.
+    pub(crate) fn inspect_at_hand<T>(
+        &self,
+        key: &[u8],
+        inspect: impl Fn(Option<&[u8]>) -> T,
+    ) -> Option<T> {
+        self.fetcher.inspect_at_hand(Key::new(key), inspect)
+    }
+
     /// Returns the length of this node's copy of a value, or 0 if it has none. Never blocks.
     pub(crate) fn local_length(&self, key: &[u8]) -> usize {
         let held = self.storage.table.look_up(Key::new(key));
@@ -373,5 +382,10 @@ impl Store {
     /// Checks that all members keep the databases apart, and support the two methods above. Never blocks.
     pub(crate) fn require_databases(&self) -> Result<(), StoreError> {
         self.view.require(Feature::Databases)
+    }
+
+    /// Checks that no member would take a collection for a string. Never blocks.
+    pub(crate) fn require_collections(&self) -> Result<(), StoreError> {
+        self.view.require(Feature::Collections)
     }
 }

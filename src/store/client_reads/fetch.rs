@@ -13,13 +13,14 @@ use log::debug;
 use crate::base::refusal::StoreError;
 use crate::protocol::placement::{Key, KeyBytes, ProcessId};
 use crate::protocol::types::call_deadline;
-use crate::protocol::versions::Entry;
+use crate::protocol::versions::{Entry, Value};
 use crate::store::cluster::throttle::Throttle;
 use crate::store::cluster::view::View;
 use crate::store::partitions::guard::PartitionGuard;
 use crate::store::partitions::hidden_keys::check_entry_in;
 use crate::store::rebalance::{ReadRoute, Routing};
 use crate::store::replica_reads::{Answer, ForwardedRead, Lookup, Purpose, cut_to_reply};
+use crate::store::table::Row;
 use crate::store::writing::expiry::Expiry;
 use crate::sys::Instant;
 
@@ -92,8 +93,37 @@ impl Fetcher {
 
     /// Reads `key` from this node's table, if that needs no message and no wait. The expiry stays in cluster time.
     pub fn entry_at_hand(&self, key: Key<'_>, purpose: Purpose) -> Answer {
+        self.read_at_hand(key, purpose, |row| row.entry())
+    }
+
+    /// Works like [`entry_at_hand`](Fetcher::entry_at_hand), but returns what `inspect` makes of the value, which is
+    /// not copied. `inspect` runs under a lock of the table, and must be quick.
+    pub fn inspect_at_hand<T>(
+        &self,
+        key: Key<'_>,
+        inspect: impl Fn(Option<&[u8]>) -> T,
+    ) -> Option<T> {
+        let mut result = None;
+        self.read_at_hand(key, Purpose::Value, |row| {
+            let value = (!row.is_tombstone).then(|| row.value());
+            result = Some(inspect(value));
+            // The checks of a read need only the version and the expiry.
+            Entry {
+                version: row.version,
+                value: value.map(|_| Value::of(b"", b"").until(row.expires_at())),
+            }
+        })?;
+        Some(result.unwrap_or_else(|| inspect(None)))
+    }
+
+    fn read_at_hand(
+        &self,
+        key: Key<'_>,
+        purpose: Purpose,
+        copy: impl FnOnce(&Row<'_>) -> Entry,
+    ) -> Answer {
         let routing = self.view.routing();
-        let entry = self.lookup.local.read(&routing, key, purpose)?;
+        let entry = self.lookup.local.read(&routing, key, purpose, copy)?;
         if !self.is_final_answer(&routing, key, entry.as_ref()) {
             return None;
         }

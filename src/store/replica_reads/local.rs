@@ -16,6 +16,7 @@ use crate::protocol::versions::Entry;
 use crate::store::cluster::view::View;
 use crate::store::rebalance::{ReadRoute, Routing};
 use crate::store::storage::Storage;
+use crate::store::table::Row;
 
 /// What a key is read for.
 ///
@@ -58,15 +59,22 @@ impl LocalReads {
         }
     }
 
-    /// Returns the latest committed entry of `key`, if this node can be sure that it has that entry.
-    pub fn read(&self, routing: &Routing, key: Key<'_>, purpose: Purpose) -> Answer {
+    /// Returns the latest committed entry of `key`, if this node can be sure that it has that entry. `copy` takes
+    /// the entry out of the table.
+    pub fn read(
+        &self,
+        routing: &Routing,
+        key: Key<'_>,
+        purpose: Purpose,
+        copy: impl FnOnce(&Row<'_>) -> Entry,
+    ) -> Answer {
         let is_first_replica = || routing.read_route(key) == ReadRoute::Local;
         // A legacy node does not replicate the puts that it receives, so it must be asked too.
         if self.view.node.has_legacy() || !(is_settled_replica(routing, key) || is_first_replica())
         {
             return None;
         }
-        let entry = match self.storage.table.look_up(key) {
+        let entry = match self.storage.table.look_up_with(key, copy) {
             Some(held) if !held.is_committed => return None,
             held => held.map(|held| held.entry),
         };

@@ -230,7 +230,7 @@ impl Lookup {
             if results[index].is_some() {
                 continue;
             }
-            results[index] = self.local.read(&routing, *key, purpose);
+            results[index] = self.local.read(&routing, *key, purpose, |row| row.entry());
             if results[index].is_none() {
                 match self.view.read_route(*key) {
                     ReadRoute::Local => {

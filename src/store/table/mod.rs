@@ -133,6 +133,15 @@ impl Table {
 
     /// Returns the entry for `key`, and whether it is committed.
     pub fn look_up(&self, key: Key<'_>) -> Option<Held> {
+        self.look_up_with(key, |row| row.entry())
+    }
+
+    /// Works like [`look_up`](Table::look_up), but `copy` makes the entry. It runs under a lock, and must be quick.
+    pub(crate) fn look_up_with(
+        &self,
+        key: Key<'_>,
+        copy: impl FnOnce(&Row<'_>) -> Entry,
+    ) -> Option<Held> {
         let mut stripe = self.stripe(stripe_of(key));
         let row = if self.tracks_reads.load(Relaxed) {
             stripe.find_and_restamp(key, self.stamp())
@@ -140,7 +149,7 @@ impl Table {
             stripe.find(key)
         };
         row.map(|row| Held {
-            entry: row.entry(),
+            entry: copy(&row),
             is_committed: row.is_committed(),
         })
     }
