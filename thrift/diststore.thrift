@@ -460,6 +460,8 @@ struct NodeStats {
     45: optional string users_digest,
     /** A sentence for each problem with the node's users, such as a file that cannot be used. */
     46: optional list<string> access_warnings,
+    /** A sentence for each Redis command that the node has refused within the last hour. */
+    47: optional list<string> redis_refusals,
 }
 
 /** What one node holds for a key. */
@@ -470,6 +472,8 @@ struct HeldCopy {
     2: optional i64 bytes,
     /** True if the write is known to be committed, so that the entry may be read. */
     3: bool is_finished,
+    /** If the value is a Redis collection, its type and size, as in "hash of 2 fields". */
+    4: optional string collection,
 }
 
 /* ---------- Part 3: types that nodes send to each other ---------- */

@@ -2766,6 +2766,8 @@ pub struct NodeStats {
   pub users_digest: Option<String>,
   /// A sentence for each problem with the node's users, such as a file that cannot be used.
   pub access_warnings: Option<Vec<String>>,
+  /// A sentence for each Redis command that the node has refused within the last hour.
+  pub redis_refusals: Option<Vec<String>>,
 }
 
 impl NodeStats {
@@ -2805,6 +2807,7 @@ impl NodeStats {
       keeps_tombstones_for: None,
       users_digest: None,
       access_warnings: None,
+      redis_refusals: None,
     }
   }
 }
@@ -2846,6 +2849,7 @@ impl TSerializable for NodeStats {
     let mut f_44: Option<i64> = None;
     let mut f_45: Option<String> = None;
     let mut f_46: Option<Vec<String>> = None;
+    let mut f_47: Option<Vec<String>> = None;
     loop {
       let field_ident = i_prot.read_field_begin()?;
       if field_ident.field_type == TType::Stop {
@@ -3032,6 +3036,16 @@ impl TSerializable for NodeStats {
           i_prot.read_list_end()?;
           f_46 = Some(val);
         },
+        47 => {
+          let list_ident = i_prot.read_list_begin()?;
+          let mut val: Vec<String> = Vec::with_capacity(list_ident.size as usize);
+          for _ in 0..list_ident.size {
+            let list_elem_16 = i_prot.read_string()?;
+            val.push(list_elem_16);
+          }
+          i_prot.read_list_end()?;
+          f_47 = Some(val);
+        },
         _ => {
           i_prot.skip(field_ident.field_type)?;
         },
@@ -3074,6 +3088,7 @@ impl TSerializable for NodeStats {
       keeps_tombstones_for: f_44,
       users_digest: f_45,
       access_warnings: f_46,
+      redis_refusals: f_47,
     };
     Ok(ret)
   }
@@ -3279,6 +3294,15 @@ impl TSerializable for NodeStats {
       o_prot.write_list_end()?;
       o_prot.write_field_end()?
     }
+    if let Some(ref fld_var) = self.redis_refusals {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 47))?;
+      o_prot.write_list_begin(&TListIdentifier::new(TType::String, fld_var.len() as i32))?;
+      for e in fld_var {
+        o_prot.write_string(e)?;
+      }
+      o_prot.write_list_end()?;
+      o_prot.write_field_end()?
+    }
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
   }
@@ -3321,6 +3345,7 @@ impl Default for NodeStats {
       keeps_tombstones_for: Some(0),
       users_digest: Some("".to_owned()),
       access_warnings: Some(Vec::new()),
+      redis_refusals: Some(Vec::new()),
     }
   }
 }
@@ -3338,6 +3363,8 @@ pub struct HeldCopy {
   pub bytes: Option<i64>,
   /// True if the write is known to be committed, so that the entry may be read.
   pub is_finished: Option<bool>,
+  /// If the value is a Redis collection, its type and size, as in "hash of 2 fields".
+  pub collection: Option<String>,
 }
 
 impl HeldCopy {
@@ -3346,6 +3373,7 @@ impl HeldCopy {
       version: version.into(),
       bytes: bytes.into(),
       is_finished: is_finished.into(),
+      collection: None,
     }
   }
 }
@@ -3356,6 +3384,7 @@ impl TSerializable for HeldCopy {
     let mut f_1: Option<i64> = Some(0);
     let mut f_2: Option<i64> = None;
     let mut f_3: Option<bool> = Some(false);
+    let mut f_4: Option<String> = None;
     loop {
       let field_ident = i_prot.read_field_begin()?;
       if field_ident.field_type == TType::Stop {
@@ -3375,6 +3404,10 @@ impl TSerializable for HeldCopy {
           let val = i_prot.read_bool()?;
           f_3 = Some(val);
         },
+        4 => {
+          let val = i_prot.read_string()?;
+          f_4 = Some(val);
+        },
         _ => {
           i_prot.skip(field_ident.field_type)?;
         },
@@ -3386,6 +3419,7 @@ impl TSerializable for HeldCopy {
       version: f_1,
       bytes: f_2,
       is_finished: f_3,
+      collection: f_4,
     };
     Ok(ret)
   }
@@ -3407,6 +3441,11 @@ impl TSerializable for HeldCopy {
       o_prot.write_bool(fld_var)?;
       o_prot.write_field_end()?
     }
+    if let Some(ref fld_var) = self.collection {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 4))?;
+      o_prot.write_string(fld_var)?;
+      o_prot.write_field_end()?
+    }
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
   }
@@ -3418,6 +3457,7 @@ impl Default for HeldCopy {
       version: Some(0),
       bytes: Some(0),
       is_finished: Some(false),
+      collection: Some("".to_owned()),
     }
   }
 }
@@ -3625,8 +3665,8 @@ impl TSerializable for Copy {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Sum> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_16 = Sum::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_16);
+            let list_elem_17 = Sum::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_17);
           }
           i_prot.read_list_end()?;
           f_12 = Some(val);
@@ -3937,8 +3977,8 @@ impl TSerializable for ReplicateResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Rejection> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_17 = Rejection::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_17);
+            let list_elem_18 = Rejection::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_18);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -4051,8 +4091,8 @@ impl TSerializable for Saved {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_18 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_18);
+            let list_elem_19 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_19);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -4061,8 +4101,8 @@ impl TSerializable for Saved {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_19 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_19);
+            let list_elem_20 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_20);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -4256,8 +4296,8 @@ impl TSerializable for Gap {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_20 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_20);
+            let list_elem_21 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_21);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -4266,8 +4306,8 @@ impl TSerializable for Gap {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_21 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_21);
+            let list_elem_22 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_22);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -4276,8 +4316,8 @@ impl TSerializable for Gap {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_22 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_22);
+            let list_elem_23 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_23);
           }
           i_prot.read_list_end()?;
           f_3 = Some(val);
@@ -4641,8 +4681,8 @@ impl TSerializable for BaseTerm {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_23 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_23);
+            let list_elem_24 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_24);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -4829,8 +4869,8 @@ impl TSerializable for Branch {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Term> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_24 = Term::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_24);
+            let list_elem_25 = Term::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_25);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -4839,8 +4879,8 @@ impl TSerializable for Branch {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Gap> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_25 = Gap::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_25);
+            let list_elem_26 = Gap::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_26);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -4949,8 +4989,8 @@ impl TSerializable for Lineage {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Term> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_26 = Term::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_26);
+            let list_elem_27 = Term::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_27);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -4959,8 +4999,8 @@ impl TSerializable for Lineage {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Gap> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_27 = Gap::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_27);
+            let list_elem_28 = Gap::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_28);
           }
           i_prot.read_list_end()?;
           f_3 = Some(val);
@@ -4969,8 +5009,8 @@ impl TSerializable for Lineage {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<AbsentMember> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_28 = AbsentMember::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_28);
+            let list_elem_29 = AbsentMember::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_29);
           }
           i_prot.read_list_end()?;
           f_4 = Some(val);
@@ -4979,8 +5019,8 @@ impl TSerializable for Lineage {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_29 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_29);
+            let list_elem_30 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_30);
           }
           i_prot.read_list_end()?;
           f_5 = Some(val);
@@ -4989,8 +5029,8 @@ impl TSerializable for Lineage {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Branch> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_30 = Branch::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_30);
+            let list_elem_31 = Branch::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_31);
           }
           i_prot.read_list_end()?;
           f_6 = Some(val);
@@ -5383,8 +5423,8 @@ impl TSerializable for RebalanceStatus {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_31 = i_prot.read_i64()?;
-            val.push(list_elem_31);
+            let list_elem_32 = i_prot.read_i64()?;
+            val.push(list_elem_32);
           }
           i_prot.read_list_end()?;
           f_6 = Some(val);
@@ -5441,8 +5481,8 @@ impl TSerializable for RebalanceStatus {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_32 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_32);
+            let list_elem_33 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_33);
           }
           i_prot.read_list_end()?;
           f_19 = Some(val);
@@ -5455,8 +5495,8 @@ impl TSerializable for RebalanceStatus {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<MissingDirectory> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_33 = MissingDirectory::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_33);
+            let list_elem_34 = MissingDirectory::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_34);
           }
           i_prot.read_list_end()?;
           f_21 = Some(val);
@@ -5469,8 +5509,8 @@ impl TSerializable for RebalanceStatus {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_34 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_34);
+            let list_elem_35 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_35);
           }
           i_prot.read_list_end()?;
           f_23 = Some(val);
@@ -5837,13 +5877,13 @@ impl TSerializable for PlacementHistory {
           let mut val: Vec<Vec<NodeId>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
             let list_ident = i_prot.read_list_begin()?;
-            let mut list_elem_35: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
+            let mut list_elem_36: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
             for _ in 0..list_ident.size {
-              let list_elem_36 = NodeId::read_from_in_protocol(i_prot)?;
-              list_elem_35.push(list_elem_36);
+              let list_elem_37 = NodeId::read_from_in_protocol(i_prot)?;
+              list_elem_36.push(list_elem_37);
             }
             i_prot.read_list_end()?;
-            val.push(list_elem_35);
+            val.push(list_elem_36);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -5868,8 +5908,8 @@ impl TSerializable for PlacementHistory {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_37 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_37);
+            let list_elem_38 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_38);
           }
           i_prot.read_list_end()?;
           f_6 = Some(val);
@@ -5886,8 +5926,8 @@ impl TSerializable for PlacementHistory {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Gap> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_38 = Gap::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_38);
+            let list_elem_39 = Gap::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_39);
           }
           i_prot.read_list_end()?;
           f_9 = Some(val);
@@ -6240,9 +6280,9 @@ impl TSerializable for RangeDigests {
           let map_ident = i_prot.read_map_begin()?;
           let mut val: BTreeMap<i32, i64> = BTreeMap::new();
           for _ in 0..map_ident.size {
-            let map_key_39 = i_prot.read_i32()?;
-            let map_val_40 = i_prot.read_i64()?;
-            val.insert(map_key_39, map_val_40);
+            let map_key_40 = i_prot.read_i32()?;
+            let map_val_41 = i_prot.read_i64()?;
+            val.insert(map_key_40, map_val_41);
           }
           i_prot.read_map_end()?;
           f_2 = Some(val);
@@ -6360,8 +6400,8 @@ impl TSerializable for Pull {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_41 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_41);
+            let list_elem_42 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_42);
           }
           i_prot.read_list_end()?;
           f_4 = Some(val);
@@ -6374,8 +6414,8 @@ impl TSerializable for Pull {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_42 = i_prot.read_i64()?;
-            val.push(list_elem_42);
+            let list_elem_43 = i_prot.read_i64()?;
+            val.push(list_elem_43);
           }
           i_prot.read_list_end()?;
           f_6 = Some(val);
@@ -6516,8 +6556,8 @@ impl TSerializable for Page {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<KeyValue> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_43 = KeyValue::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_43);
+            let list_elem_44 = KeyValue::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_44);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -6534,8 +6574,8 @@ impl TSerializable for Page {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i32> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_44 = i_prot.read_i32()?;
-            val.push(list_elem_44);
+            let list_elem_45 = i_prot.read_i32()?;
+            val.push(list_elem_45);
           }
           i_prot.read_list_end()?;
           f_4 = Some(val);
@@ -6544,8 +6584,8 @@ impl TSerializable for Page {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i32> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_45 = i_prot.read_i32()?;
-            val.push(list_elem_45);
+            let list_elem_46 = i_prot.read_i32()?;
+            val.push(list_elem_46);
           }
           i_prot.read_list_end()?;
           f_5 = Some(val);
@@ -6840,8 +6880,8 @@ impl TSerializable for RecentWrites {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<RecentWrite> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_46 = RecentWrite::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_46);
+            let list_elem_47 = RecentWrite::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_47);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -6964,8 +7004,8 @@ impl TSerializable for CommittedKeys {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_47 = i_prot.read_bytes()?;
-            val.push(list_elem_47);
+            let list_elem_48 = i_prot.read_bytes()?;
+            val.push(list_elem_48);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -7288,8 +7328,8 @@ impl TSerializable for Configuration {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Seat> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_48 = Seat::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_48);
+            let list_elem_49 = Seat::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_49);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -7298,8 +7338,8 @@ impl TSerializable for Configuration {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Seat> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_49 = Seat::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_49);
+            let list_elem_50 = Seat::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_50);
           }
           i_prot.read_list_end()?;
           f_3 = Some(val);
@@ -7586,8 +7626,8 @@ impl TSerializable for Relayed {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_50 = i_prot.read_i64()?;
-            val.push(list_elem_50);
+            let list_elem_51 = i_prot.read_i64()?;
+            val.push(list_elem_51);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -7787,8 +7827,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_51 = i_prot.read_i64()?;
-            val.push(list_elem_51);
+            let list_elem_52 = i_prot.read_i64()?;
+            val.push(list_elem_52);
           }
           i_prot.read_list_end()?;
           f_9 = Some(val);
@@ -7797,8 +7837,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_52 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_52);
+            let list_elem_53 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_53);
           }
           i_prot.read_list_end()?;
           f_10 = Some(val);
@@ -7807,8 +7847,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_53 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_53);
+            let list_elem_54 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_54);
           }
           i_prot.read_list_end()?;
           f_11 = Some(val);
@@ -7817,8 +7857,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_54 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_54);
+            let list_elem_55 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_55);
           }
           i_prot.read_list_end()?;
           f_12 = Some(val);
@@ -7827,8 +7867,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_55 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_55);
+            let list_elem_56 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_56);
           }
           i_prot.read_list_end()?;
           f_13 = Some(val);
@@ -14199,8 +14239,8 @@ impl StoreWriteManyArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Write> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_56 = Write::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_56);
+            let list_elem_57 = Write::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_57);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -14275,8 +14315,8 @@ impl StoreWriteManyResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_57 = WriteResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_57);
+            let list_elem_58 = WriteResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_58);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -14344,8 +14384,8 @@ impl StoreUpdateManyArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Update> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_58 = Update::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_58);
+            let list_elem_59 = Update::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_59);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -14420,8 +14460,8 @@ impl StoreUpdateManyResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_59 = WriteResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_59);
+            let list_elem_60 = WriteResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_60);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -14489,8 +14529,8 @@ impl StoreFetchManyArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_60 = i_prot.read_bytes()?;
-            val.push(list_elem_60);
+            let list_elem_61 = i_prot.read_bytes()?;
+            val.push(list_elem_61);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -14565,8 +14605,8 @@ impl StoreFetchManyResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<ReadResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_61 = ReadResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_61);
+            let list_elem_62 = ReadResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_62);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -15664,8 +15704,8 @@ impl StoreWriteAsPrimaryArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Write> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_62 = Write::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_62);
+            let list_elem_63 = Write::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_63);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -15810,8 +15850,8 @@ impl StoreUpdateAsPrimaryArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Update> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_63 = Update::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_63);
+            let list_elem_64 = Update::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_64);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -16278,8 +16318,8 @@ impl StoreReplicateArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Copy> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_64 = Copy::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_64);
+            let list_elem_65 = Copy::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_65);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -16558,8 +16598,8 @@ impl StoreRecallWritesArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_65 = WriteId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_65);
+            let list_elem_66 = WriteId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_66);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -16634,8 +16674,8 @@ impl StoreRecallWritesResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_66 = WriteResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_66);
+            let list_elem_67 = WriteResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_67);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -16705,8 +16745,8 @@ impl StoreFetchAsOwnerArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_67 = i_prot.read_bytes()?;
-            val.push(list_elem_67);
+            let list_elem_68 = i_prot.read_bytes()?;
+            val.push(list_elem_68);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -16790,8 +16830,8 @@ impl StoreFetchAsOwnerResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<ReadResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_68 = ReadResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_68);
+            let list_elem_69 = ReadResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_69);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -17877,8 +17917,8 @@ impl StoreCountKeysResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<KeyCount> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_69 = KeyCount::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_69);
+            let list_elem_70 = KeyCount::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_70);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -18389,8 +18429,8 @@ impl StoreDeliverArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<BusMessage> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_70 = BusMessage::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_70);
+            let list_elem_71 = BusMessage::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_71);
           }
           i_prot.read_list_end()?;
           f_4 = Some(val);
@@ -18476,8 +18516,8 @@ impl StoreDeliverResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<BusAnswer> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_71 = BusAnswer::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_71);
+            let list_elem_72 = BusAnswer::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_72);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -18666,8 +18706,8 @@ impl StoreClearTombstonesArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_72 = i_prot.read_i64()?;
-            val.push(list_elem_72);
+            let list_elem_73 = i_prot.read_i64()?;
+            val.push(list_elem_73);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -18797,8 +18837,8 @@ impl StoreVetArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<KeyValue> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_73 = KeyValue::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_73);
+            let list_elem_74 = KeyValue::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_74);
           }
           i_prot.read_list_end()?;
           f_3 = Some(val);
@@ -18883,8 +18923,8 @@ impl StoreVetResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i32> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_74 = i_prot.read_i32()?;
-            val.push(list_elem_74);
+            let list_elem_75 = i_prot.read_i32()?;
+            val.push(list_elem_75);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -19074,8 +19114,8 @@ impl StoreIdleTimesArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_75 = i_prot.read_bytes()?;
-            val.push(list_elem_75);
+            let list_elem_76 = i_prot.read_bytes()?;
+            val.push(list_elem_76);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -19146,8 +19186,8 @@ impl StoreIdleTimesResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_76 = i_prot.read_i64()?;
-            val.push(list_elem_76);
+            let list_elem_77 = i_prot.read_i64()?;
+            val.push(list_elem_77);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);

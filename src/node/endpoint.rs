@@ -19,6 +19,7 @@ use std::sync::{Arc, OnceLock};
 
 use log::{info, warn};
 
+use super::redis_errors::RedisErrors;
 use crate::auth::{Gate, Purpose, Users};
 use crate::base::error::Error;
 use crate::base::location::Location;
@@ -102,6 +103,7 @@ pub struct Endpoint {
     http_server: Mutex<Option<Server>>,
     /// The server of the Redis port, if the node has one. It is here so that its counters reach the metrics.
     pub(crate) redis_server: OnceLock<ServerHandle>,
+    pub(crate) redis_errors: RedisErrors,
     pub(crate) gate: Arc<Gate>,
 }
 
@@ -142,6 +144,7 @@ impl Endpoint {
             server: Mutex::new(Some(server)),
             http_server: Mutex::new(bind_http(options)?),
             redis_server: OnceLock::new(),
+            redis_errors: RedisErrors::default(),
             gate: Arc::default(),
         })
     }

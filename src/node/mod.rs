@@ -34,6 +34,7 @@ mod history;
 mod join;
 mod local_peers;
 mod log;
+pub(crate) mod redis_errors;
 mod reports;
 mod shared;
 mod time;

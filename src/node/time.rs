@@ -22,6 +22,14 @@ impl Node {
         self.shared.now().unix_millis
     }
 
+    /// Returns the present date in microseconds since 1970. Never blocks.
+    pub(crate) fn date_in_micros(&self) -> i64 {
+        let now = self.shared.now();
+        self.date_of(now.unix_millis)
+            .saturating_mul(1000)
+            .saturating_add((now.monotonic.subsec_micros() % 1000).into())
+    }
+
     /// Converts a cluster time to a date in milliseconds since 1970. Never blocks.
     pub(crate) fn date_of(&self, time: i64) -> i64 {
         time.saturating_add(self.shared.date_skew.load(Relaxed))

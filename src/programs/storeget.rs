@@ -9,6 +9,7 @@ use crate::base::error::Error;
 use crate::client::bulk::json::hex;
 use crate::client::{StoreClient, Versioned};
 use crate::programs::cli::{self, ClientOptions};
+use crate::protocol::collections::{Collection, display};
 use crate::status::key::KeyStatus;
 use crate::sys::Instant;
 use clap::Parser;
@@ -17,7 +18,8 @@ use serde_json::{Value, json};
 /// Print the value of each KEY on its own line
 ///
 /// If a key does not exist, the command prints an empty line for it, continues with the other keys, and
-/// then exits with status 1.
+/// then exits with status 1. A Redis hash, set, sorted set or list is printed with its type, as in
+/// `hash {"fruit": "apple"}`.
 #[derive(Parser)]
 #[command(name = "storeget", version, disable_help_flag = true, after_help = cli::KEY_STATUSES)]
 struct Options {
@@ -29,7 +31,8 @@ struct Options {
     ///
     /// The fields are `key`, `found`, `version` (0 if the key does not exist), `expires_at` (null if the
     /// value never expires), `hex` (the value in hexadecimal) and `value` (the value as a string, if it is
-    /// valid UTF-8). A key that is not valid UTF-8 is also given in hexadecimal as `key_hex`.
+    /// valid UTF-8). A key that is not valid UTF-8 is also given in hexadecimal as `key_hex`. A Redis
+    /// collection also has `type` and `items`.
     #[arg(long, conflicts_with = "raw")]
     json: bool,
 
@@ -86,8 +89,10 @@ pub fn main() -> ExitCode {
             let is_missing = read.value.is_none();
             let output = if options.json {
                 json(key, &read).to_string().into_bytes()
-            } else {
+            } else if options.raw {
                 read.value.unwrap_or_default()
+            } else {
+                read.value.map(readable).unwrap_or_default()
             };
             cli::print(&[&output, if options.raw { b"" } else { b"\n" }])?;
             // Log the error only after printing the line. Another thread writes the log, so logging first
@@ -116,7 +121,7 @@ fn watch(options: &Options) -> Result<(), Error> {
         let line = if options.json {
             Some(json(key, &state).to_string().into_bytes())
         } else {
-            state.value
+            state.value.map(readable)
         };
         if printed.as_ref() == Some(&line) {
             continue;
@@ -129,6 +134,18 @@ fn watch(options: &Options) -> Result<(), Error> {
     Ok(())
 }
 
+/// Returns the collection in a value, unless it is damaged.
+fn collection_in(value: &[u8]) -> Option<Collection<'_>> {
+    let mut collection = Collection::within(value)?;
+    collection.unpack().ok()?;
+    Some(collection)
+}
+
+fn readable(value: Vec<u8>) -> Vec<u8> {
+    let line = collection_in(&value).map(|collection| display::line(&collection));
+    line.map_or(value, String::into_bytes)
+}
+
 /// Returns the JSON object for one key. `hex` can represent any value, while `value` is only set for UTF-8 text.
 fn json(key: &[u8], read: &Versioned) -> Value {
     let value = read.value.as_deref();
@@ -139,6 +156,10 @@ fn json(key: &[u8], read: &Versioned) -> Value {
         "expires_at": read.expires_at, "value": text, "hex": value.map(hex) });
     if str::from_utf8(key).is_err() {
         object["key_hex"] = hex(key).into();
+    }
+    if let Some(collection) = value.and_then(collection_in) {
+        object["type"] = collection.kind().name().into();
+        object["items"] = display::json(&collection);
     }
     object
 }

@@ -149,13 +149,17 @@ impl KeyStatus {
         let owners: Vec<&str> = self.owners.iter().map(Location::name).collect();
         let copies = self.copies.iter().map(|copy| {
             let held = copy.held.as_ref();
-            json!({
+            let mut object = json!({
                 "location": copy.location.name(),
                 "role": self.role(copy),
                 "state": copy.state(),
                 "version": held.and_then(|held| held.version).map(|of| of.to_string()),
                 "bytes": held.and_then(|held| held.bytes),
-            })
+            });
+            if let Some(collection) = held.and_then(|held| held.collection.as_deref()) {
+                object["collection"] = collection.into();
+            }
+            object
         });
         json!({
             "key": String::from_utf8_lossy(&self.key),

@@ -2,6 +2,7 @@
 
 use crate::common::{NodeProcess, run};
 use serde_json::{Value, json};
+use thrifty_p2p::client::StoreClient;
 
 /// Checks a value against a schema, of whose words only those in our schemas are known.
 fn check(schema: &Value, value: &Value, at: &str) -> Result<(), String> {
@@ -32,7 +33,9 @@ fn check(schema: &Value, value: &Value, at: &str) -> Result<(), String> {
     let Some(object) = value.as_object() else {
         return Ok(());
     };
-    for name in schema["required"].as_array().into_iter().flatten() {
+    let dependent = object.keys().map(|name| &schema["dependentRequired"][name]);
+    let required = dependent.chain([&schema["required"]]);
+    for name in required.filter_map(Value::as_array).flatten() {
         if !object.contains_key(name.as_str().unwrap()) {
             return Err(format!("{at} has no {name}"));
         }
@@ -80,11 +83,16 @@ fn the_json_of_each_command_conforms_to_its_schema() {
     let host = ["-h", first.at(), "--json"];
     let put = run("storeput", &["-h", first.at(), "a", "apple"]);
     assert!(put.status.success());
+    let list_of_one =
+        b"\x99\x9c*zyz\x0f\xf2\xf8\xd0\x95:\x88>\xc0\x15\x04\x01\x1a\0\0\0\x01\x01\x01a";
+    StoreClient::new(first.location.clone())
+        .put(b"list", list_of_one)
+        .unwrap();
     let check = |command, schema, arguments: &[&str], is_lines| {
         conforms(command, schema, &[&host[..], arguments].concat(), is_lines);
     };
     let get = include_str!("../../src/guide/schema/storeget.json");
-    check("storeget", get, &["a", "missing"], true);
+    check("storeget", get, &["a", "missing", "list"], true);
     let list = include_str!("../../src/guide/schema/storelist.json");
     check("storelist", list, &[], true);
     let located = include_str!("../../src/guide/schema/locatekeys.json");
@@ -106,6 +114,7 @@ fn the_json_of_each_command_conforms_to_its_schema() {
     check("locationstatus", network, &[], false);
     let explain = include_str!("../../src/guide/schema/storestatus-explain.json");
     check("storestatus", explain, &["--explain", "a"], false);
+    check("storestatus", explain, &["--explain", "list"], false);
     // A second node, and then one that is gone.
     let second = NodeProcess::start("storeserver", &["-h", first.at()]);
     check("storestatus", store, &[], false);

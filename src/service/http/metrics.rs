@@ -2,6 +2,9 @@
 //!
 //! The values are read on each request from counters that the node maintains anyway. Names and units follow
 //! the Prometheus conventions, and every name starts with `thrifty_`.
+//!
+//! A new metric needs a line in [`DESCRIPTIONS`] and a call of [`Metrics::add`]: in this file if every node has it,
+//! and otherwise in `store/thrift_port/monitoring.rs`. Check its value in `tests/network/http.rs`.
 
 use std::fmt::Display;
 use std::sync::atomic::Ordering::Relaxed;
@@ -9,6 +12,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use super::Source;
 use crate::auth::Gate;
 use crate::membership::Status;
+use crate::node::redis_errors::RedisErrors;
 use crate::node::{Count, Node};
 use crate::rpc::method_times::{BOUNDS, Times};
 use crate::rpc::server::ServerHandle;
@@ -68,6 +72,7 @@ call_duration_seconds histogram Time from receiving the first byte of a call to 
 redis_connections gauge Number of open connections to this node's Redis port
 redis_connections_closed counter Number of connections to the Redis port that this node has closed, by reason
 redis_failed_commands counter Number of Redis commands that got an error reply, by command
+redis_refused_commands counter Number of Redis commands that this node has refused although Redis may run them
 redis_command_duration_seconds histogram Time from receiving a Redis command to sending its reply
 members gauge Number of cluster members in each state, as seen by this node
 members_out_of_reach gauge Number of members that appear down but may be running behind a network partition
@@ -194,13 +199,21 @@ impl Metrics {
         self.add("failed_accepts", known(stats.failed_accepts));
     }
 
-    fn add_redis(&mut self, server: &ServerHandle) {
+    fn add_redis(&mut self, server: &ServerHandle, errors: &RedisErrors) {
         let stats = server.stats();
         self.add("redis_connections", stats.open.unwrap_or(0));
         let closed = close_counts(&stats).map(|(reason, count)| (reason, count.unwrap_or(0)));
         self.add_all("redis_connections_closed", "reason", closed);
         let names = ["redis_failed_commands", "redis_command_duration_seconds"];
         self.add_methods(server, "command", names);
+        self.describe("redis_refused_commands");
+        for (reason, command, count) in errors.refusals() {
+            self.add_line(
+                "redis_refused_commands_total",
+                &[("command", &command), ("reason", reason)],
+                count,
+            );
+        }
     }
 
     /// Adds the number of failed calls and the histogram of call durations for each method of a server, under
@@ -303,7 +316,7 @@ pub(super) fn encode(source: &dyn Source, format: Format) -> String {
     let names = ["failed_calls", "call_duration_seconds"];
     metrics.add_methods(node.endpoint().server(), "method", names);
     if let Some(server) = node.endpoint().redis_server.get() {
-        metrics.add_redis(server);
+        metrics.add_redis(server, &node.endpoint().redis_errors);
     }
     metrics.add_membership(node);
     metrics.add_health(node);

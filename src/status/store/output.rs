@@ -50,20 +50,37 @@ impl StoreStatus {
         let faults: String = faults
             .map(|(member, fault)| format!("{member} is out of service: {fault}\n"))
             .collect();
-        let access: String = self
+        let warnings: String = self
             .access_warnings()
             .into_iter()
+            .chain(self.redis_refusals())
             .map(|warning| warning + "\n")
             .collect();
         let notes = self.evictions()
             + &self.tombstones()
             + &special
             + &faults
-            + &access
+            + &warnings
             + &self
                 .unevenness()
                 .map_or_else(String::new, |note| note + "\n");
         table + &network + &mode.unwrap_or_default() + &notes + &self.verdict() + "\n"
+    }
+
+    /// Returns a sentence for each Redis command that a node has recently refused.
+    fn redis_refusals(&self) -> Vec<String> {
+        let mut sentences = Vec::new();
+        for node in &self.nodes {
+            let refusals = node
+                .stats
+                .iter()
+                .flat_map(|stats| &stats.redis_refusals)
+                .flatten();
+            sentences.extend(
+                refusals.map(|refusal| format!("{} {}", node.location, printable(refusal))),
+            );
+        }
+        sentences
     }
 
     /// Returns a line with the number of keys that the running nodes have evicted, if there are any.
@@ -136,6 +153,7 @@ impl StoreStatus {
             "down": self.down.iter().map(Location::name).collect::<Vec<_>>(),
             "out_of_service": self.out_of_service(),
             "access_warnings": self.access_warnings(),
+            "redis_refusals": self.redis_refusals(),
             "nodes": self.nodes.iter().map(NodeStatus::json).collect::<Vec<_>>(),
         })
     }

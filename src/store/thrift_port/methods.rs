@@ -12,6 +12,7 @@ use super::tariffs;
 use crate::auth::Right;
 use crate::base::refusal::{MAY_HAVE_TAKEN_EFFECT, RefusalKind, StoreError};
 use crate::diststore::{self as wire, StoreSyncHandler};
+use crate::protocol::collections::{Collection, display};
 use crate::protocol::lifetime::Lifetime;
 use crate::protocol::placement::{Key, ProcessId};
 use crate::protocol::request::{Condition, WriteReply, WriteRequest};
@@ -560,9 +561,11 @@ impl StoreSyncHandler for StoreHandler {
         check_read(&key).map_err(String::from)?;
         let held = self.storage.table.look_up(Key::new(&key));
         let value = held.as_ref().and_then(|held| held.entry.value.as_ref());
+        let collection = value.and_then(|value| Collection::within(value));
         Ok(wire::HeldCopy {
             version: Some(held.as_ref().map_or(0, |held| held.entry.version)),
             bytes: value.map(|value| value.len() as i64),
+            collection: collection.as_ref().map(display::summary),
             is_finished: Some(held.as_ref().is_none_or(|held| held.is_committed)),
         })
     }

@@ -192,6 +192,7 @@ pub(super) fn node_stats(store: &Store, count_primary: bool) -> wire::NodeStats 
                 .unwrap_or_default(),
         ),
         access_warnings: Some(endpoint.access_warnings()),
+        redis_refusals: Some(endpoint.redis_errors.recent()),
         node_id: store.restart.claim().map(DirectoryClaim::id),
         node_age: store.restart.claim().map(DirectoryClaim::age),
         program: Some(env!("CARGO_PKG_VERSION").into()),

@@ -817,6 +817,7 @@ class NodeStats(TBase):
      - users_digest: The start of the SHA-256 of the file of users that is in force, or empty if the node has no users. It is absent
     if the node is too old to restrict any client.
      - access_warnings: A sentence for each problem with the node's users, such as a file that cannot be used.
+     - redis_refusals: A sentence for each Redis command that the node has refused within the last hour.
 
     """
 
@@ -855,10 +856,11 @@ class NodeStats(TBase):
         'keeps_tombstones_for',
         'users_digest',
         'access_warnings',
+        'redis_refusals',
     )
 
 
-    def __init__(self, keys=None, primary_keys=None, bytes=None, replicas=None, phase=None, serving=None, keys_received=None, placement_id=None, server=None, silent=None, silent_for=None, superseded=None, cut_links=None, is_stopped=None, stops_on_split=None, program=None, missing=None, full_disk=None, out_of_service=None, fault=None, stalled_by=None, certificate_expires_at=None, tls_warnings=None, full_memory=None, node_id=None, node_age=None, outdated=None, side_keys=None, lacks_keys=None, evicted_keys=None, is_making_room=None, keeps_tombstones_for=None, users_digest=None, access_warnings=None,):
+    def __init__(self, keys=None, primary_keys=None, bytes=None, replicas=None, phase=None, serving=None, keys_received=None, placement_id=None, server=None, silent=None, silent_for=None, superseded=None, cut_links=None, is_stopped=None, stops_on_split=None, program=None, missing=None, full_disk=None, out_of_service=None, fault=None, stalled_by=None, certificate_expires_at=None, tls_warnings=None, full_memory=None, node_id=None, node_age=None, outdated=None, side_keys=None, lacks_keys=None, evicted_keys=None, is_making_room=None, keeps_tombstones_for=None, users_digest=None, access_warnings=None, redis_refusals=None,):
         self.keys = keys
         self.primary_keys = primary_keys
         self.bytes = bytes
@@ -893,6 +895,7 @@ class NodeStats(TBase):
         self.keeps_tombstones_for = keeps_tombstones_for
         self.users_digest = users_digest
         self.access_warnings = access_warnings
+        self.redis_refusals = redis_refusals
 
 
 class HeldCopy(TBase):
@@ -903,6 +906,7 @@ class HeldCopy(TBase):
      - version: The version, or 0 if the node holds nothing for the key.
      - bytes: The size of the value in bytes. It is absent if there is no value.
      - is_finished: True if the write is known to be committed, so that the entry may be read.
+     - collection: If the value is a Redis collection, its type and size, as in "hash of 2 fields".
 
     """
 
@@ -910,13 +914,15 @@ class HeldCopy(TBase):
         'version',
         'bytes',
         'is_finished',
+        'collection',
     )
 
 
-    def __init__(self, version=None, bytes=None, is_finished=None,):
+    def __init__(self, version=None, bytes=None, is_finished=None, collection=None,):
         self.version = version
         self.bytes = bytes
         self.is_finished = is_finished
+        self.collection = collection
 
 
 class Sum(TBase):
@@ -2179,6 +2185,7 @@ NodeStats.thrift_spec = (
     (44, TType.I64, 'keeps_tombstones_for', None, None, ),  # 44
     (45, TType.STRING, 'users_digest', 'UTF8', None, ),  # 45
     (46, TType.LIST, 'access_warnings', (TType.STRING, 'UTF8', False), None, ),  # 46
+    (47, TType.LIST, 'redis_refusals', (TType.STRING, 'UTF8', False), None, ),  # 47
 )
 all_structs.append(HeldCopy)
 HeldCopy.thrift_spec = (
@@ -2186,6 +2193,7 @@ HeldCopy.thrift_spec = (
     (1, TType.I64, 'version', None, None, ),  # 1
     (2, TType.I64, 'bytes', None, None, ),  # 2
     (3, TType.BOOL, 'is_finished', None, None, ),  # 3
+    (4, TType.STRING, 'collection', 'UTF8', None, ),  # 4
 )
 all_structs.append(Sum)
 Sum.thrift_spec = (
