@@ -13,11 +13,12 @@
 //! | `state` | Holds the settings of a client, and what all clients share. |
 //! | `scripts`, `pubsub` | Run Lua in a sandbox, and bring messages to their subscribers. |
 //! | `wire` | Parses requests and encodes replies. |
-//! | `workers`, `recent` | Run jobs that may block, and cache. |
+//! | `workers`, `recent`, `profile` | Run jobs that may block, cache, and name a client. |
 
 mod commands;
 mod connections;
 mod execution;
+mod profile;
 mod pubsub;
 mod recent;
 mod scripts;

@@ -102,7 +102,7 @@ fn hello(client: &mut Client, arguments: &[&[u8]]) -> Outcome {
     }
     client.resp = resp.unwrap_or(client.resp);
     if let Some(name) = name {
-        client.name = name;
+        client.profile_mut().name = name;
     }
     Ok(Reply::fields(vec![
         ("server", Reply::string(SERVER_NAME)),
@@ -167,14 +167,14 @@ fn client(client: &mut Client, arguments: &[&[u8]]) -> Outcome {
     match (subcommand.as_str(), &arguments[1..]) {
         ("id", []) => return Ok(Reply::Integer(client.id)),
         ("info", []) => return Ok(Reply::text(client.describe())),
-        ("getname", []) if client.name.is_empty() => return Ok(Reply::Nil),
-        ("getname", []) => return Ok(Reply::string(&client.name)),
-        ("setname", [name]) => client.name = checked_name(name, "Client names")?,
+        ("getname", []) if client.profile.name.is_empty() => return Ok(Reply::Nil),
+        ("getname", []) => return Ok(Reply::string(&client.profile.name)),
+        ("setname", [name]) => client.profile_mut().name = checked_name(name, "Client names")?,
         ("setinfo", [field, name]) if is(field, "lib-name") => {
-            client.library = checked_name(name, "lib-name")?;
+            client.profile_mut().library = checked_name(name, "lib-name")?;
         }
         ("setinfo", [field, version]) if is(field, "lib-ver") => {
-            client.library_version = checked_name(version, "lib-ver")?;
+            client.profile_mut().library_version = checked_name(version, "lib-ver")?;
         }
         _ => {
             return Err(Reply::failure(format!(

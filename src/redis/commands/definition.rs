@@ -5,6 +5,7 @@
 use super::operation::{Operation, Parsed};
 use super::rights::{Requirement, Rights, matching};
 use crate::auth::{Action, Guess, Names, Principal, Restricted, Right};
+use crate::node::redis_errors::Refusal;
 use crate::protocol::databases::Database;
 use crate::protocol::placement::KeyBytes;
 use crate::redis::pubsub::names::Kind;
@@ -27,7 +28,8 @@ pub(crate) struct Command {
 /// How a command is run. The functions get the arguments after the command's name.
 #[derive(Clone, Copy)]
 pub(crate) enum Handler {
-    Key(Access, Parse),
+    /// The number is the key's position among the arguments.
+    Key(Access, usize, Parse),
     Keys(EachKey),
     Script(Eval),
     AllKeys(Access, Requirement, fn(&Client, &[&[u8]]) -> Outcome),
@@ -56,7 +58,9 @@ pub(crate) enum Access {
 pub(crate) struct Call<'a> {
     /// The command's name in lower case.
     pub name: &'static str,
+    /// The stored key.
     pub key: &'a [u8],
+    pub arguments: &'a [&'a [u8]],
     /// The arguments after the key.
     pub rest: &'a [&'a [u8]],
     /// The present date, with which a time to live must not overflow.
@@ -95,6 +99,9 @@ pub(crate) struct ServerCommand {
 /// A subcommand, with the least and the most arguments after it.
 type Subcommand = (&'static str, usize, usize);
 
+/// Libraries try these subcommands of `CLIENT` whenever they connect, and work without them. Redis 7.2 lacks them too.
+const PROBES: [&str; 2] = ["capa", "maint_notifications"];
+
 pub(super) const ANY: usize = usize::MAX;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -110,7 +117,8 @@ pub(crate) struct Context<'a> {
     pub service: &'a Service,
     pub principal: &'a Principal,
     pub caller: Caller,
-    pub now: i64,
+    /// The present date in microseconds.
+    pub micros: i64,
 }
 
 /// The commands that change the state of a session.
@@ -146,7 +154,7 @@ pub(super) const fn reads(
     syntax: &'static str,
     parse: Parse,
 ) -> Command {
-    command(name, arity, syntax, Handler::Key(Access::Read, parse))
+    command(name, arity, syntax, Handler::Key(Access::Read, 0, parse))
 }
 
 /// Defines a command that may change one key.
@@ -156,7 +164,17 @@ pub(super) const fn writes(
     syntax: &'static str,
     parse: Parse,
 ) -> Command {
-    command(name, arity, syntax, Handler::Key(Access::Write, parse))
+    command(name, arity, syntax, Handler::Key(Access::Write, 0, parse))
+}
+
+/// Defines a command that may change the key that follows its count of keys.
+pub(super) const fn writes_counted(
+    name: &'static str,
+    arity: i8,
+    syntax: &'static str,
+    parse: Parse,
+) -> Command {
+    command(name, arity, syntax, Handler::Key(Access::Write, 1, parse))
 }
 
 impl Command {
@@ -188,9 +206,12 @@ impl Command {
                     quoted(given),
                     format!("{} {names}", self.name).to_uppercase(),
                 );
-                Err(Reply::failure(format!(
-                    "unknown subcommand '{given}'. This server supports only {supported}."
-                )))
+                let message =
+                    format!("unknown subcommand '{given}'. This server supports only {supported}.");
+                if PROBES.iter().any(|probe| given.eq_ignore_ascii_case(probe)) {
+                    return Err(Reply::failure(message));
+                }
+                Err(Reply::refused(Refusal::Unsupported, message))
             }
         }
     }
@@ -227,7 +248,7 @@ impl Command {
     /// Returns what the command does with keys, if its name tells.
     pub fn access(&self) -> Option<Access> {
         match self.handler {
-            Handler::Key(access, _) | Handler::AllKeys(access, ..) => Some(access),
+            Handler::Key(access, ..) | Handler::AllKeys(access, ..) => Some(access),
             Handler::Keys(each) => Some(each.access),
             _ => None,
         }
@@ -246,7 +267,7 @@ impl Command {
         };
         let rights = Rights { user, on_keys };
         match self.handler {
-            Handler::Key(..) => rights.need_keys(Names::Exactly(arguments[0])),
+            Handler::Key(_, at, _) => rights.need_keys(Names::Exactly(arguments[at])),
             Handler::Keys(each) => rights.need_each(on_keys, arguments.iter().step_by(each.step)),
             Handler::Control(Verb::Watch) => rights.need_each(on_keys, arguments),
             Handler::Script(_) => {
@@ -272,7 +293,7 @@ impl Command {
     /// Returns the keys among the arguments. For a script, that is its first declared key.
     pub fn keys<'a>(&self, arguments: &[&'a [u8]]) -> Vec<&'a [u8]> {
         match self.handler {
-            Handler::Key(..) => vec![arguments[0]],
+            Handler::Key(_, at, _) => vec![arguments[at]],
             Handler::Keys(each) => arguments.iter().copied().step_by(each.step).collect(),
             Handler::Script(_) => {
                 let declared = declared_keys(arguments).unwrap_or_default();
@@ -292,19 +313,20 @@ impl Command {
         mut add: impl FnMut(KeyBytes, Operation),
     ) -> Result<usize, Reply> {
         let name = self.name;
-        let plan_one = |parse: Parse, arguments: &[&[u8]]| -> Result<_, Reply> {
-            let (key, rest) = (stored_key(database, arguments[0])?, &arguments[1..]);
+        let plan_one = |parse: Parse, arguments: &[&[u8]], at: usize| -> Result<_, Reply> {
+            let (key, rest) = (stored_key(database, arguments[at])?, &arguments[at + 1..]);
             let operation = parse(&Call {
                 name,
                 key: &key,
+                arguments,
                 rest,
                 now,
             })?;
             Ok((key, operation))
         };
         match self.handler {
-            Handler::Key(_, parse) => {
-                let (key, operation) = plan_one(parse, arguments)?;
+            Handler::Key(_, at, parse) => {
+                let (key, operation) = plan_one(parse, arguments, at)?;
                 add(key, operation);
                 Ok(1)
             }
@@ -312,7 +334,9 @@ impl Command {
                 Err(Reply::wrong_arity(name))
             }
             Handler::Keys(EachKey { step, parse, .. }) => {
-                let planned = arguments.chunks(step).map(|of_key| plan_one(parse, of_key));
+                let planned = arguments
+                    .chunks(step)
+                    .map(|of_key| plan_one(parse, of_key, 0));
                 for (key, operation) in planned.collect::<Result<Vec<_>, _>>()? {
                     add(key, operation);
                 }
@@ -359,7 +383,7 @@ impl Context<'_> {
             } else {
                 Caller::Client
             },
-            now: client.service.store.date(),
+            micros: client.service.store.local_node().date_in_micros(),
         })
     }
 }
@@ -367,16 +391,12 @@ impl Context<'_> {
 impl EachKey {
     /// Returns the command's error if it has failed for any key.
     fn failure(self, replies: &[Reply]) -> Option<Reply> {
-        let mut errors = Vec::new();
-        for reply in replies {
-            if let Reply::Error(text) = reply {
-                errors.push(text);
-            }
-        }
-        let first = errors.first()?;
-        let is_write = self.access == Access::Write;
-        if !is_write || errors.len() == replies.len() && errors.iter().all(|text| text == first) {
-            return Some(Reply::Error((*first).clone()));
+        let errors = Vec::from_iter(replies.iter().filter(|reply| reply.is_error()));
+        let Reply::Error(first, refusal) = errors.first()? else {
+            unreachable!("these replies are errors");
+        };
+        if self.access == Access::Read || replies.iter().all(|reply| reply == errors[0]) {
+            return Some(errors[0].clone());
         }
         // The code of one key's error, such as `TRYAGAIN`, would claim that nothing was written.
         let (failed, all) = (errors.len(), replies.len());
@@ -384,7 +404,7 @@ impl EachKey {
             "PARTIAL the command failed for {failed} of {all} keys, and may have taken effect for any key: \
              {first}"
         );
-        Some(Reply::Error(text.into()))
+        Some(Reply::Error(text.into(), *refusal))
     }
 }
 

@@ -124,11 +124,11 @@ fn expire(call: &Call<'_>, form: TimeForm) -> Parsed {
 fn time_left(form: TimeForm) -> Parsed {
     Operation::read(move |state| {
         let (unit, origin) = form.scale(state.now);
-        Reply::Integer(match state.expiry.date(state.now) {
+        Ok(Reply::Integer(match state.expiry.date(state.now) {
             Some(date) => date.saturating_sub(origin).max(0).saturating_add(unit / 2) / unit,
             None if state.exists() => -1,
             None => -2,
-        })
+        }))
     })
 }
 

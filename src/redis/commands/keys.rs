@@ -22,7 +22,7 @@ const DELETE: Handler = Handler::Keys(EachKey {
 const EXISTS: Handler = Handler::Keys(EachKey {
     access: Access::Read,
     step: 1,
-    parse: |_| Operation::read(|state| flag(state.exists())),
+    parse: |_| Operation::read(|state| Ok(flag(state.exists()))),
     combine: count_found,
 });
 
@@ -32,5 +32,5 @@ fn count_found(replies: Vec<Reply>) -> Reply {
 }
 
 fn type_name(_: &Call<'_>) -> Parsed {
-    Operation::read(|state| Reply::status(if state.exists() { "string" } else { "none" }))
+    Operation::read(|state| Ok(Reply::status(state.type_name())))
 }

@@ -1,25 +1,29 @@
 //! The commands about all keys of the cluster. None of them is a snapshot: a key that is written or deleted
 //! meanwhile may or may not be included.
 
+use std::collections::VecDeque;
+use std::slice;
+
 use super::definition::Handler::AllKeys;
 use super::definition::{Access, Command, command};
+use super::key_state::KeyState;
 use super::rights::{ADMIN, Requirement, matching};
 use crate::auth::{Names, Right};
 use crate::base::budget::{Reservation, Use};
 use crate::diststore::{BusTopic, ListedKey};
 use crate::protocol::databases::{DATABASES, Database};
-use crate::protocol::placement::Key;
+use crate::protocol::placement::{Key, KeyBytes};
 use crate::protocol::request::{Terms, WriteId};
 use crate::protocol::stripes::stripe_at;
 use crate::redis::state::client::Client;
 use crate::redis::state::cursors;
 use crate::redis::state::service::Service;
-use crate::redis::wire::arguments::{integer, is, is_flush_mode};
+use crate::redis::wire::arguments::{cursor, integer, is, is_flush_mode};
 use crate::redis::wire::glob;
 use crate::redis::wire::reply::{
     MAX_WORKING_BYTES, OK, Outcome, Reply, SYNTAX_ERROR, TOO_MUCH_DATA, quoted,
 };
-use crate::store::access::{ClientWrite, Count, OPERATION_TIMEOUT};
+use crate::store::access::{ClientWrite, Count, Found, OPERATION_TIMEOUT, Purpose};
 use crate::store::store::Store;
 use crate::sys::{Instant, random_bits};
 
@@ -42,8 +46,11 @@ pub(super) const COMMANDS: &[Command] = &[
 /// The number of keys in a page of `SCAN` without `COUNT`. Each page takes a call to every member.
 const DEFAULT_COUNT: usize = 100;
 
-/// The types of Redis that no key here has.
-const OTHER_TYPES: [&str; 5] = ["list", "set", "zset", "hash", "stream"];
+/// The types of Redis. No key here is a stream.
+const TYPES: [&str; 6] = ["string", "list", "set", "zset", "hash", "stream"];
+
+/// `SCAN` with `TYPE` reads this many keys at a time.
+const TYPED_KEYS: usize = 128;
 
 /// The number of keys in a page of a listing by prefix. A larger page would wait for other listings.
 const SORTED_PAGE: usize = 1_000;
@@ -60,10 +67,8 @@ fn reserve_page(client: &Client, keys: usize) -> Result<Reservation, Reply> {
 }
 
 fn scan(client: &Client, arguments: &[&[u8]]) -> Outcome {
-    let cursor = str::from_utf8(arguments[0]).ok();
-    let cursor: Option<u64> = cursor.and_then(|cursor| cursor.parse().ok());
-    let cursor = cursor.ok_or(Reply::error("ERR invalid cursor"))?;
-    let (mut pattern, mut count, mut wants_strings): (&[u8], _, _) = (b"*", None, true);
+    let cursor = cursor(arguments[0])?;
+    let (mut pattern, mut count, mut wanted_type): (&[u8], _, _) = (b"*", None, None);
     for option in arguments[1..].chunks(2) {
         match *option {
             [name, given] if is(name, "match") => pattern = glob::checked(given)?,
@@ -71,8 +76,8 @@ fn scan(client: &Client, arguments: &[&[u8]]) -> Outcome {
                 count = usize::try_from(integer(given)?).ok()
             }
             [name, kind] if is(name, "type") => {
-                wants_strings = is(kind, "string");
-                if !wants_strings && !OTHER_TYPES.iter().any(|other| is(kind, other)) {
+                wanted_type = TYPES.into_iter().find(|known| is(kind, known));
+                if wanted_type.is_none() {
                     let kind = quoted(kind);
                     return Err(Reply::failure(format!("unknown type name '{kind}'")));
                 }
@@ -82,8 +87,12 @@ fn scan(client: &Client, arguments: &[&[u8]]) -> Outcome {
     }
     let _page = reserve_page(client, count.unwrap_or(0))?;
     let (mut keys, mut next) = (Vec::new(), 0);
-    if wants_strings && let Some(prefix) = client.database.stored(glob::prefix(pattern)) {
+    if let Some(prefix) = client.database.stored(glob::prefix(pattern)) {
         (keys, next) = scan_page(&client.service, &prefix, cursor, count)?;
+    }
+    if let Some(wanted) = wanted_type {
+        keys.retain(|key| matching_name(client.database, pattern, key).is_some());
+        keys = of_type(client, &keys, wanted)?;
     }
     let names = keys
         .iter()
@@ -92,6 +101,41 @@ fn scan(client: &Client, arguments: &[&[u8]]) -> Outcome {
         Reply::string(&next.to_string()),
         Reply::Array(names.collect()),
     ]))
+}
+
+/// Returns the stored keys that have this type. Only its value tells the type of a key.
+fn of_type(client: &Client, keys: &[Vec<u8>], wanted: &str) -> Result<Vec<Vec<u8>>, Reply> {
+    let (store, mut memory, mut matching) = (
+        &client.service.store,
+        reserve_page(client, usize::MAX)?,
+        Vec::new(),
+    );
+    let keys = Vec::from_iter(keys.iter().map(|key| KeyBytes::from_slice(key)));
+    let mut reads = VecDeque::from_iter(keys.chunks(TYPED_KEYS));
+    while let Some(keys) = reads.pop_front() {
+        let is_alone = keys.len() == 1;
+        let has_room = move |length| is_alone || length <= PAGE_BYTES / TYPED_KEYS;
+        let found = store.read_some(
+            keys,
+            Purpose::Value,
+            has_room,
+            Instant::now() + OPERATION_TIMEOUT,
+        )?;
+        for (key, found) in keys.iter().zip(found) {
+            match found {
+                Found::Entry(entry) => {
+                    if KeyState::new(entry, store.date(), store.max_value()).type_name() == wanted {
+                        matching.push(key.to_vec());
+                    }
+                }
+                Found::Dropped(length) => {
+                    memory.cover(length.max(memory.bytes()), Use::Buffer)?;
+                    reads.push_back(slice::from_ref(key));
+                }
+            }
+        }
+    }
+    Ok(matching)
 }
 
 /// Returns the stored keys with a prefix at the position `cursor` of a `SCAN`, and the next cursor.
@@ -248,8 +292,9 @@ fn flush(store: &Store, database: Option<Database>, arguments: &[&[u8]]) -> Outc
         },
     );
     match flushed {
-        Err(Reply::Error(why)) if has_begun => Err(Reply::Error(
+        Err(Reply::Error(why, refusal)) if has_begun => Err(Reply::Error(
             format!("PARTIAL some keys may not have been deleted: {why}").into(),
+            refusal,
         )),
         flushed => flushed.map(|()| OK),
     }

@@ -3,10 +3,12 @@
 //! | part | job |
 //! |---|---|
 //! | `table` | Finds a command by its name. |
-//! | `strings`, `keys`, `expiry`, `keyspace` | Hold the commands on keys. |
+//! | `strings`, `hashes`, `sets`, `sorted_sets`, `lists` | Hold the commands of each type. |
+//! | `keys`, `expiry`, `sort`, `keyspace` | Hold the commands on keys of several types. |
 //! | `connection`, `server`, `scripts`, `pubsub` | Hold the other commands. |
+//! | `collections` | Holds what the four types of collection share. |
 //! | `definition`, `rights` | Say what a command must declare. |
-//! | `operation`, `key_state` | Say what a command can do to a key. |
+//! | `operation`, `key_state`, `meter` | Say what a command can do to a key, and what that may cost. |
 
 pub(super) mod connection;
 pub(super) mod definition;
@@ -14,6 +16,7 @@ pub(super) mod expiry;
 pub(super) mod key_state;
 pub(super) mod keys;
 pub(super) mod keyspace;
+pub(super) mod meter;
 pub(super) mod operation;
 pub(super) mod pubsub;
 pub(super) mod rights;

@@ -1,27 +1,40 @@
 //! `Operation`: what a command does to one key, as a function from the key's state to a new state and a reply.
 //!
-//! Most commands are a closure, which they pass to [`Operation::read`], [`Operation::update`] or
-//! [`Operation::deletion`]. The other variants are what the store can do by itself, so a new command adds no variant.
+//! Most commands are a closure, which they pass to one of the constructors. The other variants are what the store can
+//! do by itself, so a new command adds no variant.
 
 use std::sync::Arc;
 
 use super::key_state::{Expiry, KeyState};
+use super::meter::Meter;
+use crate::protocol::collections::{Collection, Kind, MAX_ITEM_OVERHEAD};
 use crate::protocol::updates::parse_number;
 use crate::redis::wire::reply::{NOT_AN_INTEGER, OVERFLOW, Outcome, Reply, flag};
 use crate::store::Value;
+use crate::store::store::Store;
+
+/// Changing a collection takes at least about as long as computing this many bytes.
+const EDIT_BYTES: usize = 256;
 
 #[derive(Clone)]
 pub(crate) enum Operation {
     Get,
+    /// Works like `Get`, but replies with nil instead of `WRONGTYPE`.
+    GetOrNil,
     /// Reports the version of the entry, which may be a tombstone.
     Version,
     Put(Put),
     Delete,
     Increment(i64),
     Touch(Expiry),
-    Read(Arc<dyn Fn(&KeyState) -> Reply + Send + Sync>),
+    Read(Arc<dyn Read>),
+    Query(Kind, Arc<dyn Query>),
     Update(Growth, OnExpiry, Arc<dyn Change>),
     Deletion(Arc<dyn Change>),
+    /// May create a collection, or add about this many bytes to it.
+    Addition(Kind, usize, Arc<dyn Edit>),
+    /// Takes items out of a collection. It is ordered as a deletion, because it may release a semaphore.
+    Removal(Kind, Arc<dyn Edit>),
 }
 
 /// An operation, or the error reply for invalid arguments.
@@ -31,6 +44,29 @@ pub(crate) type Parsed = Result<Operation, Reply>;
 pub(crate) trait Change: Fn(&mut KeyState) -> Outcome + Send + Sync + 'static {}
 
 impl<F: Fn(&mut KeyState) -> Outcome + Send + Sync + 'static> Change for F {}
+
+pub(crate) trait Read:
+    Fn(&KeyState, &mut Meter<'_>) -> Outcome + Send + Sync + 'static
+{
+}
+
+impl<F: Fn(&KeyState, &mut Meter<'_>) -> Outcome + Send + Sync + 'static> Read for F {}
+
+/// Reads a collection, and returns the reply.
+pub(crate) trait Query:
+    Fn(&Collection<'_>, &mut Meter<'_>) -> Outcome + Send + Sync + 'static
+{
+}
+
+impl<F: Fn(&Collection<'_>, &mut Meter<'_>) -> Outcome + Send + Sync + 'static> Query for F {}
+
+/// Changes a collection, and returns the reply. A failure must change nothing, so all spending precedes the change.
+pub(crate) trait Edit:
+    Fn(&mut Collection<'_>, &mut Meter<'_>) -> Outcome + Send + Sync + 'static
+{
+}
+
+impl<F: Fn(&mut Collection<'_>, &mut Meter<'_>) -> Outcome + Send + Sync + 'static> Edit for F {}
 
 /// Replaces the whole value.
 #[derive(Clone)]
@@ -84,8 +120,29 @@ pub(crate) enum Effect {
 }
 
 impl Operation {
-    pub fn read(read: impl Fn(&KeyState) -> Reply + Send + Sync + 'static) -> Parsed {
+    pub fn read(read: impl Fn(&KeyState) -> Outcome + Send + Sync + 'static) -> Parsed {
+        Operation::metered_read(move |state, _| read(state))
+    }
+
+    pub fn metered_read(read: impl Read) -> Parsed {
         Ok(Operation::Read(Arc::new(read)))
+    }
+
+    pub fn query(kind: Kind, query: impl Query) -> Parsed {
+        Ok(Operation::Query(kind, Arc::new(query)))
+    }
+
+    /// `words` must include all names and values that `edit` may add, apart from the result of an increment.
+    pub fn addition(kind: Kind, words: &[&[u8]], edit: impl Edit) -> Parsed {
+        let growth = words
+            .iter()
+            .map(|word| word.len() + MAX_ITEM_OVERHEAD)
+            .sum();
+        Ok(Operation::Addition(kind, growth, Arc::new(edit)))
+    }
+
+    pub fn removal(kind: Kind, edit: impl Edit) -> Parsed {
+        Ok(Operation::Removal(kind, Arc::new(edit)))
     }
 
     pub fn update(growth: Growth, on_expiry: OnExpiry, change: impl Change) -> Parsed {
@@ -98,9 +155,15 @@ impl Operation {
 
     pub fn effect(&self) -> Effect {
         match self {
-            Self::Get | Self::Version | Self::Read(_) => Effect::Read,
-            Self::Delete | Self::Deletion(_) => Effect::Deletion,
-            Self::Put(_) | Self::Increment(_) | Self::Touch(_) | Self::Update(..) => Effect::Write,
+            Self::Get | Self::GetOrNil | Self::Version | Self::Read(_) | Self::Query(..) => {
+                Effect::Read
+            }
+            Self::Delete | Self::Deletion(_) | Self::Removal(..) => Effect::Deletion,
+            Self::Put(_)
+            | Self::Increment(_)
+            | Self::Touch(_)
+            | Self::Update(..)
+            | Self::Addition(..) => Effect::Write,
         }
     }
 
@@ -108,13 +171,18 @@ impl Operation {
         self.effect() == Effect::Read
     }
 
+    pub fn edits_collection(&self) -> bool {
+        matches!(self, Self::Addition(..) | Self::Removal(..))
+    }
+
     pub fn on_expiry(&self) -> OnExpiry {
         match self {
-            Self::Get | Self::Version | Self::Read(_) | Self::Delete | Self::Deletion(_) => {
+            Self::Get | Self::GetOrNil | Self::Version | Self::Read(_) | Self::Query(..) => {
                 OnExpiry::SetsNone
             }
+            Self::Delete | Self::Deletion(_) | Self::Removal(..) => OnExpiry::SetsNone,
             Self::Put(put) => OnExpiry::of_put(put.expiry),
-            Self::Increment(_) => OnExpiry::Inherits,
+            Self::Increment(_) | Self::Addition(..) => OnExpiry::Inherits,
             Self::Touch(_) => OnExpiry::Ensures,
             Self::Update(_, on_expiry, _) => *on_expiry,
         }
@@ -123,25 +191,63 @@ impl Operation {
     /// Returns about the length of the value that must be written after the operation, or 0 if there is none.
     pub fn written_length(&self, state: &KeyState) -> usize {
         let length = match self {
-            Self::Get | Self::Version | Self::Read(_) | Self::Delete | Self::Deletion(_) => 0,
+            Self::Get | Self::GetOrNil | Self::Version | Self::Read(_) | Self::Query(..) => 0,
+            Self::Delete | Self::Deletion(_) => 0,
+            Self::Addition(_, more, _) => state.max_value.min(state.len() + more),
+            Self::Removal(..) => state.len(),
             Self::Put(put) => put.value.len(),
             Self::Increment(_) | Self::Touch(_) | Self::Update(Growth::None, ..) => state.len(),
             Self::Update(Growth::By(more), ..) => state.len() + more,
             Self::Update(Growth::To(end), ..) => state.len().max(*end),
         };
-        // A value that would be too long is refused before it is built.
+        // A string that would be too long is refused before it is built.
         if length > state.max_value { 0 } else { length }
     }
 
     /// Applies the operation and returns its reply. An operation that fails changes nothing.
-    pub fn apply(&self, state: &mut KeyState) -> Reply {
+    ///
+    /// `pay` gets the bytes that a large reply or a long search needs in total. If it fails, so does this function.
+    pub fn apply<E>(
+        &self,
+        store: &Store,
+        state: &mut KeyState,
+        mut pay: impl FnMut(usize) -> Result<(), E>,
+    ) -> Result<Reply, E> {
+        let (mut paid, lookups) = (Ok(()), (state.hits, state.misses));
+        let mut allow = |bytes| {
+            paid = pay(bytes);
+            paid.is_ok()
+        };
+        let mut meter = Meter::new(&mut allow);
+        let (Ok(reply) | Err(reply)) = self.try_apply(store, state, &mut meter);
+        state.computed_bytes += meter.spent;
+        paid.inspect_err(|_| (state.hits, state.misses) = lookups)?;
         state.has_writer |= !self.only_reads();
-        self.try_apply(state).unwrap_or_else(|error| error)
+        Ok(reply)
     }
 
-    fn try_apply(&self, state: &mut KeyState) -> Outcome {
+    /// Answers a query straight from the table, if it succeeds with little work. Also returns whether the key exists.
+    pub fn query_in_place(&self, store: &Store, key: &[u8]) -> Option<(Reply, bool)> {
+        let Self::Query(kind, query) = self else {
+            return None;
+        };
+        store.inspect_at_hand(key, |value| {
+            let collection = match value {
+                Some(value) => {
+                    Collection::within(value).filter(|collection| collection.kind() == *kind)?
+                }
+                None => Collection::empty(*kind),
+            };
+            let reply = query(&collection, &mut Meter::new(&mut |_| false)).ok()?;
+            collection.check().ok()?;
+            Some((reply, value.is_some()))
+        })?
+    }
+
+    fn try_apply(&self, store: &Store, state: &mut KeyState, meter: &mut Meter<'_>) -> Outcome {
         Ok(match self {
-            Self::Get => state.get(),
+            Self::Get => state.get()?,
+            Self::GetOrNil => state.get().unwrap_or(Reply::Nil),
             Self::Version => Reply::Integer(state.version),
             Self::Put(put) => {
                 state.check_length(put.value.len())?;
@@ -154,7 +260,7 @@ impl Operation {
             }
             Self::Delete => flag(state.delete()),
             Self::Increment(amount) => {
-                let number = parse_number(state.bytes().unwrap_or(b"0")).ok_or(NOT_AN_INTEGER)?;
+                let number = parse_number(state.string()?.unwrap_or(b"0")).ok_or(NOT_AN_INTEGER)?;
                 let sum = number.checked_add(*amount).ok_or(OVERFLOW)?;
                 state.replace(sum.to_string().as_bytes());
                 Reply::Integer(sum)
@@ -166,9 +272,24 @@ impl Operation {
             }
             Self::Read(read) => {
                 state.count_lookup();
-                read(state)
+                read(state, meter)?
+            }
+            Self::Query(kind, query) => {
+                state.count_lookup();
+                state.query(*kind, |collection| query(collection, meter))?
             }
             Self::Update(.., change) | Self::Deletion(change) => change(state)?,
+            Self::Addition(kind, growth, edit) => {
+                if !state.exists() {
+                    store.require_collections()?;
+                }
+                state.computed_bytes += EDIT_BYTES + growth;
+                state.edit(*kind, *growth, |collection| edit(collection, meter))?
+            }
+            Self::Removal(kind, edit) => {
+                state.computed_bytes += EDIT_BYTES;
+                state.edit(*kind, 0, |collection| edit(collection, meter))?
+            }
         })
     }
 }

@@ -8,6 +8,7 @@ use super::definition::{ANY, Caller, Command, Context, ServerCommand, command};
 use super::rights::{Rights, matching};
 use crate::auth::{Action, Names, Right};
 use crate::diststore::{BusMessage, BusTopic};
+use crate::node::redis_errors::Refusal;
 use crate::protocol::limits::MAX_KEY;
 use crate::redis::pubsub::broadcast;
 use crate::redis::pubsub::names::{Kind, unpack};
@@ -112,9 +113,10 @@ pub(crate) fn publication(
     let (channel, payload, max) = (arguments[0], arguments[1], service.store.bus.max_body());
     check(kind, channel)?;
     if payload.len() > max {
-        return Err(Reply::failure(format!(
-            "a message may have at most {max} bytes"
-        )));
+        return Err(Reply::refused(
+            Refusal::OverLimit,
+            format!("a message may have at most {max} bytes"),
+        ));
     }
     Ok(broadcast::message(
         BusTopic::PUBLISH,
@@ -188,7 +190,8 @@ fn list(service: &Service, kind: Kind, pattern: &[u8]) -> Result<BTreeSet<Vec<u8
     )? {
         let packed = answer.data.unwrap_or_default();
         if (unpack(&packed).count() as i64) < answer.count.unwrap_or(0) {
-            return Err(Reply::error(
+            return Err(Reply::refusal(
+                Refusal::OverLimit,
                 "ERR a node has too many such subscriptions to list them",
             ));
         }
@@ -205,9 +208,10 @@ fn check(kind: Kind, text: &[u8]) -> Result<(), Reply> {
     if kind == Kind::Pattern {
         glob::checked(text)?;
     } else if text.len() > MAX_KEY {
-        return Err(Reply::failure(format!(
-            "a channel may have at most {MAX_KEY} bytes"
-        )));
+        return Err(Reply::refused(
+            Refusal::OverLimit,
+            format!("a channel may have at most {MAX_KEY} bytes"),
+        ));
     }
     Ok(())
 }

@@ -83,6 +83,8 @@ impl Eval {
             cached,
             database,
             principal: client.principal()?.clone(),
+            client: client.profile.clone(),
+            reported: 0.into(),
             resp: client.resp,
             seed: service.next_seed.fetch_add(1, Relaxed),
             effects: Default::default(),

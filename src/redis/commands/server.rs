@@ -52,7 +52,7 @@ const COUNT_TIMEOUT: Duration = Duration::from_millis(50);
 /// Returns the lines of a section of `INFO`.
 type Section = fn(&Service) -> String;
 
-const SECTIONS: [(&str, Section); 8] = [
+const SECTIONS: [(&str, Section); 9] = [
     ("Server", server),
     ("Clients", clients),
     ("Memory", memory),
@@ -60,6 +60,7 @@ const SECTIONS: [(&str, Section); 8] = [
     ("Stats", stats),
     ("Replication", |_| lines(&[("role", &"master")])),
     ("Commandstats", command_stats),
+    ("Errorstats", error_stats),
     ("Cluster", |_| lines(&[("cluster_enabled", &0)])),
 ];
 
@@ -184,6 +185,17 @@ fn command_stats(service: &Service) -> String {
     text
 }
 
+fn error_stats(service: &Service) -> String {
+    let mut text = String::new();
+    for (code, count) in service.errors().codes() {
+        text += &format!("errorstat_{code}:count={count}\r\n");
+    }
+    for (reason, command, count) in service.errors().refusals() {
+        text += &format!("refused_{reason}_{command}:count={count}\r\n");
+    }
+    text
+}
+
 fn calls(times: &Times) -> u64 {
     times.buckets.iter().map(|count| count.load(Relaxed)).sum()
 }
@@ -266,8 +278,7 @@ fn config(Context { service, .. }: &Context<'_>, arguments: &[&[u8]]) -> Outcome
 
 /// Runs `TIME`, which reads the clock by which values expire.
 fn time(context: &Context<'_>, _: &[&[u8]]) -> Outcome {
-    let millis = context.now;
-    let parts = [millis / 1000, millis % 1000 * 1000];
+    let parts = [context.micros / 1_000_000, context.micros % 1_000_000];
     let parts = parts.map(|part| Reply::string(&part.to_string()));
     Ok(Reply::Array(parts.into()))
 }

@@ -9,10 +9,10 @@ use super::operation::{Growth, OnExpiry, Operation, Parsed, Put};
 use crate::protocol::updates::parse_number;
 use crate::redis::wire::arguments::{integer, is};
 use crate::redis::wire::float::Float;
-use crate::redis::wire::reply::{OK, Reply, SYNTAX_ERROR, flag};
+use crate::redis::wire::reply::{
+    NOT_A_FLOAT, NOT_FINITE, OK, Outcome, Reply, SYNTAX_ERROR, count, flag,
+};
 use crate::store::Value;
-
-const NOT_A_FLOAT: Reply = Reply::error("ERR value is not a valid float");
 
 const SET: &str =
     "key,value,[NX|XX|IFEQ value|IFNE value],[GET],[EX s|PX ms|EXAT s|PXAT ms|KEEPTTL]";
@@ -41,7 +41,7 @@ pub(super) const COMMANDS: &[Command] = &[
     reads("getbit", 3, "key,offset", get_bit),
     writes("setbit", 4, "key,offset,bit", set_bit),
     command("mget", -2, "key,[key ...]", Handler::Keys(EachKey {
-        access: Access::Read, step: 1, parse: |_| Ok(Operation::Get), combine: Reply::Array,
+        access: Access::Read, step: 1, parse: |_| Ok(Operation::GetOrNil), combine: Reply::Array,
     })),
     command("mset", -3, "key,value,[key value ...]", Handler::Keys(EachKey {
         access: Access::Write, step: 2, parse: set, combine: |_| OK,
@@ -58,14 +58,14 @@ enum SetIf {
 }
 
 impl SetIf {
-    fn is_met(&self, old: Option<&[u8]>) -> bool {
-        match self {
+    fn is_met(&self, state: &KeyState) -> Result<bool, Reply> {
+        Ok(match self {
             SetIf::Always => true,
-            SetIf::Absent => old.is_none(),
-            SetIf::Present => old.is_some(),
-            SetIf::Equal(expected) => old == Some(expected),
-            SetIf::NotEqual(unwanted) => old != Some(unwanted),
-        }
+            SetIf::Absent => !state.exists(),
+            SetIf::Present => state.exists(),
+            SetIf::Equal(expected) => state.string()? == Some(expected),
+            SetIf::NotEqual(unwanted) => state.string()? != Some(unwanted),
+        })
     }
 }
 
@@ -130,9 +130,9 @@ fn set_with(call: &Call<'_>, options: &[&[u8]]) -> Parsed {
     }
     let growth = Growth::To(value.len());
     Operation::update(growth, OnExpiry::of_put(expiry), move |state| {
-        let is_met = condition.is_met(state.bytes());
+        let is_met = condition.is_met(state)?;
         let reply = if returns_old {
-            state.get()
+            state.get()?
         } else {
             ok_or_nil(is_met)
         };
@@ -170,7 +170,7 @@ fn set_expiring(call: &Call<'_>, form: TimeForm) -> Parsed {
 
 fn get_and_delete(_: &Call<'_>) -> Parsed {
     Operation::deletion(|state| {
-        let old = state.get();
+        let old = state.get()?;
         state.delete();
         Ok(old)
     })
@@ -178,7 +178,7 @@ fn get_and_delete(_: &Call<'_>) -> Parsed {
 
 fn delete_if_equal(call: &Call<'_>) -> Parsed {
     let expected = call.rest[0].to_vec();
-    Operation::deletion(move |state| Ok(flag(state.bytes() == Some(&expected) && state.delete())))
+    Operation::deletion(move |state| Ok(flag(state.string()? == Some(&expected) && state.delete())))
 }
 
 fn get_and_expire(call: &Call<'_>) -> Parsed {
@@ -193,7 +193,7 @@ fn get_and_expire(call: &Call<'_>) -> Parsed {
         Expiry::At(_) | Expiry::After(_) => OnExpiry::Sets,
     };
     Operation::update(Growth::None, on_expiry, move |state| {
-        let old = state.get();
+        let old = state.get()?;
         state.set_expiry(expiry);
         Ok(old)
     })
@@ -206,25 +206,25 @@ fn decrement_by(call: &Call<'_>) -> Parsed {
 }
 
 fn increment_by_float(call: &Call<'_>) -> Parsed {
-    let amount = Float::parse(call.rest[0]).ok_or(NOT_A_FLOAT)?;
+    let amount = Float::parse(call.rest[0]);
     Operation::update(Growth::None, OnExpiry::Inherits, move |state| {
-        let number = Float::parse(state.bytes().unwrap_or(b"0"));
-        let sum = number.ok_or(NOT_A_FLOAT)?.plus(amount);
-        let sum = sum.ok_or(Reply::error("ERR increment would produce NaN or Infinity"))?;
+        let number = Float::parse(state.string()?.unwrap_or(b"0"));
+        let (number, amount) = number.zip(amount).ok_or(NOT_A_FLOAT)?;
+        let sum = number.plus(amount).ok_or(NOT_FINITE)?;
         state.replace(sum.as_bytes());
         Ok(Reply::Bytes(sum.into()))
     })
 }
 
-fn length(state: &KeyState) -> Reply {
-    Reply::Integer(state.len() as i64)
+fn length(state: &KeyState) -> Outcome {
+    Ok(count(state.string()?.unwrap_or_default().len()))
 }
 
 fn append(call: &Call<'_>) -> Parsed {
     let tail = call.rest[0].to_vec();
     Operation::update(Growth::By(tail.len()), OnExpiry::Inherits, move |state| {
         state.overwrite(state.len(), &tail)?;
-        Ok(length(state))
+        length(state)
     })
 }
 
@@ -259,13 +259,13 @@ fn set_range(call: &Call<'_>) -> Parsed {
         if !part.is_empty() {
             state.overwrite(offset, &part)?;
         }
-        Ok(length(state))
+        length(state)
     })
 }
 
 fn get_bit(call: &Call<'_>) -> Parsed {
     let (index, mask) = bit_position(call.rest[0])?;
-    Operation::read(move |state| flag(byte_at(state, index) & mask != 0))
+    Operation::read(move |state| Ok(flag(byte_at(state, index)? & mask != 0)))
 }
 
 fn set_bit(call: &Call<'_>) -> Parsed {
@@ -276,7 +276,7 @@ fn set_bit(call: &Call<'_>) -> Parsed {
         _ => return Err(Reply::error("ERR bit is not an integer or out of range")),
     };
     Operation::update(Growth::To(index + 1), OnExpiry::Inherits, move |state| {
-        let old = byte_at(state, index);
+        let old = byte_at(state, index)?;
         state.overwrite(index, &[(old & !mask) | bit])?;
         Ok(flag(old & mask != 0))
     })
@@ -290,6 +290,6 @@ fn bit_position(argument: &[u8]) -> Result<(usize, u8), Reply> {
     Ok((offset / 8, 0x80 >> (offset % 8)))
 }
 
-fn byte_at(state: &KeyState, index: usize) -> u8 {
-    *state.bytes().unwrap_or_default().get(index).unwrap_or(&0)
+fn byte_at(state: &KeyState, index: usize) -> Result<u8, Reply> {
+    Ok(*state.string()?.unwrap_or_default().get(index).unwrap_or(&0))
 }

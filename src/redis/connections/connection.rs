@@ -220,6 +220,9 @@ impl Connection {
     }
 
     fn send_replies(&mut self) -> Result<Next, Closing> {
+        if let Some(deadline) = self.session.gathers_until() {
+            return self.gather(deadline);
+        }
         if self.session.transaction.is_only_failed_watch() && !self.session.is_busy() {
             self.forget_failed_watch()?;
         }
@@ -260,6 +263,20 @@ impl Connection {
             return Ok(Next::Slice);
         }
         Ok(event)
+    }
+
+    /// Looks for more commands of a bulk edit. They are worth a wait only if the next of them has begun to arrive.
+    fn gather(&mut self, deadline: Instant) -> Result<Next, Closing> {
+        self.send()?;
+        let can_receive = self.wants_input() && !self.input_lacks_memory;
+        if !self.input.is_exhausted() || (can_receive && self.stream.is_readable()) {
+            return Ok(Next::Slice);
+        }
+        if can_receive && self.input.len() > 0 {
+            return Ok(Next::Event(deadline));
+        }
+        self.session.stop_gathering();
+        Ok(Next::Slice)
     }
 
     fn is_suspended(&self) -> bool {
@@ -322,7 +339,9 @@ impl Connection {
             match self.input.poll_room(SHORT_READ) {
                 Poll::Ready(Ok(())) => (),
                 Poll::Ready(Err(shortage))
-                    if self.session.output.is_empty() && self.stream.is_writable() =>
+                    if self.session.output.is_empty()
+                        && self.session.gathers_until().is_none()
+                        && self.stream.is_writable() =>
                 {
                     self.session.end_for(shortage);
                     return Ok(());

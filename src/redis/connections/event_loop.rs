@@ -23,7 +23,7 @@ use super::connection::{Connection, Next};
 use super::mailbox::Mailbox;
 use crate::redis::execution::need::{Answer, Need, SLICE_BYTES, StoreCall};
 use crate::redis::execution::updater::Updater;
-use crate::redis::workers::Workers;
+use crate::redis::workers::{Effort, Workers};
 use crate::rpc::server_state::Closing;
 use crate::rpc::stats::CloseReason;
 use crate::store::access::Calls;
@@ -323,7 +323,7 @@ impl EventLoop {
                 });
             }
             Message::Answered(mut served, answer) => {
-                served.guarded(|connection| connection.session.accept(answer));
+                served.guarded(|connection| connection.session.accept(answer, Effort::Brief));
                 self.ready.push(served);
             }
             Message::Unanswered(served, need) => self.hand_to_worker(Work::Meet(served, need)),

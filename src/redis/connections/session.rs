@@ -1,7 +1,7 @@
 //! `Session`: answers the requests of one connection, in order.
 //!
 //! Consecutive commands on keys are collected in a [`Pipeline`], and run as one batch. Any other command first waits
-//! for that batch. A `GET` that this node can answer at once needs no batch.
+//! for that batch. A `GET` or a short read of a collection needs no batch if this node can answer at once.
 
 use std::sync::Arc;
 use std::task::Poll;
@@ -9,8 +9,9 @@ use std::{iter, mem};
 
 use crate::auth::Principal;
 use crate::base::budget::{Shortage, UNIT, Use};
+use crate::protocol::collections::has_header;
 use crate::protocol::placement::KeyBytes;
-use crate::redis::commands::definition::{Command, Handler, Verb};
+use crate::redis::commands::definition::{Access, Command, Handler, Verb};
 use crate::redis::commands::operation::Operation;
 use crate::redis::commands::{pubsub, table};
 use crate::redis::execution::batch::Batch;
@@ -25,12 +26,13 @@ use crate::redis::state::client::Client;
 use crate::redis::wire::arguments::is;
 use crate::redis::wire::input::Input;
 use crate::redis::wire::output::{BUFFER, Output};
-use crate::redis::wire::reply::{OK, Reply};
+use crate::redis::wire::reply::{OK, Reply, quoted};
 use crate::redis::wire::request::ProtocolError;
 use crate::redis::workers::Effort;
 use crate::rpc::server_state::Closing;
 use crate::rpc::stats::CloseReason;
 use crate::store::store::Store;
+use crate::sys::Instant;
 
 /// The largest request of a client that has not authenticated, in bytes.
 const MAX_ANONYMOUS_REQUEST: usize = 16 * 1024;
@@ -92,6 +94,15 @@ impl Session {
         self.running.is_some()
     }
 
+    /// Returns the time until which a bulk edit may wait for more commands, if one is waiting.
+    pub fn gathers_until(&self) -> Option<Instant> {
+        self.pipeline.gathers_until
+    }
+
+    pub fn stop_gathering(&mut self) {
+        self.pipeline.gathers_until = Some(Instant::now());
+    }
+
     /// Returns true if the replies that wait leave room for more. Many clients send a whole pipeline before they read.
     /// Something must then pile up, and this keeps the replies from taking more memory than the requests that wait.
     pub fn has_room(&self, input: &Input) -> bool {
@@ -130,9 +141,13 @@ impl Session {
 
     /// Handles requests from `input`, until one batch has replies. Returns what is needed to get there, if anything.
     pub fn advance(&mut self, input: &mut Input, effort: Effort) -> Option<Need> {
-        let need = self
-            .take_requests(input, effort)
-            .or_else(|| self.run_commands(input, effort));
+        let before = self.pipeline.len();
+        let mut need = self.take_requests(input, effort);
+        // A request that has been left in the input must wait for the pipeline.
+        let may_grow = self.pipeline.len() > before || input.is_exhausted();
+        if need.is_none() && !(may_grow && self.pipeline.gather()) {
+            need = self.run_commands(input, effort);
+        }
         self.is_suspended = matches!(need, Some(Need::Memory | Need::Login));
         need
     }
@@ -143,6 +158,9 @@ impl Session {
             return Some(Need::Store(StoreCall::Publish(mem::take(
                 &mut self.pipeline.publications,
             ))));
+        }
+        if effort == Effort::Brief && self.pipeline.len() > MAX_PIPELINE {
+            return Some(Need::Worker);
         }
         self.settle();
         if !self.pipeline.is_empty() {
@@ -180,7 +198,7 @@ impl Session {
     }
 
     /// Takes the answer to the last need.
-    pub fn accept(&mut self, answer: Answer) {
+    pub fn accept(&mut self, answer: Answer, effort: Effort) {
         if let Answer::Published(answers) = answer {
             return self
                 .pipeline
@@ -190,23 +208,25 @@ impl Session {
             .running
             .as_deref_mut()
             .expect("only a batch calls the store");
-        batch.accept(&self.client.service, answer);
+        batch.accept(&self.client.service, answer, effort);
     }
 
     /// Meets `need` on this thread, and then all further needs up to the end of the batch or a wait for memory.
     pub fn work(&mut self, input: &mut Input, need: Need) {
-        let mut next = Some(need);
+        let (mut next, effort) = (Some(need), Effort::Unlimited);
         while let Some(need) = next {
             match need {
                 Need::Store(call @ StoreCall::Publish(_)) => {
-                    return self.accept(call.wait(self.store()));
+                    return self.accept(call.wait(self.store()), effort);
                 }
-                Need::Store(call) => self.accept(call.wait(self.store())),
-                Need::Update(jobs) => self.accept(Answer::Updated(self.updater.run_jobs(jobs))),
+                Need::Store(call) => self.accept(call.wait(self.store()), effort),
+                Need::Update(jobs) => {
+                    self.accept(Answer::Updated(self.updater.run_jobs(jobs)), effort)
+                }
                 Need::Worker => (),
                 Need::Memory | Need::Login => return,
             }
-            next = self.advance(input, Effort::Unlimited);
+            next = self.advance(input, effort);
         }
     }
 
@@ -221,7 +241,7 @@ impl Session {
             && self.end.is_none()
             && self.has_room(input)
             && bytes < SLICE_BYTES
-            && !self.pipeline.is_full()
+            && !self.pipeline.is_full(self.command_bytes, &self.client)
         {
             let length = match input.peek(self.max_request())? {
                 Ok(length) => length,
@@ -345,10 +365,16 @@ impl Session {
             return self.refuse(counted_as, &error);
         }
         let Some(command) = command else {
-            return self.refuse(UNKNOWN, &table::unknown(name, arguments));
+            return self.refuse_as(UNKNOWN, &quoted(name), &table::unknown(name, arguments));
         };
         if let Err(refusal) = self.admit(command, arguments) {
-            return self.refuse(command.name, &refusal);
+            // The only refusal that `admit` can return is for an unknown subcommand.
+            let subcommand = quoted(arguments.first().copied().unwrap_or_default());
+            return self.refuse_as(
+                command.name,
+                &format!("{}|{subcommand}", command.name),
+                &refusal,
+            );
         }
         let database = self.transaction.database().unwrap_or(self.client.database);
         if let Some(Principal::Client(user)) = &self.client.principal
@@ -430,6 +456,11 @@ impl Session {
 
     /// Answers a command that cannot run, unless the replies to earlier commands must come first.
     fn refuse(&mut self, name: &'static str, error: &Reply) -> Handled {
+        self.refuse_as(name, name, error)
+    }
+
+    /// Works like [`refuse`](Session::refuse), and reports a refusal under the name that the client has sent.
+    fn refuse_as(&mut self, name: &'static str, sent: &str, error: &Reply) -> Handled {
         if !self.pipeline.is_empty() {
             return Handled::AfterPipeline;
         }
@@ -442,11 +473,13 @@ impl Session {
             .lock()
             .entry(name)
             .or_default() += 1;
-        self.answer(name, error);
+        self.client.record_error(sent, error);
+        self.output.reply(name, error, self.client.resp);
         Handled::Taken
     }
 
     fn answer(&mut self, name: &'static str, reply: &Reply) {
+        self.client.record_error(name, reply);
         self.output.reply(name, reply, self.client.resp);
     }
 
@@ -471,19 +504,40 @@ impl Session {
 
     /// Adds a command to the pipeline, unless it can be answered at once.
     fn add(&mut self, command: &'static Command, arguments: &[&[u8]], effort: Effort) -> Handled {
-        if command.name == "get"
-            && self.pipeline.is_empty()
-            && let Some(key) = self.client.database.stored(arguments[0])
-            && let Some(value) = self.store().value_at_hand(&key)
-            && let bytes = self.output.memory() + value.as_ref().map_or(0, |value| value.len())
-            && self.client.memory.try_cover(bytes, Use::Buffer)
+        if self.pipeline.is_empty()
+            && let Some((reply, is_hit)) = self.read_at_once(command, arguments)
+            && self
+                .client
+                .memory
+                .try_cover(self.output.memory() + reply.stored_bytes(), Use::Buffer)
         {
-            self.client.service.statistics.record_read(value.is_some());
-            self.answer(command.name, &Reply::value(value));
+            self.client.service.statistics.record_read(is_hit);
+            self.answer(command.name, &reply);
             return Handled::Taken;
         }
         let added = self.pipeline.add(&self.client, command, arguments, effort);
         added.unwrap_or_else(|error| self.refuse(command.name, &error))
+    }
+
+    /// Returns the reply to a read that needs neither a message nor much work, and whether the key exists.
+    fn read_at_once(&self, command: &Command, arguments: &[&[u8]]) -> Option<(Reply, bool)> {
+        let (store, database) = (self.store(), self.client.database);
+        if command.name == "get" {
+            let value = store.value_at_hand(&database.stored(arguments[0])?)?;
+            if value.as_deref().is_some_and(has_header) {
+                return None;
+            }
+            let is_hit = value.is_some();
+            return Some((Reply::value(value), is_hit));
+        }
+        let Handler::Key(Access::Read, ..) = command.handler else {
+            return None;
+        };
+        let (now, mut planned) = (store.date(), None);
+        let keep = |key, operation| planned = Some((key, operation));
+        command.plan(arguments, database, now, keep).ok()?;
+        let (key, operation) = planned?;
+        operation.query_in_place(store, &key)
     }
 
     fn start(&mut self, tasks: Vec<KeyTask>, purpose: Purpose) {

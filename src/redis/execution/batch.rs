@@ -18,7 +18,7 @@ use std::{iter, mem};
 
 use smallvec::SmallVec;
 
-use super::evaluation::{Evaluation, UNDECLARED_KEY};
+use super::evaluation::{Evaluation, Interrupt, UNDECLARED_KEY};
 use super::memory::{BatchMemory, JobMemory, Shortfall};
 use super::need::{Answer, MAX_SILENCE, Need, StoreCall};
 use super::order::{self, Stages};
@@ -27,6 +27,7 @@ use super::task::{Job, KeyTask, Progress, Task};
 use super::writes::{Direct, is_cluster_fault};
 use crate::base::budget::{Shortage, Use};
 use crate::base::refusal::{RefusalKind, StoreError};
+use crate::node::redis_errors::Refusal;
 use crate::protocol::placement::KeyBytes;
 use crate::protocol::request::Executed;
 use crate::redis::commands::key_state::KeyState;
@@ -37,7 +38,6 @@ use crate::redis::state::client::Client;
 use crate::redis::state::service::Service;
 use crate::redis::wire::reply::{Reply, TOO_MUCH_DATA};
 use crate::redis::workers::Effort;
-use crate::store::Entry;
 use crate::store::access::{ClientWrite, Found, OPERATION_TIMEOUT, Purpose};
 use crate::store::store::Store;
 use crate::sys::Instant;
@@ -45,12 +45,16 @@ use crate::sys::Instant;
 /// The most keys that are read or updated at once.
 const KEYS_PER_NEED: usize = 128;
 
+/// A job may always have this many tasks.
+const MIN_JOB: usize = 1024;
+
 /// A script whose key depends on the time may have to move twice. One that moves more often would never arrive.
 const MAX_MOVES: u32 = 3;
 
 const NOT_EXECUTED: Reply =
     Reply::error("TRYAGAIN the command was not executed, because an earlier command has failed");
-const OUT_OF_ORDER: Reply = Reply::error(
+const OUT_OF_ORDER: Reply = Reply::refusal(
+    Refusal::SeveralKeys,
     "TRYAGAIN the script was not run, because it uses a key other than KEYS[1] that this pipeline uses too",
 );
 const PANICKED: Reply =
@@ -62,13 +66,25 @@ struct Lane {
     indexes: SmallVec<[usize; 2]>,
     /// How many of them have their reply.
     done: usize,
-    /// False once a write for several operations has been refused, because some of them may still succeed.
-    may_merge: bool,
+    /// The most operations that one direct write may perform.
+    max_direct: usize,
+    /// The most tasks in the next job. If each round answers only a few, offering all would take quadratic time.
+    max_job: usize,
     /// How often the next task, which is then a script, has moved to another key.
     moves: u32,
 }
 
 impl Lane {
+    fn new(indexes: SmallVec<[usize; 2]>) -> Lane {
+        Lane {
+            indexes,
+            done: 0,
+            max_direct: usize::MAX,
+            max_job: usize::MAX,
+            moves: 0,
+        }
+    }
+
     fn next(&self) -> usize {
         self.indexes[self.done]
     }
@@ -87,6 +103,8 @@ pub(crate) struct Batch {
     has_failed: bool,
     /// The lanes that wait for their next step to be planned.
     lanes: Vec<Lane>,
+    /// The lanes that wait for the other lanes of their stage, because they [may name](order::may_name_key) those keys.
+    deferred: Vec<Lane>,
     /// The lanes that have yet to take their planned step.
     writing: Vec<(Lane, Direct)>,
     reading: Vec<Lane>,
@@ -103,6 +121,8 @@ pub(crate) struct Batch {
     /// The position of the first task that has not been answered.
     answered: usize,
     memory: BatchMemory,
+    /// The bytes that the reads have built or searched, plus the bytes that the output must copy.
+    work: usize,
     started: Instant,
 }
 
@@ -121,6 +141,7 @@ impl Batch {
             later_stages: stages.into_iter(),
             has_failed: false,
             lanes: Vec::new(),
+            deferred: Vec::new(),
             writing: Vec::new(),
             reading: Vec::new(),
             updating: Vec::new(),
@@ -128,6 +149,7 @@ impl Batch {
             parked: BTreeMap::new(),
             publishing: BTreeMap::new(),
             started: Instant::now(),
+            work: 0,
             taken: 0,
             answered: 0,
             memory: BatchMemory::new(client.memory.sibling()),
@@ -142,6 +164,9 @@ impl Batch {
         let began = Instant::now();
         self.memory.next_command = self.taken..self.taken + urgent;
         loop {
+            if effort == Effort::Brief && self.needs_worker(urgent) {
+                return Some(Need::Worker);
+            }
             let is_short = !self.parked.is_empty() || self.memory.has_large_replies();
             if is_short && self.has_replies(urgent) {
                 return None;
@@ -184,6 +209,8 @@ impl Batch {
                 return None;
             } else if let Some(lane) = self.publishing.remove(&self.answered) {
                 self.lanes.push(lane);
+            } else if self.resume_deferred() {
+                self.give_up_after_failure();
             } else if !self.parked.is_empty() {
                 return Some(Need::Memory);
             } else {
@@ -193,6 +220,14 @@ impl Batch {
         }
     }
 
+    /// Returns true if the batch is too much work for an event loop, unless it can only wait for memory. A worker would
+    /// hand such a batch straight back.
+    fn needs_worker(&self, urgent: usize) -> bool {
+        let has_step =
+            !(self.lanes.is_empty() && self.reading.is_empty() && self.updating.is_empty());
+        self.work > BRIEF_RUN.memory && (has_step || self.has_replies(urgent))
+    }
+
     fn begin_stage(&mut self, length: usize) {
         self.stage = self.stage.end..self.stage.end + length;
         let key_of = |index: &usize| &self.tasks[*index].0[..];
@@ -200,13 +235,53 @@ impl Batch {
         by_key.sort_by_key(key_of);
         self.lanes.reserve(length);
         for indexes in by_key.chunk_by(|one, next| key_of(one) == key_of(next)) {
-            self.lanes.push(Lane {
-                indexes: SmallVec::from_slice(indexes),
-                done: 0,
-                may_merge: true,
-                moves: 0,
-            });
+            self.lanes.push(Lane::new(SmallVec::from_slice(indexes)));
         }
+        self.defer_lanes();
+        self.give_up_after_failure();
+    }
+
+    /// Defers the lanes that may name an earlier key of their stage, and the lanes that follow all such names.
+    fn defer_lanes(&mut self) {
+        let names_key = |index: &usize| order::may_name_key(&self.tasks[*index].1);
+        let Some(last_name) = self.stage.clone().rfind(names_key) else {
+            return;
+        };
+        let is_record =
+            |lane: &Lane| lane.next() < last_name && !lane.indexes.iter().any(names_key);
+        if let Some(first_record) = self
+            .lanes
+            .iter()
+            .filter(|lane| is_record(lane))
+            .map(Lane::next)
+            .min()
+        {
+            let follows =
+                |lane: &mut Lane| !is_record(lane) && lane.indexes.last() > Some(&first_record);
+            self.deferred = self.lanes.extract_if(.., follows).collect();
+        }
+    }
+
+    /// Resumes the deferred tasks that precede all waiting tasks, and returns true if there are any. A parked lane may
+    /// need the memory of the replies that wait behind them.
+    fn resume_deferred(&mut self) -> bool {
+        let firsts = [self.parked.keys().next(), self.publishing.keys().next()];
+        let first_waiting = firsts.into_iter().flatten().min().unwrap_or(&usize::MAX);
+        for lane in &mut self.deferred {
+            let count = lane
+                .waiting()
+                .partition_point(|index| index < first_waiting);
+            if count > 0 {
+                self.lanes
+                    .push(Lane::new(SmallVec::from_slice(&lane.waiting()[..count])));
+                lane.done += count;
+            }
+        }
+        self.deferred.retain(|lane| !lane.waiting().is_empty());
+        !self.lanes.is_empty()
+    }
+
+    fn give_up_after_failure(&mut self) {
         if self.has_failed {
             for mut lane in mem::take(&mut self.lanes) {
                 self.fail(&mut lane, 0, &NOT_EXECUTED);
@@ -266,16 +341,21 @@ impl Batch {
     }
 
     /// Takes the answer to the last need.
-    pub fn accept(&mut self, service: &Service, answer: Answer) {
+    pub fn accept(&mut self, service: &Service, answer: Answer, effort: Effort) {
         let asking = mem::take(&mut self.asking).into_iter();
         match answer {
             Answer::Read(Ok(entries)) => {
-                let now = service.store.date();
+                let (now, max_value) = (service.store.date(), service.store.max_value());
                 // From here on, only the values that replies keep take memory.
                 self.memory.begin_step();
                 for (lane, found) in asking.zip(entries) {
                     match found {
-                        Found::Entry(entry) => self.finish_read(service, lane, entry, now),
+                        Found::Entry(entry) => self.finish_read(
+                            service,
+                            lane,
+                            KeyState::new(entry, now, max_value),
+                            effort,
+                        ),
                         Found::Dropped(length) => self.park(lane, Shortfall(length)),
                     }
                 }
@@ -387,11 +467,12 @@ impl Batch {
             let of_key = lane
                 .waiting()
                 .iter()
+                .take(lane.max_job)
                 .map(|index| &self.tasks[*index])
                 .take_while(|(other, _)| *other == key);
             let tasks: Vec<Task> = of_key.map(|(_, task)| task.clone()).collect();
             let memory = JobMemory::new(&self.memory.step);
-            let in_line = lane.waiting().iter().zip(self.answered..);
+            let in_line = lane.waiting().iter().take(tasks.len()).zip(self.answered..);
             let publishers = in_line.take_while(|(index, next)| *index == next).count();
             jobs.push(Job {
                 key,
@@ -438,8 +519,7 @@ impl Batch {
     }
 
     fn plan_direct_write(&self, store: &Store, lane: &Lane) -> Option<(ClientWrite, Direct)> {
-        let count = if lane.may_merge { usize::MAX } else { 1 };
-        let indexes = lane.waiting().iter().take(count);
+        let indexes = lane.waiting().iter().take(lane.max_direct);
         Direct::plan(
             store,
             self.key(lane),
@@ -447,15 +527,39 @@ impl Batch {
         )
     }
 
-    fn finish_read(&mut self, service: &Service, mut lane: Lane, entry: Option<Entry>, now: i64) {
-        let mut state = KeyState::new(entry, now, service.store.max_value());
-        while let Some(operation) = self.next_operation(&lane)
+    fn finish_read(
+        &mut self,
+        service: &Service,
+        mut lane: Lane,
+        mut state: KeyState,
+        effort: Effort,
+    ) {
+        while let Some(index) = lane.waiting().first()
+            && let Some(operation) = self.tasks[*index].1.operation()
             && operation.only_reads()
         {
-            let reply = operation.apply(&mut state);
-            if let Err(shortfall) = self.memory.step.take(reply.stored_bytes(), Use::Buffer) {
-                return self.park(lane, shortfall);
-            }
+            let (step, mut paid) = (&self.memory.step, 0);
+            let mut cover = |bytes: usize| -> Result<(), Interrupt> {
+                step.take(bytes.saturating_sub(paid), Use::Buffer)
+                    .map_err(|_| Shortfall(bytes))?;
+                paid = bytes;
+                Ok(())
+            };
+            let result = operation.apply(&service.store, &mut state, |bytes| {
+                if effort == Effort::Brief && self.work + bytes > BRIEF_RUN.memory {
+                    self.work += bytes;
+                    return Err(Interrupt::Slow);
+                }
+                cover(bytes)
+            });
+            self.work = self
+                .work
+                .saturating_add(mem::take(&mut state.computed_bytes));
+            let reply = match result.and_then(|reply| cover(reply.stored_bytes()).map(|()| reply)) {
+                Ok(reply) => reply,
+                Err(Interrupt::NeedsMemory(shortfall)) => return self.park(lane, shortfall),
+                Err(_) => break,
+            };
             service
                 .statistics
                 .record_reads(mem::take(&mut state.hits), mem::take(&mut state.misses));
@@ -471,9 +575,10 @@ impl Batch {
         result: Result<Executed, StoreError>,
     ) {
         match result {
-            Err(e) if direct.count > 1 && e.kind() == RefusalKind::Overflow => {
-                lane.may_merge = false
-            }
+            // Some of the increments may still succeed.
+            Err(e) if direct.count > 1 && e.kind() == RefusalKind::Overflow => lane.max_direct = 1,
+            // The store does not know types, so an update must find out which error is due.
+            Err(e) if e.kind() == RefusalKind::NotANumber => lane.max_direct = 0,
             Err(e) if is_cluster_fault(&e) => {
                 self.fail(&mut lane, direct.count, &e.into());
                 self.fail_waiting(&NOT_EXECUTED);
@@ -490,9 +595,12 @@ impl Batch {
 
     fn finish_update(&mut self, mut lane: Lane, progress: Progress) {
         match progress {
-            Progress::Answered(replies) => replies
-                .into_iter()
-                .for_each(|reply| self.answer(&mut lane, reply)),
+            Progress::Answered(replies) => {
+                lane.max_job = MIN_JOB.max(2 * replies.len());
+                for reply in replies {
+                    self.answer(&mut lane, reply);
+                }
+            }
             Progress::Failed(count, error) => {
                 self.fail(&mut lane, count, &error);
                 // As with reads, each further attempt could take until its timeout.
@@ -528,6 +636,9 @@ impl Batch {
         let index = lane.indexes[lane.done];
         let bytes = reply.stored_bytes() + self.tasks[index].1.published_bytes();
         self.memory.add_reply(index, bytes);
+        if !matches!(reply, Reply::Stored(..)) {
+            self.work = self.work.saturating_add(bytes);
+        }
         self.replies[index] = Some(reply);
         while let Some(Some(_)) = self.replies.get(self.answered) {
             self.answered += 1;

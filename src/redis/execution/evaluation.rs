@@ -8,6 +8,7 @@ use super::memory::{INCLUDED, JobMemory, Shortfall};
 use super::script_host::{Halt, Receivers, ScriptHost, Trace};
 use super::task::{Progress, Scope, Task};
 use crate::diststore::BusTopic;
+use crate::node::redis_errors::Refusal;
 use crate::protocol::placement::KeyBytes;
 use crate::redis::commands::key_state::KeyState;
 use crate::redis::pubsub::broadcast;
@@ -29,13 +30,18 @@ const MAX_BRIEF_RUNS: usize = 4;
 /// The most bytes that a transaction may copy for one key. A change after a `GET` copies the whole value.
 const MAX_COPIED: usize = 3 << 30;
 
-const TOO_MUCH_WORK: Reply = Reply::error(
+const TOO_MUCH_WORK: Reply = Reply::refusal(
+    Refusal::OverLimit,
     "ERR the transaction changes a large value too often; send fewer commands at a time",
 );
-const SECOND_KEY: Reply =
-    Reply::error("CROSSSLOT a script can touch only one key, so it has changed nothing");
-pub(crate) const UNDECLARED_KEY: Reply =
-    Reply::error("CROSSSLOT this script can touch only KEYS[1], so it has changed nothing");
+const SECOND_KEY: Reply = Reply::refusal(
+    Refusal::SeveralKeys,
+    "CROSSSLOT a script can touch only one key, so it has changed nothing",
+);
+pub(crate) const UNDECLARED_KEY: Reply = Reply::refusal(
+    Refusal::SeveralKeys,
+    "CROSSSLOT this script can touch only KEYS[1], so it has changed nothing",
+);
 
 /// Why a task has no reply yet. It has left the state as it was.
 pub(crate) enum Interrupt {
@@ -194,10 +200,14 @@ impl<'a> Evaluation<'a> {
                 let length = operation.written_length(&self.state);
                 run.memory.cover_value(length)?;
                 let bytes = self.state.computed_bytes + length;
-                if self.effort == Effort::Brief && bytes > BRIEF_RUN.memory {
-                    return Err(Interrupt::Slow);
-                }
-                let reply = operation.apply(&mut self.state);
+                let pay = |more: usize| {
+                    if self.effort == Effort::Brief && bytes + more > BRIEF_RUN.memory {
+                        return Err(Interrupt::Slow);
+                    }
+                    Ok(run.memory.cover(more)?)
+                };
+                pay(0)?;
+                let reply = operation.apply(&self.service.store, &mut self.state, pay)?;
                 if let Reply::Bytes(copied) = &reply {
                     self.state.computed_bytes += copied.len();
                 }
@@ -300,6 +310,32 @@ impl<'a> Evaluation<'a> {
         Ok(was_wrong)
     }
 
+    /// Reports the commands that a script was refused, unless an earlier run of the same call has reported them.
+    fn report_refusals(
+        &self,
+        invocation: &Invocation,
+        refused: &[(String, Reply)],
+        has_failed: bool,
+    ) {
+        let (errors, reported) = (
+            self.service.errors(),
+            invocation.reported.fetch_max(refused.len(), Relaxed),
+        );
+        for (nth, (command, error)) in refused.iter().enumerate().skip(reported) {
+            if let Reply::Error(text, Some(refusal)) = error {
+                errors.refuse(
+                    *refusal,
+                    command,
+                    format_args!("a script of {}", invocation.client),
+                );
+                // The connection counts the error with which a script ends.
+                if !has_failed || nth + 1 < refused.len() {
+                    errors.count(text);
+                }
+            }
+        }
+    }
+
     fn run_script(
         &mut self,
         invocation: &Invocation,
@@ -316,6 +352,8 @@ impl<'a> Evaluation<'a> {
             (result, trace) = self.try_script(invocation, run);
         }
         self.script_time += limits.time - run.limits.time;
+        let has_failed = result.as_ref().is_ok_and(Reply::is_error);
+        self.report_refusals(invocation, &trace.refused, has_failed);
         match (result, trace.halt) {
             // As in Redis, a script that ends with an error keeps what it has done until then.
             (Ok(reply), _) => {
@@ -335,14 +373,20 @@ impl<'a> Evaluation<'a> {
                 Err(Interrupt::Moved(key))
             }
             _ if run.effort == Effort::Brief => Err(Interrupt::Slow),
-            (Err(Stopped::Time), _) => Ok(Reply::failure(format!(
-                "the script has exceeded its time limit of {:?}, so it has changed nothing",
-                LONG_RUN.time
-            ))),
-            _ => Ok(Reply::failure(format!(
-                "the script has exceeded its memory limit of {} MiB, so it has changed nothing",
-                limits.memory >> 20
-            ))),
+            (Err(Stopped::Time), _) => Ok(Reply::refused(
+                Refusal::OverLimit,
+                format!(
+                    "the script has exceeded its time limit of {:?}, so it has changed nothing",
+                    LONG_RUN.time
+                ),
+            )),
+            _ => Ok(Reply::refused(
+                Refusal::OverLimit,
+                format!(
+                    "the script has exceeded its memory limit of {} MiB, so it has changed nothing",
+                    limits.memory >> 20
+                ),
+            )),
         }
     }
 }

@@ -17,7 +17,7 @@ use crate::redis::commands::pubsub::publication;
 use crate::redis::pubsub::announcement::Announcement;
 use crate::redis::scripts::invocation::NO_KEY;
 use crate::redis::state::client::Client;
-use crate::redis::wire::reply::{OK, Outcome, Reply};
+use crate::redis::wire::reply::{OK, Outcome, Reply, WRONG_TYPE};
 use crate::redis::workers::Effort;
 
 const NOT_PUBLISHED: Reply =
@@ -124,7 +124,7 @@ impl Exec {
     pub fn end(self, replies: Vec<Reply>, client: &mut Client) -> Reply {
         let mut parts = Vec::from_iter(replies.into_iter().map(|reply| match reply {
             Reply::Array(replies) => Part::Done(replies.into_iter()),
-            Reply::Error(_) | Reply::NilArray => Part::Failed(reply),
+            Reply::Error(..) | Reply::NilArray if reply != WRONG_TYPE => Part::Failed(reply),
             single => Part::Done(vec![single].into_iter()),
         }));
         if let [Part::Failed(aborted)] = &parts[..] {
@@ -173,6 +173,9 @@ impl Exec {
         // Some keys may have been written without their messages, so the announcement is then abandoned.
         let announcement = if has_failed { None } else { self.announcement };
         outbox.send(&client.service.store.bus, announcement);
+        for ((queued, _), reply) in self.plans.iter().zip(&replies) {
+            client.record_error(queued.command.name, reply);
+        }
         Reply::Array(replies)
     }
 }
@@ -210,12 +213,18 @@ fn by_key(
             part_of[*position] = Some(combined.len());
         }
         let task = match tasks[..] {
-            // These can do without an update, and any error of theirs is a failure of the part.
-            [(_, Task::Plain(Operation::Get | Operation::Put(_) | Operation::Delete))]
-                if scope == Scope::Part =>
-            {
-                tasks.swap_remove(0).1
-            }
+            // These can do without an update, and any error of theirs but `WRONGTYPE` is a failure of the part.
+            [
+                (
+                    _,
+                    Task::Plain(
+                        Operation::Get
+                        | Operation::GetOrNil
+                        | Operation::Put(_)
+                        | Operation::Delete,
+                    ),
+                ),
+            ] if scope == Scope::Part => tasks.swap_remove(0).1,
             _ => Task::Transaction(tasks.into_iter().map(|(_, task)| task).collect(), scope),
         };
         combined.push((key, task));

@@ -18,10 +18,11 @@ use super::task::{Progress, Scope, Task};
 use super::writes::{client_write, is_cluster_fault};
 use crate::base::collector::Slot;
 use crate::base::refusal::StoreError;
+use crate::protocol::collections::Kind;
 use crate::protocol::placement::KeyBytes;
 use crate::protocol::request::{Condition, Executed, Terms};
 use crate::redis::commands::key_state::KeyState;
-use crate::redis::commands::operation::OnExpiry;
+use crate::redis::commands::operation::{Effect, OnExpiry, Operation};
 use crate::redis::pubsub::announcement::Announcement;
 use crate::redis::state::service::Service;
 use crate::redis::wire::reply::Reply;
@@ -68,6 +69,9 @@ struct Tentative {
     progress: Vec<Progress>,
     state: KeyState,
     announcement: Option<Announcement>,
+    /// The kind and the length of the value, if it is a collection.
+    collection: Option<(Kind, usize)>,
+    began: Instant,
 }
 
 pub(crate) struct Group {
@@ -81,7 +85,7 @@ pub(crate) struct Group {
     pub turn: Option<Turn>,
     /// The version that the present round has read.
     pub read_version: i64,
-    /// How long the tasks of the last round took to apply.
+    /// How long the last write took to compute.
     pub computing_time: Duration,
     tentative: Option<Tentative>,
     /// This many rounds take only one task. A refused write does not say which of its tasks is to blame.
@@ -151,7 +155,6 @@ impl Group {
                 }
             }
         }
-        self.computing_time = began.elapsed();
         if !state.is_changed && announcement.is_none() {
             progress.truncate(early_jobs);
             self.commit(service, progress, &state, None);
@@ -170,13 +173,17 @@ impl Group {
             condition: Some(condition),
             ..Terms::default()
         };
+        let collection = state.kind().map(|kind| (kind, state.len()));
         let value = state.take_value(&self.key);
+        self.computing_time = began.elapsed();
         let mut write = client_write(&service.store, &self.key, value, terms, state.expiry);
         write.id = self.turn.map_or(write.id, |turn| turn.write);
         self.tentative = Some(Tentative {
             progress,
             state,
             announcement,
+            collection,
+            began,
         });
         Applied::Write(write)
     }
@@ -187,11 +194,18 @@ impl Group {
             progress,
             state,
             announcement,
+            collection,
+            began,
         } = self.tentative.take().expect("the round has a write");
         if result
             .as_ref()
             .is_ok_and(|executed| !executed.outcome.is_unmet)
         {
+            if let Some((kind, length)) = collection {
+                service
+                    .slow_keys
+                    .record(&self.key, kind, length, began.elapsed());
+            }
             return self.commit(service, progress, &state, announcement);
         }
         if let Some(announcement) = announcement
@@ -208,7 +222,9 @@ impl Group {
             progress.iter().flat_map(replies_of).count(),
             is_cluster_fault(&error),
         );
-        if tasks > 1 && !is_fault {
+        // The writes to a collection fail together, because a round for each of them would take quadratic time.
+        let fail_together = is_fault || (collection.is_some() && self.only_writes(&progress));
+        if tasks > 1 && !fail_together {
             self.single_rounds = tasks;
             return;
         }
@@ -217,7 +233,7 @@ impl Group {
             Progress::Answered(replies) if is_fault => {
                 Progress::Failed(replies.len(), error.clone())
             }
-            Progress::Answered(_) => Progress::Answered(vec![error.clone()]),
+            Progress::Answered(replies) => Progress::Answered(vec![error.clone(); replies.len()]),
             unanswered => unanswered,
         });
         self.report(failed.collect());
@@ -230,6 +246,13 @@ impl Group {
             .iter()
             .map(|job| Progress::Failed(job.tasks.len(), error.clone()));
         self.report(failed.collect());
+    }
+
+    /// Returns true if all answered tasks are plain writes, so that none of them reads or makes room.
+    fn only_writes(&self, progress: &[Progress]) -> bool {
+        let jobs = self.jobs.iter().zip(progress);
+        let mut tasks = jobs.flat_map(|(job, progress)| &job.tasks[..replies_of(progress).len()]);
+        tasks.all(|task| task.operation().map(Operation::effect) == Some(Effect::Write))
     }
 
     fn is_watched(&self) -> bool {

@@ -25,6 +25,12 @@ pub(crate) struct Shortfall(pub usize);
 /// The most memory that a batch takes beyond what its next command needs, even if the node has plenty.
 const MAX_AHEAD: usize = 128 * 1024 * 1024;
 
+/// Returns how much of a connection's memory the later commands may take. They must leave most of it to the next
+/// command, whose reply they wait for.
+pub(super) fn max_ahead(claim: usize) -> usize {
+    MAX_AHEAD.min(claim / 8)
+}
+
 /// The memory of one batch. It knows the batch's tasks by their positions.
 pub(super) struct BatchMemory {
     pub step: Arc<StepMemory>,
@@ -75,7 +81,7 @@ impl BatchMemory {
 
     /// Returns true if the replies should be handed out before the batch continues.
     pub fn has_large_replies(&self) -> bool {
-        self.reply_bytes > self.max_ahead() / 2
+        self.reply_bytes > max_ahead(self.claim) / 2
     }
 
     pub fn is_next_reply_too_large(&self) -> bool {
@@ -100,8 +106,13 @@ impl BatchMemory {
     pub fn add_shortfall(&mut self, task: usize, Shortfall(bytes): Shortfall, purpose: Use) {
         let (wanted, _) = self.shortfalls.entry(task).or_insert((0, purpose));
         if bytes > *wanted {
-            // A task that keeps growing would otherwise start again for every few bytes.
-            *wanted = bytes + (*wanted).min(self.claim.saturating_sub(bytes) / 8);
+            // A task that keeps growing would otherwise start again for every few bytes. So would the tasks of a job,
+            // each of which makes the value a little longer.
+            let growth = if purpose == Use::Step { bytes / 8 } else { 0 };
+            *wanted = bytes
+                + growth
+                    .max(*wanted)
+                    .min(self.claim.saturating_sub(bytes) / 8);
         }
     }
 
@@ -138,18 +149,13 @@ impl BatchMemory {
         Poll::Ready(Ok(count))
     }
 
-    /// Later commands must leave most of the connection's memory to the next command, whose reply they wait for.
-    fn max_ahead(&self) -> usize {
-        MAX_AHEAD.min(self.claim / 8)
-    }
-
     /// Returns the memory that a step may take without waiting for it.
     fn spare(&self) -> usize {
         let next = self.bytes_of(&self.next_command);
         if next > MAX_WORKING_BYTES {
             return 0;
         }
-        self.max_ahead().saturating_sub(self.reply_bytes - next)
+        max_ahead(self.claim).saturating_sub(self.reply_bytes - next)
     }
 
     /// Returns the bytes of these replies, which are the next to be handed out.

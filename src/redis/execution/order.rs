@@ -3,11 +3,15 @@
 //! A batch is cut into *stages* of consecutive tasks, and a stage begins when the one before it has ended. Within a
 //! stage, only the tasks of each key keep their order. The consecutive tasks of one key are never separated by default,
 //! so they can still share a write.
+//!
+//! Programs often write a record, and then add its name to a queue or a set. Such a key is therefore *deferred* to the
+//! end of its stage. A stage for each such command would rewrite the collection for each record.
 
 use smallvec::SmallVec;
 
 use super::task::{KeyTask, Task};
-use crate::redis::commands::operation::Effect;
+use crate::protocol::collections;
+use crate::redis::commands::operation::{Effect, Operation};
 use crate::redis::scripts::lua::Sha;
 use crate::redis::state::service::Pipelines;
 
@@ -94,10 +98,20 @@ fn add_kinds<'a>(task: &'a Task, pattern: &mut Pattern<'a>) {
     }
 }
 
+/// Returns true if a task adds to a list, a set or a sorted set, where a reader may find the name of another key.
+pub(super) fn may_name_key(task: &Task) -> bool {
+    match task {
+        Task::Plain(Operation::Addition(kind, ..)) => *kind != collections::Kind::Hash,
+        Task::Transaction(tasks, _) => tasks.iter().any(may_name_key),
+        _ => false,
+    }
+}
+
 /// Returns where one key's part stands in a transaction, given its tasks with their positions.
 ///
 /// A part is atomic, so it has to pass the other keys' commands that lie between its own. It stands at its last
-/// deletion or writing script, which may release a lock, and otherwise at its first write or its first read.
+/// deletion or writing script, which may release a lock, or at its last addition that [may name a key](may_name_key).
+/// Otherwise it stands at its first write or its first read.
 pub(super) fn position_of_part(tasks: &[(usize, Task)]) -> usize {
     let effect = |task: &Task| match task {
         Task::Plain(operation) => operation.effect(),
@@ -106,7 +120,7 @@ pub(super) fn position_of_part(tasks: &[(usize, Task)]) -> usize {
     };
     let release = tasks
         .iter()
-        .rfind(|(_, task)| effect(task) == Effect::Deletion);
+        .rfind(|(_, task)| effect(task) == Effect::Deletion || may_name_key(task));
     let write = tasks.iter().find(|(_, task)| effect(task) == Effect::Write);
     release
         .or(write)

@@ -1,14 +1,22 @@
 //! `Pipeline`: consecutive commands of a connection that run together.
+//!
+//! Each batch rewrites the collections that it changes, so filling a collection in batches of a fixed size would take
+//! quadratic time. A pipeline that keeps changing the same collections is a *bulk edit*, and takes all the commands
+//! that arrive without a pause, as far as memory allows.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::mem;
 use std::sync::Arc;
 
 use super::batch::Batch;
+use super::memory::max_ahead;
+use super::need::MAX_SILENCE;
 use super::task::{KeyTask, Task};
 use crate::base::refusal::StoreError;
 use crate::diststore::BusMessage;
+use crate::protocol::placement::KeyBytes;
 use crate::redis::commands::definition::{Command, Handler};
+use crate::redis::commands::operation::Operation;
 use crate::redis::commands::pubsub;
 use crate::redis::commands::scripts::NO_SCRIPT;
 use crate::redis::pubsub::broadcast::{self, UNDELIVERED};
@@ -17,9 +25,16 @@ use crate::redis::wire::output::Output;
 use crate::redis::wire::reply::Reply;
 use crate::redis::workers::Effort;
 use crate::store::bus::Answers;
+use crate::sys::Instant;
 
 /// A pipeline runs once it has this many tasks or messages. A request with more words needs a worker.
 pub(crate) const MAX_PIPELINE: usize = 1024;
+
+/// The first tasks of a pipeline are not examined for a bulk edit, so that short pipelines pay nothing.
+const MIN_BULK: usize = 64;
+
+/// In a bulk edit, more than one in this many tasks changes a collection again.
+const BULK_RATIO: usize = 8;
 
 /// What has become of a request. Unless it is taken, it stays in the input.
 pub(crate) enum Handled {
@@ -43,6 +58,11 @@ pub(crate) struct Pipeline {
     pub publications: Vec<Arc<BusMessage>>,
     /// True if it holds a script whose key is uncertain, so that a later command could overtake the script.
     is_closed: bool,
+    /// The collections that the tasks change, and how many tasks change one of them again.
+    edited: BTreeSet<KeyBytes>,
+    repeated_edits: usize,
+    /// Set while a bulk edit waits for more commands.
+    pub gathers_until: Option<Instant>,
 }
 
 impl Pipeline {
@@ -50,8 +70,39 @@ impl Pipeline {
         self.commands.is_empty()
     }
 
-    pub fn is_full(&self) -> bool {
-        self.is_closed || self.tasks.len() + self.publications.len() >= MAX_PIPELINE
+    /// Returns the number of commands.
+    pub fn len(&self) -> usize {
+        self.commands.len()
+    }
+
+    /// `bytes` is the memory of the commands.
+    pub fn is_full(&self, bytes: usize, client: &Client) -> bool {
+        let may_grow = || self.is_bulk_edit() && bytes < max_ahead(client.memory.budget().claim());
+        self.is_closed
+            || (self.tasks.len() + self.publications.len() >= MAX_PIPELINE && !may_grow())
+    }
+
+    /// Begins or continues the wait of a bulk edit for more commands. Returns false if the pipeline should run now.
+    pub fn gather(&mut self) -> bool {
+        if !self.is_bulk_edit() {
+            return false;
+        }
+        let now = Instant::now();
+        now < *self.gathers_until.get_or_insert(now + MAX_SILENCE)
+    }
+
+    fn is_bulk_edit(&self) -> bool {
+        self.repeated_edits * BULK_RATIO > self.tasks.len()
+    }
+
+    fn add_operation(&mut self, key: KeyBytes, operation: Operation) {
+        if self.tasks.len() >= MIN_BULK
+            && operation.edits_collection()
+            && !self.edited.insert(key.clone())
+        {
+            self.repeated_edits += 1;
+        }
+        self.tasks.push((key, Task::Plain(operation)));
     }
 
     /// Adds a command on keys, a script or a publication.
@@ -84,7 +135,7 @@ impl Pipeline {
                 self.tasks.push((key, Task::Script(invocation)));
             }
             _ => {
-                let add = |key, operation| self.tasks.push((key, Task::Plain(operation)));
+                let add = |key, operation| self.add_operation(key, operation);
                 count = command.plan(arguments, client.database, service.store.date(), add)?;
             }
         }
@@ -108,11 +159,9 @@ impl Pipeline {
         while let Some(Planned { command, count }) = self.commands.front()
             && let Some(mut replies) = batch.take(*count)
         {
-            output.reply(
-                command.name,
-                &command.combine(&mut replies, *count),
-                client.resp,
-            );
+            let reply = command.combine(&mut replies, *count);
+            client.record_error(command.name, &reply);
+            output.reply(command.name, &reply, client.resp);
             self.commands.pop_front();
         }
     }
@@ -131,6 +180,7 @@ impl Pipeline {
             Err(error) => vec![error.into(); count],
         };
         for (planned, reply) in mem::take(&mut self.commands).into_iter().zip(replies) {
+            client.record_error(planned.command.name, &reply);
             output.reply(planned.command.name, &reply, client.resp);
         }
     }

@@ -6,6 +6,7 @@ use smallvec::SmallVec;
 
 use super::memory::{JobMemory, Shortfall};
 use crate::auth::Principal;
+use crate::node::redis_errors::Refusal;
 use crate::protocol::databases::Database;
 use crate::protocol::placement::KeyBytes;
 use crate::redis::commands::definition::{Access, Caller, Command, Context, Handler};
@@ -16,9 +17,9 @@ use crate::redis::pubsub::names::Kind;
 use crate::redis::scripts::invocation::{Effects, Invocation};
 use crate::redis::scripts::lua::Host;
 use crate::redis::state::service::Service;
-use crate::redis::wire::reply::{OK, Reply};
+use crate::redis::wire::reply::{OK, Reply, quoted};
 
-/// The most lines that one script logs. Further lines are dropped.
+/// The most lines that one script logs, and the most of its refusals that are reported.
 const MAX_LINES: usize = 16;
 
 /// The numbers of receivers, by the names of the channels.
@@ -60,6 +61,8 @@ pub(crate) struct Trace {
     pub state: KeyState,
     pub effects: Effects,
     pub halt: Option<Halt>,
+    /// The commands that were refused, with their errors.
+    pub refused: Vec<(String, Reply)>,
 }
 
 pub(crate) struct ScriptHost<'a> {
@@ -72,6 +75,9 @@ pub(crate) struct ScriptHost<'a> {
     principal: &'a Principal,
     database: Database,
     has_touched_key: bool,
+    /// What `TIME` returns during this run. It is not the time of the round, because sliding windows use it as a
+    /// member that must be unique.
+    micros: Option<i64>,
     /// None if this thread must not block, and so cannot count receivers.
     receivers: Option<&'a Receivers>,
     memory: &'a JobMemory,
@@ -80,7 +86,15 @@ pub(crate) struct ScriptHost<'a> {
 impl Host for ScriptHost<'_> {
     fn call(&mut self, words: &[&[u8]]) -> Option<Reply> {
         match self.execute(words[0], &words[1..]) {
-            Ok(reply) | Err(Failure::Error(reply)) => Some(reply),
+            Ok(reply) | Err(Failure::Error(reply)) => {
+                if matches!(reply, Reply::Error(_, Some(_))) && self.trace.refused.len() < MAX_LINES
+                {
+                    self.trace
+                        .refused
+                        .push((quoted(words[0]).into(), reply.clone()));
+                }
+                Some(reply)
+            }
             Err(Failure::Halt(halt)) => {
                 self.trace.halt = Some(halt);
                 None
@@ -123,6 +137,7 @@ impl<'a> ScriptHost<'a> {
                 state,
                 effects: Effects::default(),
                 halt: None,
+                refused: Vec::new(),
             },
             service,
             key,
@@ -131,14 +146,22 @@ impl<'a> ScriptHost<'a> {
             principal: &invocation.principal,
             database: invocation.database,
             has_touched_key: false,
+            micros: None,
             receivers,
             memory,
         }
     }
 
+    fn may_block(&self) -> bool {
+        self.receivers.is_some()
+    }
+
     fn execute(&mut self, name: &[u8], arguments: &[&[u8]]) -> Result<Reply, Failure> {
         let Some(command) = table::find(name) else {
-            let unknown = Reply::error("ERR Unknown command called from script");
+            let unknown = Reply::refusal(
+                Refusal::Unsupported,
+                "ERR Unknown command called from script",
+            );
             return Err(table::unsupported(name).unwrap_or(unknown).into());
         };
         if !command.accepts(arguments.len()) {
@@ -164,7 +187,7 @@ impl<'a> ScriptHost<'a> {
             Handler::AllKeys(..) => Err(Failure::Halt(Halt::SecondKey)),
             Handler::Publish(kind) => self.publish(kind, arguments),
             Handler::Server(server) if server.also_for.contains(&Caller::Script) => {
-                if command.is_slow() && self.receivers.is_none() {
+                if command.is_slow() && !self.may_block() {
                     return Err(Failure::Halt(Halt::Slow));
                 }
                 command.check(arguments)?;
@@ -172,7 +195,9 @@ impl<'a> ScriptHost<'a> {
                     service: self.service,
                     principal: self.principal,
                     caller: Caller::Script,
-                    now: self.trace.state.now,
+                    micros: *self
+                        .micros
+                        .get_or_insert_with(|| self.service.store.local_node().date_in_micros()),
                 };
                 Ok((server.run)(&context, arguments)?)
             }
@@ -203,12 +228,20 @@ impl<'a> ScriptHost<'a> {
                 return Err(Failure::Halt(halt));
             }
             let length = operation.written_length(&self.trace.state);
-            if length > self.max_bytes {
+            // All scripts of a round share the work of rewriting a collection. On a worker, a brief run is enough.
+            let is_shared_work = self.trace.state.kind().is_some() && self.may_block();
+            if length > self.max_bytes && !is_shared_work {
                 return Err(Failure::Halt(Halt::Memory));
             }
             self.memory.cover_value(length)?;
             self.has_touched_key = true;
-            replies.push(operation.apply(&mut self.trace.state));
+            let pay = |bytes: usize| {
+                if bytes > self.max_bytes {
+                    return Err(Failure::Halt(Halt::Memory));
+                }
+                Ok(self.memory.cover(bytes)?)
+            };
+            replies.push(operation.apply(&self.service.store, &mut self.trace.state, pay)?);
         }
         Ok(command.combine(&mut replies.into_iter(), count))
     }

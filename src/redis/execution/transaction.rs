@@ -6,6 +6,7 @@
 use super::exec::{Exec, Queued};
 use super::need::SLICE_BYTES;
 use super::task::KeyTask;
+use crate::node::redis_errors::Refusal;
 use crate::protocol::databases::Database;
 use crate::protocol::placement::KeyBytes;
 use crate::redis::commands::definition::{Command, Handler};
@@ -16,15 +17,18 @@ use crate::redis::wire::output::BUFFER;
 use crate::redis::wire::reply::{OK, Outcome, Reply};
 use crate::redis::workers::Effort;
 
-const SEVERAL_KEYS: Reply = Reply::error(
+const SEVERAL_KEYS: Reply = Reply::refusal(
+    Refusal::Transaction,
     "CROSSSLOT a transaction can touch only one key; start the nodes with --redis-transactions per-key to make it \
      atomic only for each key, or send the commands without MULTI, as pipeline(transaction=False) does in redis-py",
 );
-const UNWATCHED_KEY: Reply = Reply::error(
+const UNWATCHED_KEY: Reply = Reply::refusal(
+    Refusal::SeveralKeys,
     "CROSSSLOT a transaction with WATCH can watch and touch only one key, even with --redis-transactions per-key; \
      send the other commands without MULTI, as pipeline(transaction=False) does in redis-py",
 );
-const ALL_KEYS: Reply = Reply::error(
+const ALL_KEYS: Reply = Reply::refusal(
+    Refusal::SeveralKeys,
     "CROSSSLOT a transaction cannot include a command on all keys; send it without MULTI, as \
      pipeline(transaction=False) does in redis-py",
 );
@@ -171,7 +175,7 @@ impl Transaction {
             }
             if queue.bytes > max_bytes {
                 let message = format!("a transaction may have at most {max_bytes} bytes");
-                return Err(Reply::failure(message));
+                return Err(Reply::refused(Refusal::OverLimit, message));
             }
             let arguments = arguments.iter().map(|argument| argument.to_vec()).collect();
             queue.commands.push(Queued {

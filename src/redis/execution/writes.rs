@@ -7,6 +7,7 @@ use smallvec::SmallVec;
 
 use super::task::Task;
 use crate::base::refusal::{RefusalKind, StoreError};
+use crate::protocol::collections::has_header;
 use crate::protocol::lifetime::Lifetime;
 use crate::protocol::request::{Executed, Terms, WriteId};
 use crate::redis::commands::key_state::Expiry;
@@ -161,6 +162,8 @@ fn direct_write(
             let touch = client_write(store, key, None, Terms::touch(None, None), expiry);
             Some((touch, Acknowledgement::Existed))
         }
+        // An update wraps such a string.
+        Operation::Put(ref put) if has_header(&put.value) => None,
         Operation::Put(ref put) if put.value.len() <= store.max_value() && !is_over(put.expiry) => {
             let if_version = put.only_if_absent.then_some(0);
             let terms = match put.expiry {

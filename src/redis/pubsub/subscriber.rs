@@ -9,6 +9,7 @@ use super::hub::{Hub, OVERHEAD};
 use super::inbox::Inbox;
 use super::names::Kind;
 use crate::base::budget::{Reservation, Waker};
+use crate::node::redis_errors::Refusal;
 use crate::redis::wire::reply::Reply;
 
 /// The most bytes that the subscriptions of one connection may take.
@@ -70,17 +71,23 @@ impl Subscriber {
         let sizes = texts.iter().map(|text| text.len() + OVERHEAD);
         let bytes = self.bytes + sizes.sum::<usize>();
         if bytes > MAX_SUBSCRIBED {
-            return Err(Reply::failure(format!(
-                "the subscriptions of a connection may take at most {MAX_SUBSCRIBED} bytes"
-            )));
+            return Err(Reply::refused(
+                Refusal::OverLimit,
+                format!(
+                    "the subscriptions of a connection may take at most {MAX_SUBSCRIBED} bytes"
+                ),
+            ));
         }
         // The rest of the budget is left for the messages.
         let max = self.memory.budget().claim() / 4 * 3;
         let more: usize = texts.iter().map(|text| memory_of(text)).sum();
         if bytes > FEW_SUBSCRIBED && self.hub.subscribed.load(Relaxed) + more > max {
-            return Err(Reply::failure(format!(
-                "the subscriptions at this node may take at most {max} bytes; see --max-work-memory"
-            )));
+            return Err(Reply::refused(
+                Refusal::OverLimit,
+                format!(
+                    "the subscriptions at this node may take at most {max} bytes; see --max-work-memory"
+                ),
+            ));
         }
         Ok(())
     }

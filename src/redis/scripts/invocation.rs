@@ -1,11 +1,13 @@
 //! `Invocation`: one call of a script, and what it does outside its key.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 
 use super::cache::Cached;
 use crate::auth::Principal;
 use crate::diststore::BusMessage;
 use crate::protocol::databases::{Database, MARKER};
+use crate::redis::profile::Profile;
 use crate::redis::wire::reply::Resp;
 use crate::sys::Mutex;
 
@@ -19,6 +21,9 @@ pub(crate) struct Invocation {
     pub values: Vec<Vec<u8>>,
     pub is_read_only: bool,
     pub principal: Principal,
+    pub client: Arc<Profile>,
+    /// How many of the script's refused commands have been reported.
+    pub reported: AtomicUsize,
     pub database: Database,
     pub resp: Resp,
     /// All runs get the same random numbers.

@@ -10,6 +10,7 @@ use super::service::Service;
 use crate::auth::{Certificate, Guess, Login, Principal, Right};
 use crate::base::budget::{Reservation, Waker};
 use crate::protocol::databases::Database;
+use crate::redis::profile::Profile;
 use crate::redis::pubsub::subscriber::Subscriber;
 use crate::redis::wire::reply::{OK, Outcome, Reply, Resp};
 use crate::rpc::server_state::{Connection, Seat};
@@ -38,9 +39,7 @@ pub(crate) struct Client {
     pub id: i64,
     login: Login,
     seat: Seat,
-    pub name: String,
-    pub library: String,
-    pub library_version: String,
+    pub profile: Arc<Profile>,
 }
 
 impl Client {
@@ -58,9 +57,12 @@ impl Client {
             waker: None,
             login: connection.login(),
             seat: connection.seat(),
-            name: String::new(),
-            library: String::new(),
-            library_version: String::new(),
+            profile: Arc::new(Profile {
+                peer: connection.peer,
+                name: String::new(),
+                library: String::new(),
+                library_version: String::new(),
+            }),
         }
     }
 
@@ -73,7 +75,7 @@ impl Client {
     pub fn reset(&mut self) {
         self.resp = Resp::Two;
         self.log_out();
-        self.name.clear();
+        self.profile_mut().name.clear();
         self.database = Database::default();
         self.subscriber = None;
         self.seat.set_pinned(false);
@@ -182,18 +184,34 @@ impl Client {
         Ok(OK)
     }
 
+    pub fn profile_mut(&mut self) -> &mut Profile {
+        Arc::make_mut(&mut self.profile)
+    }
+
+    /// Counts the reply to a command if it is an error, and reports it if it is a refusal.
+    pub fn record_error(&self, command: &str, reply: &Reply) {
+        if let Reply::Error(text, refusal) = reply {
+            self.service.errors().count(text);
+            if let Some(refusal) = refusal {
+                self.service
+                    .errors()
+                    .refuse(*refusal, command, &self.profile);
+            }
+        }
+    }
+
     pub fn describe(&self) -> String {
         let user = self.principal.as_ref().and_then(Principal::user);
         format!(
             "id={} addr={} name={} db={} user={} resp={} lib-name={} lib-ver={}\n",
             self.id,
             self.login.peer,
-            self.name,
+            self.profile.name,
             self.database.number(),
             user.as_deref().unwrap_or(DEFAULT_USER),
             self.resp as u8,
-            self.library,
-            self.library_version
+            self.profile.library,
+            self.profile.library_version
         )
     }
 }

@@ -5,3 +5,4 @@ pub(super) mod cursors;
 pub(super) mod logins;
 pub(super) mod password;
 pub(super) mod service;
+pub(super) mod slow_keys;

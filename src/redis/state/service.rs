@@ -7,8 +7,10 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
 use super::cursors::Cursors;
 use super::logins::Logins;
 use super::password::Password;
+use super::slow_keys::SlowKeys;
 use crate::auth::Gate;
 use crate::diststore::{BusAnswer, BusMessage, BusTopic};
+use crate::node::redis_errors::RedisErrors;
 use crate::protocol::databases::DATABASES;
 use crate::redis::pubsub::board::Board;
 use crate::redis::pubsub::broadcast;
@@ -64,6 +66,7 @@ pub(crate) struct Service {
     pub interpreters: Interpreters,
     pub cursors: Cursors,
     pub logins: Logins,
+    pub slow_keys: SlowKeys,
 }
 
 /// The figures that only `INFO` reports.
@@ -114,6 +117,7 @@ impl Service {
             statistics: Statistics::default(),
             scripts: ScriptCache::default(),
             interpreters: Interpreters::default(),
+            slow_keys: SlowKeys::default(),
             cursors: Cursors::default(),
         });
         let listener = Arc::downgrade(&service);
@@ -123,6 +127,10 @@ impl Service {
 
     pub fn gate(&self) -> &Gate {
         &self.store.local_node().endpoint().gate
+    }
+
+    pub fn errors(&self) -> &RedisErrors {
+        &self.store.local_node().endpoint().redis_errors
     }
 
     pub fn has_users(&self) -> bool {

@@ -1,4 +1,4 @@
-//! The arithmetic of `INCRBYFLOAT`.
+//! Floating-point numbers as text, and the arithmetic of `INCRBYFLOAT`.
 //!
 //! Redis adds in C's `long double`, whose precision depends on the processor, and prints 17 decimal places. Its
 //! users therefore expect 0.1 and 0.2 to make 0.3, which an `f64` does not give. This module adds decimal numbers
@@ -30,6 +30,10 @@ impl Float {
         }
         let units = units_of(text);
         Some(Float { approximate, units })
+    }
+
+    pub fn is_infinite(self) -> bool {
+        self.approximate.is_infinite()
     }
 
     /// Returns the sum as text without an exponent, or None if it is not finite.
@@ -65,6 +69,44 @@ fn units_of(text: &str) -> Option<i128> {
         units = units.checked_add(1)?;
     }
     Some(if text.starts_with('-') { -units } else { units })
+}
+
+/// Parses a number as leniently as Valkey parses the end of a range. Empty text is 0.
+pub(crate) fn parse_double(bytes: &[u8]) -> Option<f64> {
+    if bytes.is_empty() {
+        return Some(0.0);
+    }
+    let number: f64 = str::from_utf8(bytes).ok()?.parse().ok()?;
+    (!number.is_nan()).then_some(number)
+}
+
+/// Parses a number that an `f64` can hold without an overflow or an underflow.
+pub(crate) fn parse_score(bytes: &[u8]) -> Option<f64> {
+    let score = parse_double(bytes)?;
+    let mut mantissa = bytes
+        .iter()
+        .take_while(|byte| !byte.eq_ignore_ascii_case(&b'e'));
+    let is_out_of_range =
+        (score == 0.0 || score.is_infinite()) && mantissa.any(|byte| matches!(byte, b'1'..=b'9'));
+    (!bytes.is_empty() && !is_out_of_range).then_some(score)
+}
+
+/// Returns a number with all its digits, in the notation that Valkey chooses for arguments and doubles.
+pub(crate) fn double_text(number: f64) -> String {
+    if number != 0.0 && number.fract() == 0.0 && number.abs() <= (1u64 << 62) as f64 {
+        return (number as i64).to_string();
+    }
+    let scientific = format!("{number:e}");
+    let Some((mantissa, exponent)) = scientific.split_once('e') else {
+        return scientific.to_lowercase();
+    };
+    let exponent: i32 = exponent.parse().expect("an exponent is an integer");
+    let decimals = mantissa.bytes().filter(u8::is_ascii_digit).count() as i32 - 1 - exponent;
+    if (-7..7).contains(&decimals) || exponent.abs() < 4 {
+        number.to_string()
+    } else {
+        format!("{mantissa}e{exponent:+}")
+    }
 }
 
 #[cfg(test)]

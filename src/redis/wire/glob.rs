@@ -1,15 +1,17 @@
 //! Matches keys and channels against patterns: `*`, `?`, `[a-c]`, `[^a]` and `\` for an escape.
 
 use super::reply::Reply;
+use crate::node::redis_errors::Refusal;
 
 /// The longest pattern, in bytes. Matching takes at most this many steps for each byte of a key.
 const MAX_PATTERN: usize = 4096;
 
 pub(crate) fn checked(pattern: &[u8]) -> Result<&[u8], Reply> {
     if pattern.len() > MAX_PATTERN {
-        return Err(Reply::failure(format!(
-            "a pattern may have at most {MAX_PATTERN} bytes"
-        )));
+        return Err(Reply::refused(
+            Refusal::OverLimit,
+            format!("a pattern may have at most {MAX_PATTERN} bytes"),
+        ));
     }
     Ok(pattern)
 }

@@ -5,6 +5,8 @@ use std::ops::Range;
 
 use crate::base::budget::Shortage;
 use crate::base::refusal::{RefusalKind, StoreError};
+use crate::node::redis_errors::Refusal;
+use crate::protocol::collections::Damaged;
 use crate::store::Value;
 
 /// The most bytes that the reply to one command may keep in memory.
@@ -17,9 +19,15 @@ pub(crate) const OK: Reply = Reply::status("OK");
 pub(crate) const SYNTAX_ERROR: Reply = Reply::error("ERR syntax error");
 pub(crate) const NOT_AN_INTEGER: Reply =
     Reply::error("ERR value is not an integer or out of range");
+pub(crate) const NOT_A_FLOAT: Reply = Reply::error("ERR value is not a valid float");
+pub(crate) const NOT_FINITE: Reply = Reply::error("ERR increment would produce NaN or Infinity");
+pub(crate) const WRONG_TYPE: Reply =
+    Reply::error("WRONGTYPE Operation against a key holding the wrong kind of value");
 pub(crate) const OVERFLOW: Reply = Reply::error("ERR increment or decrement would overflow");
-pub(crate) const TOO_MUCH_DATA: Reply =
-    Reply::error("ERR the request needs more than 512 MiB of memory; ask for less at a time");
+pub(crate) const TOO_MUCH_DATA: Reply = Reply::refusal(
+    Refusal::OverLimit,
+    "ERR the request needs more than 512 MiB of memory; ask for less at a time",
+);
 
 /// The version of the protocol, which a client chooses with `HELLO`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -33,11 +41,11 @@ pub(crate) enum Resp {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Reply {
     Status(Cow<'static, str>),
-    /// An error, whose first word is its code.
-    Error(Cow<'static, str>),
+    /// An error, whose first word is its code. If it is a refusal, it is also reported to the operator.
+    Error(Cow<'static, str>, Option<Refusal>),
     Integer(i64),
     Nil,
-    /// The reply to a transaction whose watched key has changed.
+    /// Nil in the place of an array, such as the reply to a transaction whose watched key has changed.
     NilArray,
     Bytes(Vec<u8>),
     /// A part of a stored value. It shares the value's memory.
@@ -46,6 +54,8 @@ pub(crate) enum Reply {
     Text([u8; 3], Vec<u8>),
     Array(Vec<Reply>),
     Map(Vec<(Reply, Reply)>),
+    /// A flat array in RESP2, and an array of pairs in RESP3.
+    Pairs(Vec<(Reply, Reply)>),
     Set(Vec<Reply>),
     Boolean(bool),
     /// A floating-point number, as text.
@@ -73,12 +83,21 @@ impl Reply {
     }
 
     pub const fn error(text: &'static str) -> Reply {
-        Reply::Error(Cow::Borrowed(text))
+        Reply::Error(Cow::Borrowed(text), None)
+    }
+
+    pub const fn refusal(refusal: Refusal, text: &'static str) -> Reply {
+        Reply::Error(Cow::Borrowed(text), Some(refusal))
     }
 
     /// Returns an error with the generic code `ERR`.
     pub fn failure(message: impl AsRef<str>) -> Reply {
-        Reply::Error(format!("ERR {}", message.as_ref()).into())
+        Reply::Error(format!("ERR {}", message.as_ref()).into(), None)
+    }
+
+    /// Returns a refusal with the generic code `ERR`.
+    pub fn refused(refusal: Refusal, message: String) -> Reply {
+        Reply::Error(format!("ERR {message}").into(), Some(refusal))
     }
 
     pub fn wrong_arity(command: &str) -> Reply {
@@ -108,7 +127,7 @@ impl Reply {
     }
 
     pub fn is_error(&self) -> bool {
-        matches!(self, Reply::Error(_))
+        matches!(self, Reply::Error(..))
     }
 
     /// Returns the bytes that this reply keeps in memory: stored values, computed strings and nested replies.
@@ -118,11 +137,11 @@ impl Reply {
             Reply::Stored(value, _) => value.len(),
             Reply::Bytes(bytes) | Reply::Text(_, bytes) => bytes.len(),
             Reply::Status(Cow::Owned(text))
-            | Reply::Error(Cow::Owned(text))
+            | Reply::Error(Cow::Owned(text), _)
             | Reply::Double(text)
             | Reply::BigNumber(text) => text.len(),
             Reply::Array(items) | Reply::Set(items) => items.iter().map(nested).sum(),
-            Reply::Map(pairs) => pairs
+            Reply::Map(pairs) | Reply::Pairs(pairs) => pairs
                 .iter()
                 .map(|(name, value)| nested(name) + nested(value))
                 .sum(),
@@ -133,7 +152,7 @@ impl Reply {
     pub fn encode(&self, resp: Resp, sink: &mut impl Sink) {
         match (self, resp) {
             (Reply::Status(text), _) => put_line(b'+', text, sink),
-            (Reply::Error(text), _) => put_line(b'-', text, sink),
+            (Reply::Error(text, _), _) => put_line(b'-', text, sink),
             (Reply::Boolean(value), Resp::Two) => put_number(b':', i64::from(*value), sink),
             (Reply::Boolean(true), Resp::Three) => sink.put(b"#t\r\n"),
             (Reply::Boolean(false), Resp::Three) => sink.put(b"#f\r\n"),
@@ -158,7 +177,15 @@ impl Reply {
             }
             (Reply::Set(items), Resp::Three) => put_items(b'~', items, resp, sink),
             (Reply::Array(items) | Reply::Set(items), _) => put_items(b'*', items, resp, sink),
-            (Reply::Map(pairs), _) => {
+            (Reply::Pairs(pairs), Resp::Three) => {
+                put_number(b'*', pairs.len() as i64, sink);
+                for (name, value) in pairs {
+                    put_number(b'*', 2, sink);
+                    name.encode(resp, sink);
+                    value.encode(resp, sink);
+                }
+            }
+            (Reply::Map(pairs) | Reply::Pairs(pairs), _) => {
                 match resp {
                     Resp::Two => put_number(b'*', 2 * pairs.len() as i64, sink),
                     Resp::Three => put_number(b'%', pairs.len() as i64, sink),
@@ -184,7 +211,19 @@ impl From<StoreError> for Reply {
             RefusalKind::Denied => "NOPERM",
             _ => "ERR",
         };
-        Reply::Error(format!("{code} {error}").into())
+        let refusal = match error.kind() {
+            RefusalKind::OutOfSpace => Some(Refusal::OutOfSpace),
+            RefusalKind::OverLimit => Some(Refusal::OverLimit),
+            RefusalKind::Unsupported => Some(Refusal::OlderNodes),
+            _ => None,
+        };
+        Reply::Error(format!("{code} {error}").into(), refusal)
+    }
+}
+
+impl From<Damaged> for Reply {
+    fn from(_: Damaged) -> Reply {
+        Reply::error("ERR the key holds a collection that is damaged or comes from a later release")
     }
 }
 
@@ -241,6 +280,10 @@ fn put_number(marker: u8, number: i64, sink: &mut impl Sink) {
     }
     line[start - 1] = marker;
     sink.put(&line[start - 1..]);
+}
+
+pub(crate) fn count(count: usize) -> Reply {
+    Reply::Integer(count as i64)
 }
 
 pub(crate) fn flag(is_true: bool) -> Reply {

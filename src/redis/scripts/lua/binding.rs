@@ -10,6 +10,9 @@ pub(super) const SCRIPT_NAME: &str = "@user_script";
 /// The most arguments of a Rust function. mlua can refer to only 8000 Lua values at a time.
 const MAX_ARGUMENTS: usize = 4096;
 
+/// `redis.call` needs few other values. Scripts often pass the items of a collection in batches of 5,000 or 7,000.
+const MAX_WORDS: usize = 7200;
+
 /// The most stack frames that are searched for a line of the script.
 const MAX_LEVELS: usize = 16;
 
@@ -22,7 +25,12 @@ pub(super) struct Call<'a> {
 
 impl<'a> Call<'a> {
     pub fn new(lua: &'a Lua, name: &'static str, arguments: MultiValue) -> Result<Call<'a>> {
-        if arguments.len() > MAX_ARGUMENTS {
+        let limit = if name == "call" {
+            MAX_WORDS
+        } else {
+            MAX_ARGUMENTS
+        };
+        if arguments.len() > limit {
             return Err(Error::runtime(format!("too many arguments to '{name}'")));
         }
         Ok(Call {

@@ -184,6 +184,20 @@ pub(super) fn require_room(lua: &Lua, bytes: usize) -> Result<()> {
     Ok(())
 }
 
+/// Charges for a value of about this size, and builds it. Like a [`Meter`], it lifts the limit while that is far away.
+pub(super) fn build<T>(lua: &Lua, bytes: usize, build: impl FnOnce() -> Result<T>) -> Result<T> {
+    require_room(lua, bytes)?;
+    spend_bytes(lua, bytes)?;
+    // At worst, the table of strings doubles, and each short item becomes a table.
+    if !has_room(lua, lua.used_memory() + 4 * bytes) {
+        return build();
+    }
+    let limit = lua.set_memory_limit(0)?;
+    let built = build();
+    lua.set_memory_limit(limit)?;
+    built
+}
+
 /// Charges for the arguments of a call. Each string counts as often as it is passed, and all must fit the limit.
 pub(super) fn admit_arguments(lua: &Lua, bytes: usize) -> Result<()> {
     if bytes > of(lua).limits.memory {

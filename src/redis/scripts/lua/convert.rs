@@ -4,6 +4,7 @@ use mlua::{IntoLua, Lua, LuaString, Result, Table, Value};
 
 use super::binding::as_number;
 use super::budget::{self, MAX_DEPTH};
+use crate::redis::wire::float::double_text;
 use crate::redis::wire::reply::{Reply, Resp};
 
 /// The most bytes of a script's string that become a status, an error or a big number.
@@ -15,14 +16,19 @@ pub(super) fn tagged(lua: &Lua, tag: &str, value: impl IntoLua) -> Result<Value>
 }
 
 /// Returns the value that a script sees for a reply. `resp` is the version that the script has chosen.
-pub(super) fn to_value(lua: &Lua, reply: &Reply, resp: Resp) -> Result<Value> {
-    let string = |bytes: &[u8]| {
-        budget::require_room(lua, bytes.len())?;
-        budget::spend_bytes(lua, bytes.len())?;
-        lua.create_string(bytes).map(Value::String)
+pub(super) fn reply_value(lua: &Lua, reply: &Reply, resp: Resp) -> Result<Value> {
+    let bytes = match reply {
+        Reply::Integer(number) => return Ok(Value::Number(*number as f64)),
+        Reply::Stored(_, range) => range.len(),
+        _ => reply.stored_bytes(),
     };
+    budget::build(lua, bytes, || to_value(lua, reply, resp))
+}
+
+fn to_value(lua: &Lua, reply: &Reply, resp: Resp) -> Result<Value> {
+    let string = |bytes: &[u8]| lua.create_string(bytes).map(Value::String);
     let list = |items: &mut dyn Iterator<Item = &Reply>| {
-        let table = lua.create_table()?;
+        let table = lua.create_table_with_capacity(items.size_hint().0, 0)?;
         for (index, item) in items.enumerate() {
             table.raw_set(index + 1, to_value(lua, item, resp)?)?;
         }
@@ -30,7 +36,7 @@ pub(super) fn to_value(lua: &Lua, reply: &Reply, resp: Resp) -> Result<Value> {
     };
     match (reply, resp) {
         (Reply::Status(text), _) => tagged(lua, "ok", &**text),
-        (Reply::Error(text), _) => tagged(lua, "err", &**text),
+        (Reply::Error(text, _), _) => tagged(lua, "err", &**text),
         (Reply::Integer(number), _) => Ok(Value::Number(*number as f64)),
         (Reply::Nil | Reply::NilArray, Resp::Two) => Ok(Value::Boolean(false)),
         (Reply::Nil | Reply::NilArray, Resp::Three) => Ok(Value::Nil),
@@ -40,8 +46,24 @@ pub(super) fn to_value(lua: &Lua, reply: &Reply, resp: Resp) -> Result<Value> {
             let fields = [("format", string(format)?), ("string", string(text)?)];
             tagged(lua, "verbatim_string", lua.create_table_from(fields)?)
         }
-        (Reply::Array(items), _) => list(&mut items.iter()),
-        (Reply::Map(pairs), Resp::Two) => {
+        (Reply::Double(text), Resp::Two) => string(text.as_bytes()),
+        (Reply::Double(text), Resp::Three) => tagged(lua, "double", text.parse::<f64>().ok()),
+        (Reply::Array(items), _) | (Reply::Set(items), Resp::Two) => list(&mut items.iter()),
+        (Reply::Set(items), Resp::Three) => {
+            let set = lua.create_table()?;
+            for item in items {
+                set.raw_set(to_value(lua, item, resp)?, true)?;
+            }
+            tagged(lua, "set", set)
+        }
+        (Reply::Pairs(pairs), Resp::Three) => {
+            let table = lua.create_table()?;
+            for (name, value) in pairs {
+                table.raw_push(list(&mut [name, value].into_iter())?)?;
+            }
+            Ok(Value::Table(table))
+        }
+        (Reply::Map(pairs) | Reply::Pairs(pairs), Resp::Two) => {
             list(&mut pairs.iter().flat_map(|(name, value)| [name, value]))
         }
         (Reply::Map(pairs), Resp::Three) => {
@@ -106,11 +128,11 @@ impl<'a> ReplyBuilder<'a> {
     fn scalar(&mut self, table: &Table) -> Result<Option<Reply>> {
         let reply = if let Value::String(text) = table.raw_get("err")? {
             let text = line(&text.as_bytes());
-            Reply::Error(text.trim_end_matches(['\r', '\n']).to_owned().into())
+            Reply::Error(text.trim_end_matches(['\r', '\n']).to_owned().into(), None)
         } else if let Value::String(text) = table.raw_get("ok")? {
             Reply::Status(line(&text.as_bytes()).into())
         } else if let Some(number) = as_number(&table.raw_get("double")?) {
-            Reply::Double(number_text(number))
+            Reply::Double(double_text(number))
         } else if let Value::String(text) = table.raw_get("big_number")? {
             Reply::BigNumber(line(&text.as_bytes()).replace(['\r', '\n'], " "))
         } else if let Value::Table(fields) = table.raw_get("verbatim_string")?
@@ -169,22 +191,4 @@ pub(super) fn line(bytes: &[u8]) -> String {
     let bytes = &bytes[..bytes.len().min(MAX_LINE_BYTES)];
     let end = memchr::memchr(0, bytes).unwrap_or(bytes.len());
     String::from_utf8_lossy(&bytes[..end]).into_owned()
-}
-
-/// Returns a number with all its digits, in the notation that Valkey chooses for arguments and doubles.
-pub(super) fn number_text(number: f64) -> String {
-    if number.fract() == 0.0 && number.abs() <= (1u64 << 62) as f64 {
-        return (number as i64).to_string();
-    }
-    let scientific = format!("{number:e}");
-    let Some((mantissa, exponent)) = scientific.split_once('e') else {
-        return scientific.to_lowercase();
-    };
-    let exponent: i32 = exponent.parse().expect("an exponent is an integer");
-    let decimals = mantissa.bytes().filter(u8::is_ascii_digit).count() as i32 - 1 - exponent;
-    if (-7..7).contains(&decimals) || exponent.abs() < 4 {
-        number.to_string()
-    } else {
-        format!("{mantissa}e{exponent:+}")
-    }
 }

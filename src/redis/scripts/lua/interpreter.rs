@@ -147,7 +147,7 @@ impl Interpreter {
                 if let Some(number) = line_number {
                     message += &format!(" script: on {SCRIPT_NAME}:{number}.");
                 }
-                Ok(Reply::Error(message.into()))
+                Ok(Reply::Error(message.into(), None))
             }
         }
     }

@@ -289,6 +289,8 @@ for name in pairs(_G) do _G[name] = nil end
 public._G, public.server = protect(public, _G), public.redis
 setmetatable(public, {
     __index = function(_, name)
+        -- Redis has these libraries. The call makes the host report them like the commands that it lacks.
+        if name == "cmsgpack" or name == "struct" then redis.pcall(name) end
         error("Script attempted to access nonexistent global variable '" .. tostring(name) .. "'", 2)
     end,
 })

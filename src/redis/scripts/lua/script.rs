@@ -2,6 +2,7 @@
 
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 
+use crate::node::redis_errors::Refusal;
 use crate::redis::wire::reply::{Reply, quoted};
 
 /// The longest source. Lua's compiler cannot be interrupted, and may need a second for this many bytes.
@@ -34,7 +35,8 @@ impl Script {
     /// Checks the size and the shebang of a source, without compiling it.
     pub fn new(source: &[u8]) -> Result<Script, Reply> {
         if source.len() > MAX_SOURCE_BYTES {
-            return Err(Reply::error(
+            return Err(Reply::refusal(
+                Refusal::OverLimit,
                 "ERR the script is longer than 128 KiB; pass its data as arguments",
             ));
         }

@@ -8,8 +8,9 @@ use smallvec::SmallVec;
 
 use super::binding::{Call, as_number, define};
 use super::budget::{self, Stopped};
-use super::convert::{line, number_text, tagged, to_value};
+use super::convert::{line, reply_value, tagged};
 use super::script::sha_of;
+use crate::redis::wire::float::double_text;
 use crate::redis::wire::reply::{Reply, Resp};
 
 /// The first argument with which `redis.pcall` calls [`call_host`]. A script cannot create such a value.
@@ -90,8 +91,8 @@ pub(super) fn call_host(
         return acl_check_cmd(&call, host).map(Value::Boolean);
     }
     match command(&call, host)? {
-        Reply::Error(text) if marker != Some(PCALL) => Err(refusal(&text)),
-        reply => to_value(lua, &reply, resp(lua)),
+        Reply::Error(text, _) if marker != Some(PCALL) => Err(refusal(&text)),
+        reply => reply_value(lua, &reply, resp(lua)),
     }
 }
 
@@ -130,18 +131,25 @@ fn mistake_in_words(call: &Call<'_>) -> Option<&'static str> {
 
 /// Passes the arguments to `task` as the words of a command. They must have passed [`mistake_in_words`].
 fn with_words<T>(call: &Call<'_>, task: impl FnOnce(&[&[u8]]) -> T) -> Result<T> {
-    let lua = call.lua;
-    let mut strings = SmallVec::<[BorrowedBytes; 6]>::new();
+    enum Word {
+        String(BorrowedBytes),
+        Number(String),
+    }
+    let mut held = SmallVec::<[Word; 8]>::new();
     for argument in &call.arguments {
         if let Value::String(string) = argument {
-            strings.push(string.as_bytes());
+            held.push(Word::String(string.as_bytes()));
         } else if let Some(number) = as_number(argument) {
-            strings.push(lua.create_string(number_text(number))?.as_bytes());
+            // Adding zero turns -0 into 0.
+            held.push(Word::Number(double_text(number + 0.0)));
         }
     }
-    let words: SmallVec<[&[u8]; 6]> = strings.iter().map(|string| &**string).collect();
+    let words = SmallVec::<[&[u8]; 8]>::from_iter(held.iter().map(|word| match word {
+        Word::String(bytes) => bytes,
+        Word::Number(text) => text.as_bytes(),
+    }));
     let bytes = words.iter().map(|word| word.len());
-    budget::admit_arguments(lua, bytes.fold(0, usize::saturating_add))?;
+    budget::admit_arguments(call.lua, bytes.fold(0, usize::saturating_add))?;
     Ok(task(&words))
 }
 

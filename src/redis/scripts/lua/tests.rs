@@ -127,7 +127,7 @@ impl Fixture {
     fn text(&mut self, source: &str) -> String {
         match self.run(source, LARGE) {
             Ok(Reply::Bytes(bytes)) => String::from_utf8_lossy(&bytes).into(),
-            Ok(Reply::Error(text)) => text.into(),
+            Ok(Reply::Error(text, _)) => text.into(),
             other => panic!("{source}: {other:?}"),
         }
     }
@@ -282,7 +282,7 @@ fn a_protected_call_can_return_many_values() {
 #[test]
 fn thousands_of_arguments_are_an_ordinary_error() {
     let mut fixture = Fixture::new();
-    for count in [5000, 7980, 7990, 7999] {
+    for count in [7200, 7980, 7990, 7999] {
         let source = format!(
             "local t = {{}} for i = 1, {count} do t[i] = 'a' end redis.call('a', unpack(t))"
         );

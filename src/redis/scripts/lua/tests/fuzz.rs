@@ -71,7 +71,7 @@ fn no_call_with_odd_arguments_breaks_or_changes_the_interpreter() {
         for call in calls {
             let source = format!("local cycle = {{}} cycle[1] = cycle local function echo(...) return ... end
                 return {{{call}}}");
-            if let Ok(Reply::Error(text)) = fixture.run(&source, Limits { memory, ..SMALL }) {
+            if let Ok(Reply::Error(text, _)) = fixture.run(&source, Limits { memory, ..SMALL }) {
                 prop_assert!(text.contains("user_script"), "{call}: {text}");
             }
         }
