@@ -10,9 +10,11 @@
 //! | `definition`, `rights` | Say what a command must declare. |
 //! | `operation`, `key_state`, `meter` | Say what a command can do to a key, and what that may cost. |
 
+pub(super) mod collections;
 pub(super) mod connection;
 pub(super) mod definition;
 pub(super) mod expiry;
+pub(super) mod hashes;
 pub(super) mod key_state;
 pub(super) mod keys;
 pub(super) mod keyspace;
@@ -22,5 +24,6 @@ pub(super) mod pubsub;
 pub(super) mod rights;
 pub(super) mod scripts;
 pub(super) mod server;
+pub(super) mod sets;
 pub(super) mod strings;
 pub(super) mod table;

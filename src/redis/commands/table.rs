@@ -1,9 +1,15 @@
 //! The table of commands, the errors for the commands that are not in it, and `COMMAND`, which describes it.
 
+use std::sync::LazyLock;
+
 use super::connection::{self, SERVER_NAME};
 use super::definition::{ANY, Access, Command, Context, Handler, ServerCommand, command};
 use super::rights::NO_RIGHT;
-use super::{expiry, keys, keyspace, pubsub, scripts, server, strings};
+use super::{
+    expiry, hashes, keys, keyspace, pubsub, scripts, server, sets,
+    strings,
+};
+use crate::node::redis_errors::Refusal;
 use crate::redis::wire::arguments::is;
 use crate::redis::wire::reply::{Outcome, Reply, quoted};
 use crate::redis::workers::Effort;
@@ -17,11 +23,13 @@ const DESCRIBE: &[Command] = &[
 ];
 
 /// The commands of each file. The most frequent ones come first, and are found fastest.
-static FILES: [&[Command]; 9] = [
+static FILES: [&[Command]; 11] = [
     strings::COMMANDS,
     keys::COMMANDS,
     expiry::COMMANDS,
     scripts::COMMANDS,
+    hashes::COMMANDS,
+    sets::COMMANDS,
     pubsub::COMMANDS,
     connection::COMMANDS,
     keyspace::COMMANDS,
@@ -30,28 +38,14 @@ static FILES: [&[Command]; 9] = [
 ];
 
 /// The commands of Redis that this server lacks, each group with the reason.
-const UNSUPPORTED: [(&str, &str); 9] = [
+const UNSUPPORTED: [(&str, &str); 7] = [
     (
-        "hashes are not supported",
-        "hdel hexists hexpire hget hgetall hgetdel hgetex hincrby hincrbyfloat hkeys hlen hmget hmset hpersist \
-         hpexpire hpttl hrandfield hscan hset hsetex hsetnx hstrlen httl hvals",
+        "blocking commands are not supported",
+        "blmove blmpop blpop brpop brpoplpush bzmpop bzpopmax bzpopmin",
     ),
     (
-        "lists are not supported",
-        "blmove blmpop blpop brpop brpoplpush lindex linsert llen lmove lmpop lpop lpos lpush lpushx lrange \
-         lrem lset ltrim rpop rpoplpush rpush rpushx sort",
-    ),
-    (
-        "sets are not supported",
-        "sadd scard sdiff sdiffstore sinter sintercard sinterstore sismember smembers smismember smove spop \
-         srandmember srem sscan sunion sunionstore",
-    ),
-    (
-        "sorted sets are not supported",
-        "bzmpop bzpopmax bzpopmin zadd zcard zcount zdiff zdiffstore zincrby zinter zintercard zinterstore \
-         zlexcount zmpop zmscore zpopmax zpopmin zrandmember zrange zrangebylex zrangebyscore zrangestore zrank \
-         zrem zremrangebylex zremrangebyrank zremrangebyscore zrevrange zrevrangebylex zrevrangebyscore \
-         zrevrank zscan zscore zunion zunionstore",
+        "fields that expire are not supported",
+        "hexpire hexpireat hexpiretime hgetex hpersist hpexpire hpexpireat hpexpiretime hpttl hsetex httl",
     ),
     (
         "streams are not supported",
@@ -60,7 +54,8 @@ const UNSUPPORTED: [(&str, &str); 9] = [
     ("functions are not supported; use EVAL", "fcall fcall_ro"),
     (
         "commands that need several keys at one instant are not supported",
-        "bitop copy lcs move msetex msetnx rename renamenx swapdb",
+        "bitop copy lcs move msetex msetnx rename renamenx sdiff sdiffstore sinter sintercard sinterstore smove \
+         sunion sunionstore swapdb zdiff zdiffstore zinter zintercard zinterstore zrangestore zunion zunionstore",
     ),
     (
         "cluster support disabled: cluster mode is not supported or needed, because every node answers for \
@@ -81,7 +76,19 @@ fn all() -> impl Iterator<Item = &'static Command> {
 
 /// Returns the command with this name, in any case.
 pub(crate) fn find(name: &[u8]) -> Option<&'static Command> {
-    all().find(|command| is(name, command.name))
+    static BY_INITIAL: LazyLock<[Vec<&Command>; 26]> = LazyLock::new(|| {
+        let mut lists: [Vec<&Command>; 26] = Default::default();
+        for command in all() {
+            lists[usize::from(command.name.as_bytes()[0] - b'a')].push(command);
+        }
+        lists
+    });
+    let initial = name.first()?.to_ascii_lowercase().checked_sub(b'a')?;
+    BY_INITIAL
+        .get(usize::from(initial))?
+        .iter()
+        .copied()
+        .find(|command| is(name, command.name))
 }
 
 /// Returns the error for a command of Redis that this server lacks, if `name` is one.
@@ -90,10 +97,10 @@ pub(crate) fn unsupported(name: &[u8]) -> Option<Reply> {
         .iter()
         .find(|(_, names)| names.split(' ').any(|other| is(name, other)))?;
     // Clients that try a command and fall back to another look for the first words.
-    Some(Reply::failure(format!(
-        "unknown command '{}': {reason}",
-        quoted(name)
-    )))
+    Some(Reply::refused(
+        Refusal::Unsupported,
+        format!("unknown command '{}': {reason}", quoted(name)),
+    ))
 }
 
 /// Returns the error for a command that is not in the table.
@@ -103,16 +110,19 @@ pub(crate) fn unknown(name: &[u8], arguments: &[&[u8]]) -> Reply {
     }
     let shown = arguments.iter().take(4);
     let shown: String = shown.map(|word| format!("'{}' ", quoted(word))).collect();
-    Reply::failure(format!(
-        "unknown command '{}', with args beginning with: {shown}",
-        quoted(name)
-    ))
+    Reply::refused(
+        Refusal::Unsupported,
+        format!(
+            "unknown command '{}', with args beginning with: {shown}",
+            quoted(name)
+        ),
+    )
 }
 
 /// Returns the command's entry in the reply to `COMMAND`.
 fn summary(command: &Command) -> Reply {
     let (first, last, step) = match command.handler {
-        Handler::Key(..) => (1, 1, 1),
+        Handler::Key(_, at, _) => (1 + at as i64, 1 + at as i64, 1),
         Handler::Keys(each) => (1, -1, each.step as i64),
         _ => (0, 0, 0),
     };

@@ -1,0 +1,376 @@
+//! What the commands of hashes, sets, sorted sets and lists have in common.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+use smallvec::SmallVec;
+
+use super::definition::Call;
+use super::meter::Meter;
+use super::operation::{Operation, Parsed};
+use crate::base::rng::Rng;
+use crate::node::redis_errors::Refusal;
+use crate::protocol::collections::{Collection, Item, Kind};
+use crate::protocol::updates::parse_number;
+use crate::redis::wire::arguments::{at_least, cursor, integer, is, negatable};
+use crate::redis::wire::float::double_text;
+use crate::redis::wire::glob;
+use crate::redis::wire::reply::{Outcome, Reply, SYNTAX_ERROR, count, flag};
+use crate::sys::random_bits;
+
+/// A scan returns a collection of up to this many items whole and in order, as Redis does.
+const SMALL: usize = 128;
+
+pub(super) const OTHER_KEY: Reply = Reply::refusal(
+    Refusal::SeveralKeys,
+    "CROSSSLOT this command can touch only one key, so it has changed nothing",
+);
+
+/// An end of a list or a sorted set.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum End {
+    Front,
+    Back,
+}
+
+impl End {
+    /// Parses an end, given the keywords for the front and the back.
+    pub fn parse(argument: &[u8], [front, back]: [&str; 2]) -> Result<End, Reply> {
+        if is(argument, front) {
+            Ok(End::Front)
+        } else if is(argument, back) {
+            Ok(End::Back)
+        } else {
+            Err(SYNTAX_ERROR)
+        }
+    }
+
+    /// Skips `offset` of the positions at this end, and returns up to `count` of the next positions.
+    pub fn part(self, positions: Range<usize>, offset: usize, count: usize) -> Range<usize> {
+        let offset = offset.min(positions.len());
+        let count = count.min(positions.len() - offset);
+        match self {
+            End::Front => positions.start + offset..positions.start + offset + count,
+            End::Back => positions.end - offset - count..positions.end - offset,
+        }
+    }
+
+    /// Yields the positions, beginning at this end.
+    pub fn walk(self, positions: Range<usize>) -> impl ExactSizeIterator<Item = usize> {
+        (0..positions.len()).map(move |step| match self {
+            End::Front => positions.start + step,
+            End::Back => positions.end - 1 - step,
+        })
+    }
+
+    /// Removes up to `count` items from this end, and returns what `build` has made of each.
+    pub fn pop<T>(
+        self,
+        collection: &mut Collection<'_>,
+        meter: &mut Meter<'_>,
+        count: usize,
+        build: impl Fn(&mut Meter<'_>, Item<'_>) -> Result<T, Reply>,
+    ) -> Result<Vec<T>, Reply> {
+        let positions = self.part(0..collection.len(), 0, count);
+        let built = meter.collect(self.walk(positions.clone()), |meter, at| {
+            build(meter, collection.get(at))
+        })?;
+        collection.remove_at(positions)?;
+        Ok(built)
+    }
+}
+
+/// Returns the positions from `first` to `last` inclusive. Negative numbers count from the end.
+pub(super) fn between(first: i64, last: i64, length: usize) -> Range<usize> {
+    let length = length as i64;
+    let from_start = |position: i64| {
+        if position < 0 {
+            position + length
+        } else {
+            position
+        }
+    };
+    let start = from_start(first).clamp(0, length);
+    start as usize..from_start(last).saturating_add(1).clamp(start, length) as usize
+}
+
+/// Copies arguments for an operation. Most are short enough to need no allocation.
+pub(super) fn owned(words: &[&[u8]]) -> Vec<SmallVec<[u8; 24]>> {
+    words
+        .iter()
+        .map(|word| SmallVec::from_slice(word))
+        .collect()
+}
+
+/// Returns the name of an item, with its value or its score.
+pub(super) fn pair(
+    kind: Kind,
+    meter: &mut Meter<'_>,
+    item: Item<'_>,
+) -> Result<(Reply, Reply), Reply> {
+    let value = match kind {
+        Kind::SortedSet => Reply::Double(double_text(item.score())),
+        _ => meter.copy(item.value)?,
+    };
+    Ok((meter.copy(item.name)?, value))
+}
+
+/// Returns a set of up to 512 integers in ascending order. Redis does, and programs have come to rely on that.
+pub(super) fn sorted_integers<'a>(set: &'a Collection<'_>) -> Option<Vec<Item<'a>>> {
+    if set.kind() != Kind::Set
+        || set.len() > 512
+        || set.iter().any(|member| parse_number(member.name).is_none())
+    {
+        return None;
+    }
+    let mut members = Vec::from_iter(set.iter());
+    members.sort_by_cached_key(|member| parse_number(member.name));
+    Some(members)
+}
+
+pub(super) fn length(kind: Kind) -> Parsed {
+    Operation::query(kind, |collection, _| Ok(count(collection.len())))
+}
+
+/// Returns the reply for an item that has been looked up.
+pub(super) type Describe = fn(&mut Meter<'_>, Option<Item<'_>>) -> Outcome;
+
+pub(super) const EXISTS: Describe = |_, item| Ok(flag(item.is_some()));
+
+pub(super) fn look_up(kind: Kind, call: &Call<'_>, describe: Describe) -> Parsed {
+    let name = call.rest[0].to_vec();
+    Operation::query(kind, move |collection, meter| {
+        describe(meter, collection.find(&name))
+    })
+}
+
+pub(super) fn look_up_each(kind: Kind, call: &Call<'_>, describe: Describe) -> Parsed {
+    let names = owned(call.rest);
+    Operation::query(kind, move |collection, meter| {
+        meter
+            .collect(names.iter(), |meter, name| {
+                describe(meter, collection.find(name))
+            })
+            .map(Reply::Array)
+    })
+}
+
+pub(super) fn remove(kind: Kind, call: &Call<'_>) -> Parsed {
+    let names = owned(call.rest);
+    Operation::removal(kind, move |collection, _| {
+        let before = collection.len();
+        for name in &names {
+            collection.remove(name)?;
+        }
+        Ok(count(before - collection.len()))
+    })
+}
+
+/// Parses the optional count of a pop.
+pub(super) fn pop_count(call: &Call<'_>) -> Result<Option<usize>, Reply> {
+    match call.rest {
+        [] => Ok(None),
+        [count] => at_least(0, count, "ERR value is out of range, must be positive").map(Some),
+        _ => Err(SYNTAX_ERROR),
+    }
+}
+
+/// Parses `LMPOP` or `ZMPOP`, which may name only one key here.
+pub(super) fn pop_from_first(
+    kind: Kind,
+    call: &Call<'_>,
+    ends: [&str; 2],
+    build: fn(&mut Meter<'_>, Item<'_>) -> Outcome,
+) -> Parsed {
+    let keys = at_least(1, call.arguments[0], "ERR numkeys should be greater than 0")?;
+    let Some((other_keys, [end, options @ ..])) = call.rest.split_at_checked(keys - 1) else {
+        return Err(SYNTAX_ERROR);
+    };
+    let (key, end) = (call.arguments[1].to_vec(), End::parse(end, ends)?);
+    let count = match options {
+        [] => 1,
+        [name, count, ..] if is(name, "count") => {
+            at_least(1, count, "ERR count should be greater than 0")?
+        }
+        _ => return Err(SYNTAX_ERROR),
+    };
+    if options.len() > 2 {
+        return Err(SYNTAX_ERROR);
+    }
+    if other_keys.iter().any(|other| *other != key) {
+        return Err(OTHER_KEY);
+    }
+    Operation::removal(kind, move |collection, meter| {
+        if collection.is_empty() {
+            return Ok(Reply::NilArray);
+        }
+        Ok(Reply::Array(vec![
+            meter.copy(&key)?,
+            Reply::Array(end.pop(collection, meter, count, build)?),
+        ]))
+    })
+}
+
+/// Draws up to `count` distinct positions below `length` by Floyd's algorithm. They ascend.
+pub(super) fn draw(
+    random: &mut Rng,
+    meter: &mut Meter<'_>,
+    count: usize,
+    length: usize,
+) -> Result<Vec<usize>, Reply> {
+    let (count, mut drawn) = (count.min(length), BTreeSet::new());
+    meter.spend(3 * count * size_of::<usize>())?;
+    for last in length - count..length {
+        if !drawn.insert(random.below(last + 1)) {
+            drawn.insert(last);
+        }
+    }
+    Ok(Vec::from_iter(drawn))
+}
+
+/// Parses `HRANDFIELD`, `SRANDMEMBER` or `ZRANDMEMBER`. A negative count allows repetitions.
+pub(super) fn pick(kind: Kind, call: &Call<'_>) -> Parsed {
+    if kind == Kind::Set && call.rest.len() > 1 {
+        return Err(SYNTAX_ERROR);
+    }
+    let count = call
+        .rest
+        .first()
+        .map(|count| negatable(count))
+        .transpose()?;
+    let with_values = match (kind, call.rest) {
+        (_, [] | [_]) => false,
+        (Kind::Hash, [_, option]) if is(option, "withvalues") => true,
+        (Kind::SortedSet, [_, option]) if is(option, "withscores") => true,
+        _ => return Err(SYNTAX_ERROR),
+    };
+    let wanted = count.unwrap_or(1).abs();
+    if with_values && wanted > i64::MAX / 2 {
+        return Err(Reply::error("ERR value is out of range"));
+    }
+    let (wanted, seed) = (
+        usize::try_from(wanted).unwrap_or(usize::MAX),
+        random_bits() as u64,
+    );
+    Operation::query(kind, move |collection, meter| {
+        let (mut random, length) = (Rng::new(seed), collection.len());
+        let mut positions = match count {
+            Some(..0) if length > 0 => meter.collect(0..wanted, |_, _| Ok(random.below(length)))?,
+            _ => draw(&mut random, meter, wanted, length)?,
+        };
+        if wanted < length {
+            random.shuffle(&mut positions);
+        }
+        let items = positions
+            .into_iter()
+            .map(|position| collection.get(position));
+        match count {
+            None => Ok(meter.names(items)?.pop().unwrap_or(Reply::Nil)),
+            Some(_) if with_values => meter
+                .collect(items, |meter, item| pair(kind, meter, item))
+                .map(Reply::Pairs),
+            Some(_) => meter.names(items).map(Reply::Array),
+        }
+    })
+}
+
+struct ScanOptions {
+    pattern: Vec<u8>,
+    count: usize,
+    with_values: bool,
+}
+
+impl ScanOptions {
+    fn parse(kind: Kind, words: &[&[u8]]) -> Result<ScanOptions, Reply> {
+        let mut options = ScanOptions {
+            pattern: b"*".into(),
+            count: 10,
+            with_values: kind != Kind::Set,
+        };
+        let mut words = words.iter();
+        while let Some(option) = words.next() {
+            match (option.to_ascii_lowercase().as_slice(), kind) {
+                (b"match", _) => {
+                    options.pattern = glob::checked(words.next().ok_or(SYNTAX_ERROR)?)?.into()
+                }
+                (b"count", _) => match integer(words.next().ok_or(SYNTAX_ERROR)?)? {
+                    ..=0 => return Err(SYNTAX_ERROR),
+                    count => options.count = usize::try_from(count).unwrap_or(usize::MAX),
+                },
+                (b"novalues", Kind::Hash) | (b"noscores", Kind::SortedSet) => {
+                    options.with_values = false
+                }
+                (b"novalues", _) => {
+                    return Err(Reply::error(
+                        "ERR NOVALUES option can only be used in HSCAN",
+                    ));
+                }
+                (b"noscores", _) => {
+                    return Err(Reply::error(
+                        "ERR NOSCORES option can only be used in ZSCAN",
+                    ));
+                }
+                _ => return Err(SYNTAX_ERROR),
+            }
+        }
+        Ok(options)
+    }
+
+    /// Returns the next cursor, and the page at `cursor`.
+    fn page(
+        &self,
+        collection: &Collection<'_>,
+        meter: &mut Meter<'_>,
+        cursor: u64,
+    ) -> Result<(u32, Vec<Reply>), Reply> {
+        let mut page = Vec::new();
+        let mut visit = |item: Item<'_>| -> Result<(), Reply> {
+            // A long pattern can take many steps for each byte of a name.
+            meter
+                .spend(2 * size_of::<Reply>() + item.name.len() * (1 + self.pattern.len() / 64))?;
+            if glob::matches(&self.pattern, item.name) {
+                page.push(meter.copy(item.name)?);
+                match collection.kind() {
+                    _ if !self.with_values => (),
+                    Kind::SortedSet => page.push(Reply::string(&double_text(item.score()))),
+                    _ => page.push(meter.copy(item.value)?),
+                }
+            }
+            Ok(())
+        };
+        if let Some(sorted) = sorted_integers(collection) {
+            sorted.into_iter().try_for_each(visit)?;
+        } else if collection.len() <= SMALL {
+            collection.iter().try_for_each(visit)?;
+        } else if let Ok(mut last) = u32::try_from(cursor) {
+            for (visited, (next, item)) in collection.scan(last).enumerate() {
+                // The items that share a cursor must share a page.
+                if visited >= self.count && next > last {
+                    return Ok((next, page));
+                }
+                visit(item)?;
+                last = last.max(next);
+            }
+        }
+        Ok((0, page))
+    }
+}
+
+/// Parses `HSCAN`, `SSCAN` or `ZSCAN`. A cursor stays valid at every node, however the collection changes.
+pub(super) fn scan(kind: Kind, call: &Call<'_>) -> Parsed {
+    let (cursor, options) = (
+        cursor(call.rest[0])?,
+        ScanOptions::parse(kind, &call.rest[1..]),
+    );
+    Operation::query(kind, move |collection, meter| {
+        let (next, page) = match &options {
+            _ if collection.is_empty() => (0, Vec::new()),
+            Ok(options) => options.page(collection, meter, cursor)?,
+            Err(error) => return Err(error.clone()),
+        };
+        Ok(Reply::Array(vec![
+            Reply::string(&next.to_string()),
+            Reply::Array(page),
+        ]))
+    })
+}
