@@ -26,8 +26,8 @@ pub(crate) struct RedisOptions {
     /// Also serve Redis clients at this address
     ///
     /// If you give only a port, the address is 127.0.0.1. Every node answers for every key, so clients need no
-    /// cluster mode. Strings, counters, expiry, scripts on one key and pub/sub are supported. If the node uses
-    /// TLS, this port uses it too.
+    /// cluster mode. Strings, hashes, sets, sorted sets, lists, scripts on one key and pub/sub are supported. If
+    /// the node uses TLS, this port uses it too.
     #[arg(long, value_name = "[ADDRESS:]PORT", value_parser = listen_address)]
     redis: Option<SocketAddr>,
 

@@ -6,7 +6,7 @@ use super::connection::{self, SERVER_NAME};
 use super::definition::{ANY, Access, Command, Context, Handler, ServerCommand, command};
 use super::rights::NO_RIGHT;
 use super::{
-    expiry, hashes, keys, keyspace, pubsub, scripts, server, sets,
+    expiry, hashes, keys, keyspace, lists, pubsub, scripts, server, sets, sort, sorted_sets,
     strings,
 };
 use crate::node::redis_errors::Refusal;
@@ -23,13 +23,16 @@ const DESCRIBE: &[Command] = &[
 ];
 
 /// The commands of each file. The most frequent ones come first, and are found fastest.
-static FILES: [&[Command]; 11] = [
+static FILES: [&[Command]; 14] = [
     strings::COMMANDS,
     keys::COMMANDS,
     expiry::COMMANDS,
     scripts::COMMANDS,
     hashes::COMMANDS,
     sets::COMMANDS,
+    sorted_sets::COMMANDS,
+    lists::COMMANDS,
+    sort::COMMANDS,
     pubsub::COMMANDS,
     connection::COMMANDS,
     keyspace::COMMANDS,
