@@ -352,6 +352,17 @@ fn collect_lines(
     })
 }
 
+/// The processor time that the node has used, in hundredths of a second.
+pub fn ticks(node: &NodeProcess) -> u64 {
+    let stat = std::fs::read_to_string(format!("/proc/{}/stat", node.id())).unwrap();
+    let (_, after_name) = stat.rsplit_once(')').unwrap();
+    let fields: Vec<&str> = after_name.split_whitespace().collect();
+    fields[11..13]
+        .iter()
+        .map(|f| f.parse::<u64>().unwrap())
+        .sum()
+}
+
 /// The node's resident memory.
 pub fn resident_kilobytes(node: &NodeProcess) -> u64 {
     memory_kilobytes(node, "VmRSS")

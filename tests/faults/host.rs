@@ -16,7 +16,7 @@ use crate::common::namespace::Namespace;
 use crate::common::network::free_port;
 use crate::common::raw::{connect, reply_to};
 use crate::common::stores::{Stores, stats};
-use crate::common::{NodeProcess, SOON, command_path, eventually, skip};
+use crate::common::{NodeProcess, SOON, command_path, eventually, skip, ticks};
 use thrifty_p2p::client::StoreClient;
 use thrifty_p2p::diststore::ServerStats;
 use thrifty_p2p::location::Location;
@@ -47,17 +47,6 @@ fn limit_descriptors(node: &NodeProcess, count: usize) {
     let limit = format!("--nofile={count}:");
     let set = Command::new("prlimit").args([process, limit]).status();
     assert!(set.expect("prlimit is installed").success());
-}
-
-/// The processor time that the node has used, in hundredths of a second.
-fn ticks(node: &NodeProcess) -> u64 {
-    let stat = fs::read_to_string(format!("/proc/{}/stat", node.id())).unwrap();
-    let (_, after_name) = stat.rsplit_once(')').unwrap();
-    let fields: Vec<&str> = after_name.split_whitespace().collect();
-    fields[11..13]
-        .iter()
-        .map(|f| f.parse::<u64>().unwrap())
-        .sum()
 }
 
 #[test]

@@ -5,13 +5,14 @@
 //! Pictures are kept in `target/page`. With `PAGE_PICTURE=write` the one of the README is replaced.
 
 use std::io::{BufRead, BufReader, Write};
+use std::net::TcpStream;
 use std::path::PathBuf;
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use crate::common::http::{HTTP, http_of};
 use crate::common::load::bound;
-use crate::common::stores::Stores;
+use crate::common::stores::{Stores, redis_port};
 use crate::common::{NodeProcess, SOON, network, skip};
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -132,7 +133,7 @@ fn text(text: &str) -> String {
 #[test]
 fn the_page_of_a_store_shows_joins_keys_and_deaths_within_three_seconds() {
     let tag = format!("note={HOSTILE}");
-    let mut stores = Stores::start(3, &[&HTTP[..], &["--tag", &tag]].concat());
+    let mut stores = Stores::start(3, &[&HTTP[..], &["--tag", &tag, "--redis", "0"]].concat());
     let Some(mut browser) = Browser::open(&stores.nodes[0]) else {
         return;
     };
@@ -187,6 +188,10 @@ fn the_page_of_a_store_shows_joins_keys_and_deaths_within_three_seconds() {
     assert!(picture <= 1000);
     browser.eval(&ask(HOSTILE));
     browser.sees("answer?.copies?.[0].state === 'held'", now(), bound(SEEN));
+    let mut redis = TcpStream::connect(("127.0.0.1", redis_port(&stores.nodes[0]))).unwrap();
+    redis.write_all(b"DEL key7\nHSET key7 a 1 b 2\n").unwrap();
+    browser.eval(&ask("key7"));
+    browser.sees(&text("held: hash of 2 fields"), now(), SOON);
     browser.eval(&ask(""));
 
     // By the keyboard: the focus stays when the page is drawn again.

@@ -23,6 +23,11 @@ fn a_cache_takes_ten_times_its_limit(mode: &str) {
         assert_eq!(replies.iter().find(|reply| *reply != "+OK"), None);
         written += count;
     }
+    let pushes = Vec::from_iter(
+        (0..100).map(|number| format!("RPUSH list:{number} {}", "v".repeat(LIMIT / 50))),
+    );
+    assert_eq!(client.pipeline(&pushes), [":1"; 100]);
+    written += pushes.len();
 
     let of_nodes = |name| {
         stores

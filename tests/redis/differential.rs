@@ -29,7 +29,51 @@ const ALONE: &str = "mget a b c,mset a V b V,mset a V b,del a b a,exists a b c,g
 /// The commands that Redis 7 lacks, or answers differently from Valkey 9.
 const VALKEY_9: &str = "set K V ifeq V,set K V ifeq V O,delifeq K V,getex K X T";
 
-const WORDS: [(&str, &str); 10] = [
+/// The commands of each type of collection. A random pick is compared only where chance has no choice. A range of names
+/// gets a sorted set of its own, because it is defined only if all scores are equal. So does `ZSCAN`, whose order in
+/// Valkey is random after a `SORT`.
+const COLLECTIONS: [&str; 4] = [
+    "hset K M V,hset K M V M V M V,hset K M V M,hmset K M V M V,hsetnx K M V,hget K M,hmget K M M M,hdel K M,\
+     hdel K M M M,hgetdel K fields P M,hexists K M,\
+     hstrlen K M,hlen K,hgetall K,hkeys K,hvals K,hincrby K M N,\
+     hset K f P ; hincrbyfloat K f F,hrandfield K A,hrandfield K A W,hscan K P,hscan K 0 match G W,hscan K 0 count N",
+    "sadd K M,sadd K M M M,srem K M,srem K M M,sismember K M,smismember K M M,scard K,smembers K,srandmember K A,\
+     srandmember K A W,spop K 0,spop K -1,spop K 1 1,sscan K P,sscan K 0 match G,sscan K 0 W,sort K alpha,\
+     del K ; sadd K M ; srandmember K -3 ; srandmember K ; spop K P ; spop K,del K ; sadd K 7 -2 3 ; smembers K ; \
+     sscan K 0 ; del K",
+    "zadd K S M,zadd K S M S M,zadd K 1 M 2 M 3 M,zadd K Z S M,zadd K Z Z S M,zadd K Z S M S M,zadd K S M S,\
+     zincrby K S M,zscore K M,zmscore K M M,zcard K,zcount K B B,zrank K M,zrevrank K M,zrank K M W,zrevrank K M W,\
+     zrem K M M,zremrangebyscore K B B,zremrangebyrank K N N,zrange K 0 -1 withscores,zrange K N N,zrange K N N W,\
+     zrange K N N limit N N,zrange K B B byscore W,zrange K B B byscore rev limit N N,zrevrange K N N W,\
+     zrangebyscore K B B,zrangebyscore K B B limit N N W,zrevrangebyscore K B B W,zpopmin K,zpopmax K,zpopmin K P,\
+     zpopmax K P,zmpop 1 K E,zmpop 1 K E count P,zmpop P K min,zrandmember K 0 W,\
+     del K ; zadd K S M S M ; zscan K 0 match G ; zscan K 0 W,\
+     del K ; zadd K S M ; zrandmember K -2 W ; zrandmember K,\
+     del K ; zadd K 0 M 0 M 0 M 0 M ; zlexcount K L L ; zrangebylex K L L ; zrevrangebylex K L L limit N N ; \
+     zrange K L L bylex W ; zremrangebylex K L L",
+    "lpush K M,rpush K M M M,lpush K P P,lpushx K M,rpushx K M M,lpop K,rpop K,lpop K P,rpop K P,lpop K 1 1,llen K,\
+     lindex K N,lrange K 0 -1,lrange K N N,lset K P M,lset K -9 M,linsert K E M M,\
+     lrem K N M,ltrim K N N,lpos K M,lpos K M rank N,\
+     lpos K M count N,lpos K M rank N count P maxlen P,lmpop 1 K E,lmpop 1 K E count P,rpoplpush K K,lmove K K E E,\
+     sort K,sort_ro K alpha desc limit P P,del K ; rpush K M M M ; sort K by nosort get # desc",
+];
+
+const WORDS: [(&str, &str); 19] = [
+    ("M", "|a|ab|b|c|d|é"),
+    (
+        "S",
+        "0|1|1|-2|0.1|1.5e-7|1e19|1767225600.123|inf|-inf|1e400|nan|x",
+    ),
+    ("B", "-inf|-inf|+inf|+inf|0|(0|1|(1|(inf|2.5||x"),
+    ("L", "-|+|[a|(a|[c|(c|[|x"),
+    ("Z", "nx|xx|gt|lt|ch|incr"),
+    (
+        "W",
+        "withscores|withscores|withscore|withvalues|novalues|noscores|rev",
+    ),
+    ("E", "left|right|min|max|before|AFTER"),
+    ("A", "0|100|x|9223372036854775807|-9223372036854775808"),
+    ("G", "*|a*|[bc]"),
     ("D", "0|0|1|15|16|x"),
     (
         "V",
@@ -161,10 +205,15 @@ fn a_cluster_gives_the_same_replies_as_a_real_server() {
         format!("{ON_ONE_KEY},{VALKEY_9}")
     } else {
         skip(format!(
-            "scripts.txt, IFEQ and DELIFEQ are not compared with {program}, which is not Valkey 9"
+            "scripts.txt, collections, IFEQ and DELIFEQ are not compared with {program}, which is not Valkey 9"
         ));
         ON_ONE_KEY.to_owned()
     };
+    // Most commands of a mixture have one type, so that its collections can grow. The others collide with it.
+    let mixtures = COLLECTIONS.map(|main| {
+        let main = format!("{main},del K,").repeat(40);
+        format!("{main}{on_one_key},{}", COLLECTIONS.join(","))
+    });
     let stores = Stores::start(
         3,
         &[&REDIS[..], &["--redis-transactions", "per-key"]].concat(),
@@ -186,8 +235,12 @@ fn a_cluster_gives_the_same_replies_as_a_real_server() {
             }
         }
         let mut random = Rng::new(seed as u64);
-        for _ in 0..long::amount(60, 1_000) {
-            let commands = pipeline(&mut random, &on_one_key);
+        let mut templates = vec![&on_one_key; long::amount(60, 1_000)];
+        if is_valkey_9 {
+            templates.extend((0..long::amount(120, 1_200)).map(|turn| &mixtures[turn / 30 % 4]));
+        }
+        for templates in templates {
+            let commands = pipeline(&mut random, templates);
             let replies = ours.pipeline(&commands).into_iter();
             for (index, (got, expected)) in replies.zip(theirs.pipeline(&commands)).enumerate() {
                 assert_eq!(

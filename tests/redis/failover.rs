@@ -70,12 +70,52 @@ fn write_command(key: &[u8], value: Option<&[u8]>) -> String {
     }
 }
 
+fn from_hex(reply: &str) -> Option<Vec<u8>> {
+    let byte = |pair| u8::from_str_radix(str::from_utf8(pair).unwrap(), 16).unwrap();
+    Some(
+        reply
+            .strip_prefix('"')?
+            .as_bytes()
+            .chunks(2)
+            .map(byte)
+            .collect(),
+    )
+}
+
+/// Keeps all keys as the fields of one hash, so that a lost update of any field is a violation.
+struct Fields(Client);
+
+impl KeyValueStore for Fields {
+    fn get(&mut self, key: &[u8]) -> Result<Option<Vec<u8>>, CallError> {
+        Ok(from_hex(&self.0.call(&format!("HGET hash {}", hex(key)))?))
+    }
+
+    fn put(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<(), CallError> {
+        let command = format!("H{}", write_command(key, value).replacen(' ', " hash ", 1));
+        self.0.call(&command).map(drop)
+    }
+}
+
+/// Keeps the values of a key in a list, with the latest at the end. A late or repeated push is a violation.
+struct Lists(Client);
+
+impl KeyValueStore for Lists {
+    fn get(&mut self, key: &[u8]) -> Result<Option<Vec<u8>>, CallError> {
+        Ok(from_hex(&self.0.call(&format!("LINDEX {} -1", hex(key)))?))
+    }
+
+    fn put(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<(), CallError> {
+        let command = match value {
+            Some(value) => format!("RPUSH {} {}", hex(key), hex(value)),
+            None => format!("LTRIM {} 1 0", hex(key)),
+        };
+        self.0.call(&command).map(drop)
+    }
+}
+
 impl KeyValueStore for Client {
     fn get(&mut self, key: &[u8]) -> Result<Option<Vec<u8>>, CallError> {
-        let reply = self.call(&format!("GET {}", hex(key)))?;
-        let byte = |pair| u8::from_str_radix(str::from_utf8(pair).unwrap(), 16).unwrap();
-        let digits = reply.strip_prefix('"');
-        Ok(digits.map(|digits| digits.as_bytes().chunks(2).map(byte).collect()))
+        Ok(from_hex(&self.call(&format!("GET {}", hex(key)))?))
     }
 
     fn put(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<(), CallError> {
@@ -168,13 +208,21 @@ fn check_while_nodes_are_killed(on_split: &str, database: u8) {
         }
     };
     let load = Workload::start("key", 6, 6, connect);
+    let hash = Workload::start("field", 4, 3, || Fields(connect()));
+    let lists = Workload::start("list", 4, 3, || Lists(connect()));
+    let run_all = || [&load, &hash, &lists].into_iter().for_each(run_for_a_while);
     for _ in 0..2 {
-        run_for_a_while(&load);
+        run_all();
         stores.kill(0);
     }
-    run_for_a_while(&load);
-    let report = load.finish([connect(), connect()]);
-    assert!(report.is_clean(), "{}", report.problems.join("\n"));
+    run_all();
+    for report in [
+        load.finish([connect(), connect()]),
+        hash.finish([Fields(connect())]),
+        lists.finish([Lists(connect())]),
+    ] {
+        assert!(report.is_clean(), "{}", report.problems.join("\n"));
+    }
 }
 
 #[test]

@@ -9,6 +9,7 @@ mod common;
 
 mod cache;
 mod clients;
+mod collections;
 mod commands;
 mod crowds;
 mod differential;
@@ -18,6 +19,7 @@ mod local_reads;
 mod memory;
 mod order_workload;
 mod pubsub;
+mod refusals;
 mod resp;
 mod safety;
 mod scripts;

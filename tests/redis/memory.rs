@@ -3,6 +3,7 @@
 use std::io::Write;
 use std::net::TcpStream;
 use std::thread;
+use std::time::Duration;
 
 use thrifty_p2p::client::{RingClient, StoreClient};
 
@@ -10,7 +11,7 @@ use thrifty_p2p::diststore::{StoreSyncClient, TStoreSyncClient};
 use thrifty_p2p::rpc::dialer::call;
 
 use crate::common::stores::{Stores, settle};
-use crate::common::{NodeProcess, SOON, ended, eventually, peak_kilobytes, run};
+use crate::common::{NodeProcess, SOON, ended, eventually, peak_kilobytes, run, ticks};
 use crate::resp::{Resp, encode, eval};
 use crate::{REDIS, connect};
 
@@ -378,5 +379,74 @@ fn a_call_that_names_many_keys_does_not_copy_all_their_values() {
     });
     assert_within([&node], TIGHT_MIB / 2, || {
         assert_eq!(client.call(&format!("DEL {}", keys.join(" "))), ":600")
+    });
+}
+
+#[test]
+fn readers_of_whole_collections_stay_within_the_budget() {
+    long_test!();
+    let node = start(&TIGHT);
+    for _ in 0..10 {
+        connect(&node).call(&format!("RPUSH list{}", " x".repeat(10_000)));
+    }
+    let whole = format!("[{}]", vec!["\"x"; 100_000].join(", "));
+    assert_within([&node], TIGHT_MIB, || {
+        in_parallel(30, |_| {
+            assert!(patient(&node).call("LRANGE list 0 -1") == whole)
+        });
+    });
+}
+
+#[test]
+fn large_replies_do_not_pile_up_behind_an_addition_that_waits_for_them() {
+    let node = start(&TIGHT);
+    let mut client = patient(&node);
+    for key in 0..40 {
+        client.call(&format!("SETRANGE {key} {MIB} x"));
+    }
+    let commands =
+        (0..40).flat_map(|key| [format!("GETEX {key} EX 600"), format!("RPUSH used {key}")]);
+    let replies = client.pipeline(&Vec::from_iter(commands));
+    assert_eq!(replies.iter().find(|reply| reply.starts_with('-')), None);
+    assert_eq!(replies[79], ":40");
+}
+
+#[test]
+fn a_full_node_refuses_additions_but_lets_a_collection_shrink() {
+    let node = start(&["--max-memory=10000"]);
+    let mut client = connect(&node);
+    let push = format!("RPUSH l {}", "x".repeat(4_000));
+    assert_eq!(client.pipeline(&[&push; 2]), [":1", ":2"]);
+    assert!(
+        client
+            .pipeline(&[&push; 100])
+            .iter()
+            .all(|reply| reply.starts_with("-OOM"))
+    );
+    assert_eq!(
+        client.pipeline(&[&push, "LTRIM l 0 0", "LLEN l", &push, &push])[1..3],
+        ["+OK", ":1"]
+    );
+}
+
+#[test]
+fn readers_of_collections_take_no_processor_time_while_they_wait_for_memory() {
+    long_test!();
+    let node = start(&[&TIGHT[..], &["--message-timeout=600"]].concat());
+    let element = "x".repeat(MIB + MIB / 2);
+    connect(&node).call(&format!("RPUSH l {element}"));
+    let mut readers = [(); 30].map(|()| patient(&node));
+    for reader in &mut readers {
+        send(reader, &encode("LINDEX l 0").repeat(8));
+    }
+    eventually("the node is idle", SOON, || {
+        let before = ticks(&node);
+        thread::sleep(Duration::from_millis(500));
+        ticks(&node) <= before + 2
+    });
+    thread::scope(|scope| {
+        for reader in &mut readers {
+            scope.spawn(|| assert!((0..8).all(|_| reader.receive().unwrap()[1..] == element)));
+        }
     });
 }

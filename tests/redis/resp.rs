@@ -45,7 +45,7 @@ impl<S: Read + Write> Resp<S> {
         commands.iter().map(|_| self.receive().unwrap()).collect()
     }
 
-    /// Reads a reply. A string is shown as `"text`, an array as `[a, b]`, and anything else as it is sent.
+    /// Reads a reply. A string is shown as `"text`, an array as `[a, b]`, a map as `%[a, b]`, and a line as it is.
     pub fn receive(&mut self) -> io::Result<String> {
         let mut line = String::new();
         self.0.read_line(&mut line)?;
@@ -61,8 +61,8 @@ impl<S: Read + Write> Resp<S> {
             ("*" | "%" | "~" | ">", Ok(length)) => {
                 let count = if marker == "%" { 2 * length } else { length };
                 let items: io::Result<Vec<_>> = (0..count).map(|_| self.receive()).collect();
-                let push = if marker == ">" { marker } else { "" };
-                Ok(format!("{push}[{}]", items?.join(", ")))
+                let marker = marker.trim_start_matches('*');
+                Ok(format!("{marker}[{}]", items?.join(", ")))
             }
             _ => Ok(line.to_owned()),
         }

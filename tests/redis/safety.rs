@@ -29,7 +29,7 @@ fn without_the_password_a_client_can_do_nothing() {
         ("AUTH secre", "-WRONGPASS"),
         ("AUTH root secret", "-WRONGPASS"),
         ("MULTI", "-NOAUTH"),
-        ("HELLO 3 AUTH default secret", "["),
+        ("HELLO 3 AUTH default secret", "%["),
         ("GET k", "_"),
         ("RESET", "+RESET"),
         ("SET k v", "-NOAUTH"),

@@ -12,7 +12,7 @@ use thrifty_p2p::rpc::dialer::call;
 
 use crate::commands::{A4B07B1, B845DF0, released, start, today};
 use crate::common::network::free_high_port;
-use crate::common::stores::settle;
+use crate::common::stores::{redis_port, settle};
 use crate::common::{NodeProcess, SOON, eventually};
 use crate::resp::{Resp, eval};
 
@@ -341,4 +341,43 @@ fn no_tombstone_is_cleared_beside_an_older_node_nor_just_after_it_has_left() {
         settle(&cluster.nodes);
     }
     assert_refuses();
+}
+
+#[test]
+fn collections_survive_a_downgrade_and_an_upgrade_but_none_is_created_beside_an_older_node() {
+    let Some(old) = released(A4B07B1) else { return };
+    for on_split in ["continue", "stop"] {
+        let directory = tempfile::tempdir().unwrap();
+        let start_from = |commands: &Path, data: &str, more: &[&str]| {
+            let data = format!("--data={}", directory.path().join(data).display());
+            let options = [&data, "--redis=0", "--on-split", on_split];
+            let node = start(commands.join("storeserver"), &[&options, more].concat());
+            let stream = TcpStream::connect(("127.0.0.1", redis_port(&node))).unwrap();
+            stream.set_read_timeout(Some(SOON)).unwrap();
+            (node, Resp::new(stream))
+        };
+        let [first_port, port] = [(); 2].map(|()| format!("--port={}", free_high_port()));
+        let (mut first, mut client) = start_from(today(), "first", &[&first_port, "--bootstrap"]);
+        assert_eq!(
+            client.pipeline(&["HSET h a 1", "SADD s a", "ZADD z 1 a", "RPUSH l a"]),
+            [":1"; 4]
+        );
+        let (mut older, _) = start_from(&old, "second", &[&port, "-h", first.at()]);
+        settle([&first, &older]);
+        assert!(client.call("SADD new a").contains("upgrade all nodes"));
+        assert_eq!(client.call("RPUSH l b"), ":2");
+        assert!(first.interrupt().success());
+        settle([&older]);
+        assert!(older.interrupt().success());
+
+        let (_upgraded, mut client) = start_from(today(), "second", &[&port]);
+        let replies = client.pipeline(&[
+            "HGET h a",
+            "SISMEMBER s a",
+            "ZSCORE z a",
+            "LRANGE l 0 -1",
+            "SADD new a",
+        ]);
+        assert_eq!(replies, ["\"1", ":1", "\"1", "[\"a, \"b]", ":1"]);
+    }
 }

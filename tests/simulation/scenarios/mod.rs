@@ -38,6 +38,7 @@ mod random;
 mod random_absences;
 mod recalls;
 mod redis;
+mod redis_collections;
 mod redis_crowds;
 mod redis_order;
 mod redis_pubsub;

@@ -1,0 +1,81 @@
+//! Tests that the operator hears of the commands that a node refuses.
+
+use crate::common::http::{HTTP, get, http_of, metric};
+use crate::common::run;
+use crate::resp::eval;
+use crate::{connect, start};
+
+#[test]
+fn each_kind_of_refusal_reaches_the_log_the_metrics_and_the_status() {
+    let node = start(&[&HTTP[..], &["--max-value=100"]].concat());
+    let mut client = connect(&node);
+    let status = || String::from_utf8(run("storestatus", &["-h", node.at()]).stdout).unwrap();
+    // Redis has these errors too.
+    client.pipeline(&[
+        "CLIENT SETNAME shop",
+        "CLIENT MAINT_NOTIFICATIONS ON",
+        "SET a 1",
+        "LPOP a",
+        "GET",
+    ]);
+    assert!(!status().contains("refused"));
+
+    client.pipeline(&["BLPOP secret 0"; 100]);
+    client.pipeline(&[
+        "JSON.GET secret",
+        "CONFIG SET requirepass secret",
+        "LMOVE a b LEFT LEFT",
+        &eval(
+            "redis.pcall('xadd', 'a') pcall(function() return cmsgpack end)",
+            "0",
+        ),
+        &eval("redis.call('mget', 'a', 'b')", "1 a"),
+    ]);
+    client.pipeline(&[
+        "MULTI",
+        "GET a",
+        "GET b",
+        "EXEC",
+        "MULTI",
+        &format!("SADD s {}", "secret".repeat(20)),
+        "EXEC",
+    ]);
+    let status = status();
+    for command in [
+        "JSON.GET",
+        "CONFIG SET",
+        "LMOVE",
+        "XADD",
+        "CMSGPACK",
+        "EVAL",
+        "MULTI",
+        "SADD",
+    ] {
+        let words = format!("refused {command} 1 time ");
+        node.wait_for(&words);
+        assert!(
+            status
+                .lines()
+                .any(|line| line.contains(&words) && line.contains("name=shop")),
+            "{command}: {status}"
+        );
+    }
+    assert!(status.contains("refused BLPOP 100 times"), "{status}");
+    assert_eq!(node.lines().concat().matches("BLPOP").count(), 1);
+    assert!(!node.says("secret") && !status.contains("secret"));
+    assert_eq!(
+        metric(
+            &get(&http_of(&node), "/metrics").body,
+            "thrifty_redis_refused_commands_total"
+        ),
+        108.0
+    );
+    let info = client.call("INFO errorstats");
+    for line in [
+        "errorstat_ERR:count=107",
+        "errorstat_CROSSSLOT:count=3",
+        "refused_unsupported_blpop:count=100",
+    ] {
+        assert!(info.lines().any(|other| other == line), "{info}");
+    }
+}

@@ -1,0 +1,169 @@
+//! Tests hashes, sets, sorted sets and lists during failures, and what they cost other commands.
+
+use std::io::Write;
+
+use super::redis::connect;
+use super::redis::resp::Resp;
+use super::redis_crowds::{cluster_of, key_at, keys_at, together};
+use crate::kernel::{Link, ms, now, sleep, up_to};
+use crate::run::simulate_seeds;
+use crate::scene::owners;
+
+#[test]
+fn each_element_is_pushed_and_popped_once_although_the_primary_is_killed() {
+    simulate_seeds(4, |seed| {
+        let cluster = cluster_of(4, seed, "");
+        let hosts = owners::<4>("list");
+        let mut popped = together(4, |number| {
+            if number == 0 {
+                sleep(up_to(60));
+                cluster.kill(hosts[0]);
+                return Vec::new();
+            }
+            let stream = connect(hosts[number]);
+            let mut redis = Resp::new(&stream);
+            let push_and_pop = |turn| {
+                redis.call(&format!("RPUSH list {number}{turn}"));
+                redis.call("LPOP list")
+            };
+            (0..10).map(push_and_pop).collect()
+        })
+        .concat();
+        popped.sort();
+        assert_eq!(
+            popped,
+            Vec::from_iter((10..40).map(|element| format!("\"{element}")))
+        );
+        assert_eq!(Resp::new(&connect(hosts[1])).call("EXISTS list"), ":0");
+    });
+}
+
+#[test]
+fn a_name_reaches_an_index_only_after_its_record_is_written() {
+    simulate_seeds(2, |seed| {
+        let cluster = cluster_of(3, seed, "--replicas 1 --redis-transactions per-key");
+        let (record, index) = (key_at([2, 3]), key_at([3, 2]));
+        cluster.spoil(&[1], &[2], Link::Delays(ms(60)));
+        let [producer, worker] = [1, 3].map(connect);
+        for add in ["RPUSH", "SADD", "ZADD"] {
+            let transaction = [
+                "MULTI",
+                &format!("HSET {record} a 1"),
+                &format!("{add} {index} 1 1"),
+                "EXEC",
+            ];
+            let (touch, delete) = (format!("EXPIRE {index} 60"), format!("DEL {record}"));
+            let mixed = [&["MULTI", &touch, &delete], &transaction[1..]].concat();
+            for commands in [&transaction[..], &transaction[1..3], &mixed] {
+                together(2, |number| {
+                    if number == 0 {
+                        return drop(Resp::new(&producer).pipeline(commands));
+                    }
+                    while Resp::new(&worker).call(&format!("DEL {index}")) == ":0" {
+                        sleep(ms(10));
+                    }
+                    assert_eq!(
+                        Resp::new(&worker).call(&format!("DEL {record}")),
+                        ":1",
+                        "{commands:?}"
+                    );
+                });
+            }
+        }
+    });
+}
+
+#[test]
+fn a_long_pipeline_fills_a_collection_with_few_writes() {
+    simulate_seeds(2, |seed| {
+        let cluster = cluster_of(3, seed, "");
+        let (key, stream) = (key_at([2, 3]), connect(1));
+        cluster.spoil(&[1], &[2], Link::DelaysCalls("write_as_primary", ms(500)));
+        let began = now();
+        let replies = Resp::new(&stream).pipeline(&vec![format!("RPUSH {key} xy"); 20_000]);
+        assert!(
+            replies
+                .into_iter()
+                .eq((1..=20_000).map(|length| format!(":{length}")))
+        );
+        assert!(now() - began < 8 * ms(500), "{:?}", now() - began);
+    });
+}
+
+#[test]
+fn a_pipeline_that_must_wait_for_memory_still_shares_its_writes() {
+    simulate_seeds(2, |seed| {
+        let cluster = cluster_of(3, seed, "--max-work-memory 67108864 --max-value 2097152");
+        let (key, stream) = (key_at([2, 3]), connect(1));
+        let push = |length| format!("RPUSH {key} {}", "x".repeat(length));
+        Resp::new(&stream).call(&push(800_000));
+        cluster.spoil(&[1], &[2], Link::DelaysCalls("write_as_primary", ms(500)));
+        let began = now();
+        assert_eq!(Resp::new(&stream).pipeline(&vec![push(100); 30])[29], ":31");
+        assert!(now() - began < 10 * ms(500), "{:?}", now() - began);
+    });
+}
+
+#[test]
+fn a_bulk_edit_is_answered_although_its_last_command_stays_incomplete() {
+    simulate_seeds(2, |seed| {
+        let _cluster = cluster_of(1, seed, "");
+        let stream = connect(1);
+        stream.set_read_timeout(Some(ms(2_000))).unwrap();
+        (&stream)
+            .write_all(("RPUSH k x\n".repeat(200) + "RPU").as_bytes())
+            .unwrap();
+        let mut redis = Resp::new(&stream);
+        for length in 1..=200 {
+            assert_eq!(redis.receive().unwrap(), format!(":{length}"));
+        }
+    });
+}
+
+#[test]
+fn a_small_write_does_not_wait_behind_large_collections() {
+    simulate_seeds(2, |seed| {
+        let cluster = cluster_of(3, seed, "--replicas 1");
+        let keys = Vec::from_iter(keys_at([2, 3]).take(13));
+        let push = |element: &str| {
+            Vec::from_iter(keys[1..].iter().map(|key| format!("RPUSH {key} {element}")))
+        };
+        Resp::new(&connect(1)).pipeline(&push(&"x".repeat(300_000)));
+        cluster.spoil(&[1], &[2], Link::DelaysCalls("write_as_primary", ms(500)));
+        together(2, |number| {
+            if number == 0 {
+                return assert_eq!(Resp::new(&connect(1)).pipeline(&push("y")), [":2"; 12]);
+            }
+            sleep(ms(400));
+            let began = now();
+            assert_eq!(
+                Resp::new(&connect(1)).call(&format!("SET {} 1", keys[0])),
+                "+OK"
+            );
+            assert!(now() - began < 2 * ms(500), "{:?}", now() - began);
+        });
+    });
+}
+
+#[test]
+fn no_replica_shows_a_field_before_its_write_commits_or_after_it_expires() {
+    simulate_seeds(2, |seed| {
+        let cluster = cluster_of(3, seed, "");
+        let [primary, quick, slow] = owners("h");
+        let call = |host, command| Resp::new(&connect(host)).call(command);
+        call(primary, "HSET h f old");
+        cluster.spoil(&[primary], &[slow], Link::DelaysCalls("replicate", ms(700)));
+        together(2, |number| {
+            if number == 0 {
+                return assert_eq!(call(primary, "HSET h f new"), ":0");
+            }
+            sleep(ms(200));
+            assert_eq!(call(quick, "HGET h f"), "\"old");
+        });
+        cluster.heal();
+        assert_eq!(call(slow, "HGET h f"), "\"new");
+        call(primary, "PEXPIRE h 100");
+        sleep(ms(101));
+        assert_eq!(call(primary, "HGET h f"), "$-1");
+    });
+}
