@@ -3,6 +3,11 @@
 //! The clients differ only in how a call reaches the store, which each defines in its `read`, `execute` and
 //! `execute_update`. A macro adds the operations to both, because programs would have to import a trait. `put` and
 //! `put_expiring` are not here: in a `StoreClient`, the first supports legacy nodes and the second takes a version.
+//!
+//! Build a new operation on `read`, `execute` or `update`, which route and retry the call. An operation on many keys
+//! belongs in `ring.rs`. If the primary has to compute the new value, as for an increment, the operation also needs an
+//! `Update`, `Terms`, a Thrift form (`wire/updates.rs`) and a `Feature` in the module `protocol`. Add the same
+//! operation to the Python package, test both, and mention them in the guide.
 
 use std::time::Duration;
 
