@@ -3,7 +3,7 @@
 //! The values are read on each request from counters that the node maintains anyway. Names and units follow
 //! the Prometheus conventions, and every name starts with `thrifty_`.
 //!
-//! A new metric needs a line in [`DESCRIPTIONS`] and a call of [`Metrics::add`]: in this file if every node has it,
+//! A new metric needs a line in `DESCRIPTIONS` and a call of [`Metrics::add`]: in this file if every node has it,
 //! and otherwise in `store/thrift_port/monitoring.rs`. Check its value in `tests/network/http.rs`.
 
 use std::fmt::Display;
