@@ -384,8 +384,11 @@ impl Cluster {
             let may_be_dropped = last.bytes.is_none() && kernel::now() > TOMBSTONE_AGE;
             let last = last.version;
             let is_replicated = |all: &[Vec<HeldCopy>], nth: usize| {
-                let has_had = |version| version >= last || (may_be_dropped && version == Some(0));
-                let holders = all.iter().filter(|held| has_had(held[nth].version));
+                // A node that has dropped the last tombstone can get an older one from a member that returns.
+                let has_had = |held: &HeldCopy| {
+                    held.version >= last || (may_be_dropped && held.bytes.is_none())
+                };
+                let holders = all.iter().filter(|held| has_had(&held[nth]));
                 holders.count() >= replicas.min(running.len())
             };
             // It may have been written between the calls.
