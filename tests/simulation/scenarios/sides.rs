@@ -27,6 +27,9 @@ pub const MODES: [&str; 2] = ["--on-split continue", "--on-split stop"];
 pub const DETECTION: Duration = ms(9_000);
 pub const HOUR: Duration = ms(3_600_000);
 
+/// A node has stopped retrying a write after this time.
+const RETRY_TIME: Duration = ms(10_500);
+
 fn ring_size(host: Host) -> usize {
     call(host, |node| node.get_all()).unwrap().len()
 }
@@ -371,9 +374,8 @@ impl Sides {
         info!("the clients stay with {:?}", self.near);
         self.workload.use_nodes(&self.near);
         self.keep_clients_near();
-        // A call that a far node is still working on would be a client's write on that side. A node retries
-        // a write for ten seconds.
-        sleep(ms(10_500));
+        // A call that a far node is still working on would be a client's write on that side.
+        sleep(RETRY_TIME);
     }
 
     fn keep_clients_near(&self) {
@@ -432,7 +434,7 @@ impl Sides {
         self.start_sessions();
         self.workload.rush();
         sleep(up_to(20));
-        let crashes = self.cluster.has_disks() && one_in(3);
+        let (began, crashes) = (now(), self.cluster.has_disks() && one_in(3));
         if crashes {
             self.far.iter().for_each(|host| self.cluster.kill(*host));
         } else {
@@ -446,6 +448,11 @@ impl Sides {
         // A near node that still counted on a far primary would forward writes to it when the links heal.
         let has_noticed = |host: &Host| ring_size(*host) <= self.near.len();
         assert!(eventually(ms(60_000), || self.near.iter().all(has_noticed)));
+        // A write that had just reached a far primary is a write on that side. If its retry outlived the partition, it
+        // would be acknowledged, and the clients would have written the key on both sides.
+        if !crashes && !self.cluster.stops_on_split() {
+            sleep((began + RETRY_TIME).saturating_sub(now()));
+        }
         if crashes {
             for host in self.far.clone() {
                 self.cluster.start(host);
