@@ -1,12 +1,13 @@
 //! `Account`: a user's current entry and open connections.
 
-use std::net::{Shutdown, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, Weak};
 
 use super::entry::Entry;
 use super::right::Right;
-use crate::sys::{ArcSwap, Mutex, TcpStream};
+use crate::base::closer::Closer;
+use crate::sys::{ArcSwap, Mutex};
 
 /// An account only ever gains rights. If the user loses one, the account is revoked and another takes its place.
 pub(super) struct Account {
@@ -21,7 +22,7 @@ pub(super) struct Account {
 /// A connection, for as long as it acts as one user.
 #[derive(Clone)]
 pub(crate) struct Login {
-    pub tcp: Weak<TcpStream>,
+    pub closer: Weak<Closer>,
     pub peer: SocketAddr,
 }
 
@@ -69,9 +70,8 @@ impl Account {
 
 impl Login {
     fn close(&self) {
-        if let Some(tcp) = self.tcp.upgrade() {
-            // The client may have closed it already.
-            let _ = tcp.shutdown(Shutdown::Both);
+        if let Some(closer) = self.closer.upgrade() {
+            closer.close();
         }
     }
 }

@@ -2,6 +2,7 @@
 
 pub(crate) mod batches;
 pub(crate) mod budget;
+pub(crate) mod closer;
 pub(crate) mod collector;
 pub mod error;
 pub mod location;

@@ -133,7 +133,8 @@ impl Protocol for Thrift {
         let deferred = deferred.as_ref();
         while !state.stopping.is_requested() {
             let is_called = deferred.is_some_and(DeferredReplies::is_open);
-            match input.transport.next_message(idle_timeout) {
+            let next = connection.wait_for_request(|| input.transport.next_message(idle_timeout));
+            match next.unwrap_or(Ok(false)) {
                 Ok(true) => (),
                 Ok(false) => break,
                 // The connection is not idle while a deferred reply is outstanding.

@@ -152,10 +152,26 @@ impl PolledStream {
 
     /// Closes the sending side. Later reads return the peer's bytes without decrypting them.
     pub fn end(&mut self) {
-        // Errors are ignored, as the connection has failed already. TLS may have an alert to send.
-        let _ = self.flush();
+        self.end_tls();
+        // The peer may have closed the connection already.
         let _ = self.socket.tcp.shutdown(Shutdown::Write);
+    }
+
+    /// Sends the close alert, or the alert for an error, if the socket has room for it.
+    fn end_tls(&mut self) {
+        if let Some(tls) = &mut self.tls
+            && !tls.is_handshaking()
+        {
+            tls.send_close_notify();
+        }
+        let _ = self.flush();
         self.tls = None;
+    }
+}
+
+impl Drop for PolledStream {
+    fn drop(&mut self) {
+        self.end_tls();
     }
 }
 

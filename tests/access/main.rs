@@ -15,6 +15,7 @@ mod resp;
 
 mod changes;
 mod clients;
+mod closing;
 mod logins;
 mod setup;
 mod site;

@@ -133,7 +133,7 @@ impl Site {
         ended(&run(words[0], &[&options, &words[1..]].concat()))
     }
 
-    fn connect(&self, address: &str, name: Option<&str>) -> Tls {
+    pub fn connect(&self, address: &str, name: Option<&str>) -> Tls {
         let certificate = |name| {
             CertificateDer::from_pem_file(self.certificates.path(&format!("{name}.pem"))).unwrap()
         };
@@ -165,9 +165,9 @@ impl Site {
     /// Returns the whole HTTP response, which is empty if the handshake fails.
     pub fn get(&self, node: &NodeProcess, name: Option<&str>, path: &str) -> String {
         let (mut stream, mut response) = (self.connect(&http_of(node), name), Vec::new());
-        // Even a success ends in an error, because the node sends no close alert.
-        let _ = stream.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes());
-        let _ = stream.read_to_end(&mut response);
+        let sent = stream.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes());
+        let end = sent.and_then(|()| stream.read_to_end(&mut response));
+        assert!(end.is_ok() || response.is_empty(), "{end:?}");
         String::from_utf8(response).unwrap()
     }
 

@@ -65,8 +65,9 @@ enum Awaited {
 }
 
 pub(crate) struct Connection {
-    pub accepted: Accepted,
+    /// It is dropped before `accepted`, so that a server which stops waits for the close alert of TLS.
     pub stream: PolledStream,
+    pub accepted: Accepted,
     pub session: Session,
     input: Input,
     /// True once no further bytes will be received.
@@ -93,6 +94,7 @@ impl Connection {
         let stream = stream
             .map_err(|e| server.report_closing(peer, &e.into()))
             .ok()?;
+        accepted.closer.set_watched(server.identity.is_some());
         let handshake = (Awaited::Handshake, now + server.limits.handshake_timeout);
         let client = Client::new(&updater.service, &accepted);
         Some(Connection {
@@ -111,6 +113,9 @@ impl Connection {
     /// Begins a slice: receives and handles a limited amount. A need must be met before the connection continues.
     /// Blocks only if the stream's next read does. `scratch` is a buffer for reading.
     pub fn begin_slice(&mut self, scratch: &mut [u8]) -> Option<Need> {
+        if self.accepted.closer.is_requested() {
+            return None;
+        }
         let need = match self.awaited {
             Some((Awaited::Handshake, _)) => self.shake_hands(),
             Some((Awaited::End, deadline)) => {
@@ -125,6 +130,9 @@ impl Connection {
 
     /// Ends a slice: sends a limited amount, and never blocks.
     pub fn end_slice(&mut self) -> Next {
+        if self.accepted.closer.is_requested() {
+            return Next::Close;
+        }
         let Some((Awaited::Handshake | Awaited::End, deadline)) = self.awaited else {
             return self.send_replies().unwrap_or_else(|closing| {
                 self.fail(&closing);

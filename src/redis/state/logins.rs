@@ -218,7 +218,7 @@ mod tests {
             let attempt = Arc::new(Attempt {
                 gate: Arc::default(),
                 login: Login {
-                    tcp: Weak::new(),
+                    closer: Weak::new(),
                     peer: ([127, 0, 0, host], 1).into(),
                 },
                 user: user.into(),

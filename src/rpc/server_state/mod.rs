@@ -14,6 +14,7 @@ use log::{debug, warn};
 use self::eviction::ConnectionTable;
 pub(crate) use self::eviction::{Caller, Usage};
 use crate::auth::{Gate, Login, Principal};
+use crate::base::closer::Closer;
 use crate::base::log_limit::LogLimiter;
 use crate::base::plural::counted;
 use crate::base::shutdown::Shutdown;
@@ -50,7 +51,7 @@ pub(crate) struct ServerState {
     pub limits: ServerLimits,
     pub identity: Option<Identity>,
     pub stopping: Shutdown,
-    open: Mutex<ConnectionTable<Arc<TcpStream>>>,
+    open: Mutex<ConnectionTable<Arc<Closer>>>,
     /// Notified when a connection has closed.
     closed: Condvar,
     pub counters: Counters,
@@ -86,6 +87,7 @@ impl From<io::Error> for Closing {
 /// An accepted connection, in the server's table until it is dropped.
 pub(crate) struct Connection {
     pub tcp: Arc<TcpStream>,
+    pub closer: Arc<Closer>,
     pub peer: SocketAddr,
     pub server: Arc<ServerState>,
     pub usage: Arc<Usage>,
@@ -138,9 +140,24 @@ impl Connection {
         Ok(Some(Stream::new(tcp, tls)))
     }
 
+    /// Runs `read`, which waits for the next request. Returns None if the connection must be closed instead.
+    pub fn wait_for_request<T>(&self, read: impl FnOnce() -> T) -> Option<T> {
+        if self.server.identity.is_none() {
+            return Some(read());
+        }
+        self.closer.set_watched(true);
+        let request = read();
+        self.closer.set_watched(false);
+        if self.closer.is_requested() {
+            None
+        } else {
+            Some(request)
+        }
+    }
+
     pub fn login(&self) -> Login {
         Login {
-            tcp: Arc::downgrade(&self.tcp),
+            closer: Arc::downgrade(&self.closer),
             peer: self.peer,
         }
     }
@@ -294,9 +311,11 @@ impl ServerState {
             format_args!("the limit of {max} open connections was reached"),
         );
         let tcp = Arc::new(tcp);
+        let closer = Arc::new(Closer::new(tcp.clone()));
         Connection {
-            usage: self.open.lock().insert(number, peer.ip(), tcp.clone()),
+            usage: self.open.lock().insert(number, peer.ip(), closer.clone()),
             tcp,
+            closer,
             peer,
             server: self.clone(),
             client_permit: OnceLock::new(),
@@ -319,21 +338,21 @@ impl ServerState {
 
     fn close_evicted(
         &self,
-        evicted: Vec<Arc<TcpStream>>,
+        evicted: Vec<Arc<Closer>>,
         reason: CloseReason,
         why: fmt::Arguments<'_>,
     ) {
         let Some(first) = evicted.first() else {
             return;
         };
-        let (count, peer) = (evicted.len(), first.peer_addr());
+        let (count, peer) = (evicted.len(), first.tcp.peer_addr());
         let peer = peer.map_or_else(|_| "an unknown address".into(), |peer| peer.to_string());
         self.counters.close(reason, count);
         self.log_limiter.warn(format_args!(
             "closed {count} idle connections, including one from {peer}: {why}"
         ));
-        for tcp in evicted {
-            let _ = tcp.shutdown(Direction::Both);
+        for closer in evicted {
+            closer.close();
         }
     }
 
@@ -359,8 +378,8 @@ impl ServerState {
 
     /// Ends every connection after its current call, as if its peer had closed it.
     pub fn stop_reading(&self) {
-        for tcp in self.open.lock().connections() {
-            let _ = tcp.shutdown(Direction::Read);
+        for closer in self.open.lock().connections() {
+            let _ = closer.tcp.shutdown(Direction::Read);
         }
     }
 
@@ -370,8 +389,8 @@ impl ServerState {
         let mut open = self.open.lock();
         let (closed, timeout) = (&self.closed, self.limits.drain_timeout);
         closed.wait_while_for(&mut open, |open| !open.is_empty(), timeout);
-        for tcp in open.connections() {
-            let _ = tcp.shutdown(Direction::Both);
+        for closer in open.connections() {
+            let _ = closer.tcp.shutdown(Direction::Both);
         }
         let unfinished = open.len();
         drop(open);

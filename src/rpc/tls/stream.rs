@@ -9,8 +9,8 @@
 //! state only lets the reader and the writer share that state, and is never contended. Another thread
 //! can end the connection by shutting down the TCP stream, which needs no lock.
 //!
-//! A missing close alert is safe to ignore, because the encoding of a Thrift message shows whether it
-//! is complete.
+//! Dropping the stream sends a close alert. The lack of the peer's alert is safe to ignore, because the encoding of a
+//! Thrift message shows whether it is complete.
 
 use std::io::{self, Read, Write};
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use rustls::Connection;
 use crate::rpc::timed::{TimeLimit, Timed, linger};
 use crate::rpc::tls::errors::describe;
 use crate::rpc::watch::Watch;
-use crate::sys::{Mutex, TcpStream};
+use crate::sys::{Mutex, TcpStream, process, send_now};
 
 /// How long a rejected peer may take to read the alert.
 const REJECT_TIMEOUT: Duration = Duration::from_millis(500);
@@ -34,6 +34,8 @@ pub(crate) struct TlsStream {
     /// How long one record may take to arrive.
     record_timeout: Duration,
     watch: Option<Arc<Watch>>,
+    /// The process that made the handshake. A forked child must not end its parent's connection.
+    process: u32,
 }
 
 impl TlsStream {
@@ -62,6 +64,7 @@ impl TlsStream {
             tls: Mutex::new(tls),
             record_timeout,
             watch,
+            process: process::id(),
         }))
     }
 
@@ -102,5 +105,21 @@ impl TlsStream {
             tls.write_tls(&mut tcp)?;
         }
         Ok(())
+    }
+}
+
+impl Drop for TlsStream {
+    /// Sends the close alert if the socket has room for it.
+    fn drop(&mut self) {
+        let mut tls = self.tls.lock();
+        // The alert would follow the unsent rest of a message whose sender has given up.
+        if tls.wants_write() || self.process != process::id() {
+            return;
+        }
+        tls.send_close_notify();
+        let mut alert = Vec::new();
+        let _ = tls
+            .write_tls(&mut alert)
+            .and_then(|_| send_now(&self.tcp, &alert));
     }
 }

@@ -93,7 +93,8 @@ impl Protocol for HttpService {
         let principal = connection.principal(&stream, &self.source.node().endpoint().gate);
         let send = |bytes: Vec<u8>| stream.write_all(&bytes, limits.message_timeout);
         while !server.stopping.is_requested() {
-            let request = match requests.next()? {
+            let next = connection.wait_for_request(|| requests.next());
+            let request = match next.unwrap_or(Ok(Next::End))? {
                 Next::Request(request) => request,
                 Next::End => break,
                 Next::Rejected(status, reason) => {
