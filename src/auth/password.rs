@@ -1,16 +1,16 @@
 //! `PasswordHash`: what a node knows about a user's password.
 //!
 //! The file has an Argon2 hash, which is slow on purpose. Many applications log in for every request, so a node
-//! computes that hash only until it has seen the right password. From then on it compares keyed SHA-256 digests, whose
-//! key exists only in the memory of this process.
+//! computes that hash only once for each password that it is sent, and no more after it has seen the right one.
 
+use std::collections::VecDeque;
 use std::sync::{LazyLock, OnceLock};
 
-use argon2::password_hash::{PasswordHasher, PasswordVerifier, phc};
+use argon2::password_hash::{Error as HashError, PasswordHasher, PasswordVerifier, phc};
 use argon2::{Algorithm, Argon2, Params, Version};
 use ring::hmac;
 
-use crate::sys::random_bits;
+use crate::sys::{Mutex, random_bits};
 
 /// The longest password, in bytes. A client that has not authenticated may only send small requests.
 pub(crate) const MAX_PASSWORD: usize = 4096;
@@ -19,7 +19,10 @@ pub(crate) const MAX_PASSWORD: usize = 4096;
 const MAX_MEMORY: u32 = 128 * 1024;
 const MAX_PASSES: u32 = 16;
 
-static DIGEST_KEY: LazyLock<hmac::Key> =
+/// How many wrong passwords are remembered for one hash.
+const MAX_WRONG: usize = 256;
+
+static FINGERPRINT_KEY: LazyLock<hmac::Key> =
     LazyLock::new(|| hmac::Key::new(hmac::HMAC_SHA256, &random_bits().to_be_bytes()));
 
 /// Returns the hash of a password for the file of users, with a random salt.
@@ -44,10 +47,25 @@ pub(crate) enum Verdict {
     Right,
 }
 
+/// A digest of a password, whose key exists only in the memory of this process. The time that it takes to compare two
+/// fingerprints therefore reveals nothing about their passwords.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Fingerprint([u8; 32]);
+
+impl Fingerprint {
+    pub fn of(password: &[u8]) -> Fingerprint {
+        let tag = hmac::sign(&FINGERPRINT_KEY, password);
+        Fingerprint(tag.as_ref().try_into().expect("SHA-256 has 32 bytes"))
+    }
+}
+
 pub(super) struct PasswordHash {
     slow: phc::PasswordHash,
-    /// The digest of the right password, once a client has sent it.
-    digest: OnceLock<hmac::Tag>,
+    /// The right password, once a client has sent it.
+    right: OnceLock<Fingerprint>,
+    /// The latest wrong passwords. Without them, a fleet of clients with one outdated password would keep the right
+    /// password waiting for its hash. The lock is held only to search or extend the list.
+    wrong: Mutex<VecDeque<Fingerprint>>,
 }
 
 impl PasswordHash {
@@ -70,29 +88,37 @@ impl PasswordHash {
                 "a hash may have at most m={MAX_MEMORY} and t={MAX_PASSES}"
             ));
         }
-        let digest = OnceLock::new();
-        Ok(PasswordHash { slow, digest })
+        Ok(PasswordHash {
+            slow,
+            right: OnceLock::new(),
+            wrong: Mutex::default(),
+        })
     }
 
     pub fn judge(&self, password: &[u8]) -> Verdict {
-        match self.digest.get() {
-            None => Verdict::Unknown,
-            Some(digest) if hmac::verify(&DIGEST_KEY, password, digest.as_ref()).is_ok() => {
-                Verdict::Right
-            }
-            Some(_) => Verdict::Wrong,
+        let fingerprint = Fingerprint::of(password);
+        match self.right.get() {
+            Some(right) if *right == fingerprint => Verdict::Right,
+            None if !self.wrong.lock().contains(&fingerprint) => Verdict::Unknown,
+            _ => Verdict::Wrong,
         }
     }
 
-    /// Computes the slow hash if necessary, and remembers the password if it is right.
+    /// Computes the slow hash if necessary, and remembers the result.
     pub fn learn(&self, password: &[u8]) {
-        if self.digest.get().is_none()
-            && Argon2::default()
-                .verify_password(password, &self.slow)
-                .is_ok()
-        {
-            self.digest
-                .get_or_init(|| hmac::sign(&DIGEST_KEY, password));
+        if self.judge(password) != Verdict::Unknown {
+            return;
+        }
+        let fingerprint = Fingerprint::of(password);
+        match Argon2::default().verify_password(password, &self.slow) {
+            Ok(()) => _ = self.right.set(fingerprint),
+            Err(HashError::PasswordInvalid) => {
+                let mut wrong = self.wrong.lock();
+                wrong.truncate(MAX_WRONG - 1);
+                wrong.push_front(fingerprint);
+            }
+            // A lack of memory must not lock the right password out for good.
+            Err(_) => (),
         }
     }
 }
@@ -108,12 +134,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_right_password_is_remembered() {
+    fn no_password_needs_the_slow_hash_twice() {
         let hash = PasswordHash::parse(&hash_password(b"secret")).unwrap();
         hash.learn(b"wrong");
-        assert_eq!(hash.judge(b"wrong"), Verdict::Unknown);
+        assert_eq!(hash.judge(b"wrong"), Verdict::Wrong);
+        assert_eq!(hash.judge(b"secret"), Verdict::Unknown);
         hash.learn(b"secret");
         assert_eq!(hash.judge(b"secret"), Verdict::Right);
-        assert_eq!(hash.judge(b"wrong"), Verdict::Wrong);
+        assert_eq!(hash.judge(b"other"), Verdict::Wrong);
     }
 }

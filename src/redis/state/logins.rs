@@ -2,7 +2,7 @@
 //!
 //! A connection that waits has no thread. One thread computes all hashes, so a flood of guesses takes one processor and
 //! the memory of one hash at most. It serves the pairs of address and user in turn, so the flood does not hold up other
-//! clients. A password that the node has seen before does not wait at all.
+//! clients. A password that the node has seen before needs no hash.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
