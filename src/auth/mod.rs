@@ -26,7 +26,7 @@ mod users;
 
 pub(crate) use account::Login;
 pub(crate) use gate::{Certificate, Gate, Purpose};
-pub(crate) use password::{Guess, MAX_PASSWORD, Verdict, hash_password};
+pub(crate) use password::{Fingerprint, Guess, MAX_PASSWORD, Verdict, hash_password};
 pub(crate) use principal::{Principal, Restricted};
 pub(crate) use right::{Action, DATABASES, Databases, Names, Right};
 pub(crate) use users::Users;

@@ -94,6 +94,21 @@ fn a_client_needs_a_certificate_unless_the_option_lets_a_password_suffice() {
 }
 
 #[test]
+fn a_password_that_was_saved_on_windows_is_the_one_that_was_typed() {
+    let saved = "\u{feff}secret\r\n";
+    let site = Site::new(&format!("default {}", password(saved)));
+    assert_eq!(site.redis(&site.start(), None).call("auth secret"), "+OK");
+    let file = site.certificates.path("password");
+    fs::write(&file, saved).unwrap();
+    let node = site.start_with(&["--bootstrap", "--redis-password-file", &file]);
+    let logins = ["auth secret", "auth \u{feff}secret"];
+    assert_eq!(
+        site.redis(&node, Some("client")).pipeline(&logins),
+        ["+OK"; 2]
+    );
+}
+
+#[test]
 fn a_file_of_a4b07b1_keeps_its_passwords_and_rights() {
     let site = Site::new(include_str!("../data/released/a4b07b1.users"));
     let node = site.start();

@@ -11,6 +11,7 @@ mod host;
 mod limits;
 mod log;
 mod options;
+mod password;
 mod redis;
 mod signals;
 mod streams;
@@ -43,6 +44,7 @@ pub(crate) use host::{fit_to_threads, warn_about_memory};
 pub use limits::LimitOptions;
 pub(crate) use options::network_name;
 pub use options::{ClientOptions, NodeOptions, TlsOptions};
+pub(crate) use password::print_password_hash;
 pub(crate) use redis::RedisOptions;
 pub(crate) use signals::{
     abort_or_end_with_success, end_as_first_process, end_node_on_signals, end_while_starting,
@@ -51,7 +53,7 @@ pub(crate) use signals::{
 pub use signals::{end_on_signals, end_with_success, finish_early_on_signals};
 pub(crate) use streams::{keep_streams_closed, open_file};
 pub use streams::{open, stdout};
-pub(crate) use users::{UserOptions, print_password_hash};
+pub(crate) use users::UserOptions;
 pub use watch::{View, watch};
 
 /// Builds the last paragraph of a client command's `--help`. The first argument describes the statuses below 2.

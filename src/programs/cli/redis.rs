@@ -1,9 +1,8 @@
 //! `RedisOptions`: the options of a store node's Redis port.
 
-use std::io::{self, Read};
 use std::net::SocketAddr;
 use std::os::unix::ffi::OsStringExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::{env, fs::File};
 
 use ::log::warn;
@@ -11,7 +10,8 @@ use clap::Args;
 
 use super::limits::{LimitOptions, fit_two_ports};
 use super::options::listen_address;
-use crate::auth::{MAX_PASSWORD, Users};
+use super::password;
+use crate::auth::Users;
 use crate::base::error::Error;
 use crate::node::endpoint::BindOptions;
 use crate::redis::{Password, Pipelines, RedisServer, Settings, Transactions, port_limits};
@@ -158,40 +158,31 @@ impl RedisOptions {
         Ok(())
     }
 
+    /// Returns the password. A client may take it from the same file or variable without decoding it, so that spelling
+    /// is accepted too.
     fn password(&self) -> Result<Option<Password>, Error> {
-        let (bytes, source) = match (&self.redis_password_file, env::var_os(PASSWORD_VARIABLE)) {
-            (Some(path), _) => (read_password_file(path)?, path.display().to_string()),
-            // As with the other variables, an empty one counts as unset.
-            (None, Some(text)) if !text.is_empty() => (text.into_vec(), PASSWORD_VARIABLE.into()),
-            (None, _) => return Ok(None),
-        };
-        if bytes.is_empty() || bytes.len() > MAX_PASSWORD {
-            return Err(Error::Usage(format!(
-                "the Redis password in {source} must have 1 to {MAX_PASSWORD} bytes"
-            )));
+        if let Some(path) = &self.redis_password_file {
+            let name = path.display();
+            let failed =
+                |e| Error::Usage(format!("cannot read the Redis password from {name}: {e}"));
+            let input = File::open(path).and_then(password::read).map_err(failed)?;
+            let decoded = password::decode(&input, &format!("the Redis password in {name}"))?;
+            return Ok(Some(Password::new(&[
+                &decoded,
+                password::without_line_ending(&input),
+            ])));
         }
-        Ok(Some(Password::new(bytes)))
+        // As with the other variables, an empty one counts as unset.
+        let input = env::var_os(PASSWORD_VARIABLE)
+            .unwrap_or_default()
+            .into_vec();
+        if input.is_empty() {
+            return Ok(None);
+        }
+        let decoded = password::decode(
+            &input,
+            &format!("the Redis password in {PASSWORD_VARIABLE}"),
+        )?;
+        Ok(Some(Password::new(&[&decoded, &input])))
     }
-}
-
-fn read_password_file(path: &Path) -> Result<Vec<u8>, Error> {
-    let failed = |e| {
-        Error::Usage(format!(
-            "cannot read the Redis password from {}: {e}",
-            path.display()
-        ))
-    };
-    File::open(path).and_then(read_password).map_err(failed)
-}
-
-/// Reads a password, without the line ending that editors add.
-pub(super) fn read_password(input: impl Read) -> io::Result<Vec<u8>> {
-    let mut bytes = Vec::new();
-    input
-        .take(2 * MAX_PASSWORD as u64)
-        .read_to_end(&mut bytes)?;
-    while matches!(bytes.last(), Some(b'\r' | b'\n')) {
-        bytes.pop();
-    }
-    Ok(bytes)
 }

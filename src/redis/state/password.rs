@@ -1,25 +1,17 @@
 //! `Password`: the secret that Redis clients must send.
 
-use std::hint::black_box;
+use crate::auth::Fingerprint;
 
-/// A password. It has no `Debug`, so that it cannot end up in a log.
-pub(crate) struct Password(Vec<u8>);
+/// A password in each of its accepted spellings. It has no `Debug`, so that it cannot end up in a log.
+pub(crate) struct Password(Vec<Fingerprint>);
 
 impl Password {
-    pub fn new(bytes: Vec<u8>) -> Password {
-        assert!(!bytes.is_empty(), "a password must not be empty");
-        Password(bytes)
+    pub fn new(spellings: &[&[u8]]) -> Password {
+        Password(spellings.iter().copied().map(Fingerprint::of).collect())
     }
 
-    /// Returns true if `given` is the password. The time taken does not depend on how much of it is right.
     pub fn matches(&self, given: &[u8]) -> bool {
-        let mut difference = given.len() ^ self.0.len();
-        for (index, byte) in given.iter().enumerate() {
-            let expected = self.0[index % self.0.len()];
-            // Without `black_box`, the compiler could stop at the first difference.
-            difference = black_box(difference | usize::from(byte ^ expected));
-        }
-        difference == 0
+        self.0.contains(&Fingerprint::of(given))
     }
 }
 
@@ -29,7 +21,7 @@ mod tests {
 
     #[test]
     fn only_the_whole_password_matches() {
-        let password = Password::new(b"abc".to_vec());
+        let password = Password::new(&[b"abc"]);
         assert!(password.matches(b"abc"));
         for wrong in ["", "ab", "abd", "xbc", "abca", "abcabc"] {
             assert!(!password.matches(wrong.as_bytes()), "{wrong}");
