@@ -2,6 +2,7 @@
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
+use std::ops::Range;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
@@ -73,6 +74,18 @@ impl Authority {
     /// # Errors
     /// Fails if `name` is `ca`, or if a file cannot be written.
     pub fn issue(&self, name: &str, role: Role, until: SystemTime) -> io::Result<()> {
+        self.issue_for(
+            name,
+            role,
+            SystemTime::now().min(until) - CLOCK_TOLERANCE..until,
+        )
+    }
+
+    /// Works like [`issue`](Authority::issue), but for any period.
+    ///
+    /// # Errors
+    /// Fails in the same cases.
+    pub fn issue_for(&self, name: &str, role: Role, period: Range<SystemTime>) -> io::Result<()> {
         let names = ["localhost".to_owned(), "127.0.0.1".to_owned()];
         let mut params = CertificateParams::new(names).map_err(io::Error::other)?;
         params.distinguished_name.push(DnType::CommonName, name);
@@ -83,8 +96,8 @@ impl Authority {
             params.extended_key_usages.push(server);
         }
         params.use_authority_key_identifier_extension = true;
-        params.not_before = (SystemTime::now().min(until) - CLOCK_TOLERANCE).into();
-        params.not_after = until.into();
+        params.not_before = period.start.into();
+        params.not_after = period.end.into();
         let key = KeyPair::generate().map_err(io::Error::other)?;
         let signed = params.signed_by(&key, &self.issuer);
         let signed = signed.map_err(io::Error::other)?;

@@ -28,7 +28,7 @@ const STATUSES: &str = cli::client_statuses!(
 /// connections and number of calls served. The row also shows how many keys have this node as primary, and
 /// the number and size of all keys on the node. A node that is `down` stays in the table for a day. If a node
 /// has closed connections, a line below the table shows how many were closed for each reason. Another line
-/// warns if a node's TLS certificate expires within 14 days, or if the node cannot use its renewed TLS files.
+/// warns if a node's TLS certificate expires soon, or if the node cannot use its renewed TLS files.
 /// Problems with --users, such as files that differ between nodes, get a line too.
 ///
 /// The last line summarizes the state of the store, and starts with one of the following.

@@ -15,11 +15,11 @@ use crate::common::http::{http_of, metric};
 use crate::common::{NodeProcess, SOON, command_path, ended, eventually, pipe, run, skip};
 
 /// Replaces the nodes' certificate, and returns when the new one expires, in seconds since 1970.
-fn renew(certificates: &Certificates, lifetime: Duration) -> u64 {
-    let until = SystemTime::now() + lifetime;
+fn renew(certificates: &Certificates, time_left: Duration) -> u64 {
+    let until = SystemTime::now() + time_left;
     certificates
         .authority
-        .issue("node", Role::Node, until)
+        .issue_for("node", Role::Node, until - 365 * DAY..until)
         .unwrap();
     until.duration_since(UNIX_EPOCH).unwrap().as_secs()
 }

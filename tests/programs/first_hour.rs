@@ -299,7 +299,7 @@ fn a_certificate_that_expires_soon_is_told_by_each_command_that_shows_it() {
     let until = SystemTime::now() + 5 * DAY - Duration::from_secs(3600);
     certificates
         .authority
-        .issue("short", Role::Node, until)
+        .issue_for("short", Role::Node, until - 365 * DAY..until)
         .unwrap();
     let with = |arguments: &[&str], name: &str| -> Vec<String> {
         let given = arguments.iter().map(ToString::to_string);

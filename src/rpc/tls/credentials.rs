@@ -15,18 +15,14 @@ use rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, ServerConfig,
     SignatureScheme,
 };
-use x509_cert::certificate::{CertificateInner, Raw};
-use x509_cert::der::Decode;
-use x509_cert::der::oid::db::rfc4519::COMMON_NAME;
-use x509_cert::ext::pkix::ExtendedKeyUsage;
-use x509_cert::name::Name;
 
 use crate::auth::{Certificate, Purpose};
 use crate::base::error::Error;
 use crate::base::watched_file::unusable;
-use crate::rpc::tls::errors::certificate_problem;
-use crate::rpc::tls::expiry;
+use crate::rpc::tls::errors::{SUPPORTED_KEYS, certificate_problem};
+use crate::rpc::tls::expiry::Lifetime;
 use crate::rpc::tls::files::{Files, certificates, private_key};
+use crate::rpc::tls::x509::{X509, first_to_end};
 
 /// A certificate with its matching key, and the trusted CAs. It never changes; renewal replaces it as a whole.
 pub(super) struct Credentials {
@@ -36,10 +32,10 @@ pub(super) struct Credentials {
     /// Like `server`, but also accepts clients without a certificate.
     pub lenient_server: Arc<ServerConfig>,
     pub purpose: Purpose,
-    /// When the certificate expires, or an intermediate certificate if that is earlier.
-    pub expires: Option<UnixTime>,
-    /// When the certificate of the CA that issued it expires. `None` if the CA file lacks that CA.
-    pub authority_expires: Option<UnixTime>,
+    /// The lifetime of the certificate, or of an intermediate certificate that expires earlier.
+    pub lifetime: Option<Lifetime>,
+    /// The lifetime of the CA that issued it. `None` if the CA file lacks that CA.
+    pub authority_lifetime: Option<Lifetime>,
     chain: Vec<CertificateDer<'static>>,
     /// Checks the certificate in the same way as peers with the same CA file do.
     verifier: Arc<dyn ClientCertVerifier>,
@@ -81,8 +77,11 @@ impl Credentials {
         let mismatch = |e| match e {
             rustls::Error::InvalidCertificate(e) => unusable(
                 &files.certificate,
-                format!("it {}", certificate_problem(&e)),
+                format!("it {}", own_problem(&chain, &e)),
             ),
+            rustls::Error::General(_) => {
+                unusable(&files.key, format!("the key must be {SUPPORTED_KEYS}"))
+            }
             e => {
                 let certificate = &files.certificate;
                 let why = format!("it does not work with the certificate in {certificate}: {e}");
@@ -94,24 +93,25 @@ impl Credentials {
         let client = client_config(&provider, nodes.clone(), chain.clone(), key);
         let (client, server) = (client.map_err(mismatch)?, server.map_err(mismatch)?);
         let lenient_server = Arc::new(lenient_server.map_err(mismatch)?);
-        let expires = expiry::last_valid(&*verifier, &chain);
+        let lifetime = first_to_end(&chain, &authorities);
         // While a CA is being replaced, the file lists several. Only the ones that vouch for this certificate
         // matter, and the certificate is usable for as long as any of them is.
-        let ends = authorities.iter().filter_map(|authority| {
-            let authority = slice::from_ref(authority);
-            let verifier = verifiers(&provider, authority).ok()?.callers;
-            verify(&*verifier, &chain, expires?).ok()?;
-            expiry::last_valid(&*verifier, authority)
+        let issuers = authorities.iter().filter_map(|authority| {
+            let verifier = verifiers(&provider, slice::from_ref(authority))
+                .ok()?
+                .callers;
+            verify(&*verifier, &chain, lifetime?.end).ok()?;
+            Some(X509::parse(authority)?.lifetime())
         });
         Ok(Credentials {
-            authority_expires: ends.max(),
+            authority_lifetime: issuers.max_by_key(|lifetime| lifetime.end),
             files,
             client: Arc::new(client),
             server: Arc::new(server),
             lenient_server,
             purpose,
             nodes,
-            expires,
+            lifetime,
             chain,
             verifier,
         })
@@ -142,7 +142,7 @@ impl Credentials {
         let is_worse = acceptance(problem.as_ref()) < acceptance(current.problem(now).as_ref());
         match problem {
             Some(problem) if is_worse => {
-                let why = format!("it {}", certificate_problem(&problem));
+                let why = format!("it {}", own_problem(&self.chain, &problem));
                 Err(unusable(&self.files.certificate, why))
             }
             _ => Ok(()),
@@ -153,10 +153,10 @@ impl Credentials {
     pub fn warnings(&self) -> Vec<String> {
         let now = UnixTime::now();
         let mut warnings = Vec::new();
-        let soon = self.expires.and_then(|end| expiry::warning(end, now));
+        let soon = self.lifetime.and_then(|lifetime| lifetime.warning(now));
         let problem = match self.problem(now) {
             None | Some(CertificateError::ExpiredContext { .. }) => None,
-            Some(other) => Some(certificate_problem(&other)),
+            Some(other) => Some(own_problem(&self.chain, &other)),
         };
         for phrase in [problem, soon].into_iter().flatten() {
             warnings.push(format!(
@@ -166,8 +166,8 @@ impl Credentials {
         }
         // `rustls` ignores the dates of a CA, but OpenSSL does not, and so neither do Python and curl.
         if let Some(phrase) = self
-            .authority_expires
-            .and_then(|end| expiry::warning(end, now))
+            .authority_lifetime
+            .and_then(|lifetime| lifetime.warning(now))
         {
             warnings.push(format!(
                 "the CA certificate in {} {phrase}",
@@ -184,6 +184,12 @@ impl Credentials {
             _ => None,
         }
     }
+}
+
+/// Works like [`certificate_problem`], but can give more detail because it has the certificate.
+fn own_problem(chain: &[CertificateDer<'_>], problem: &CertificateError) -> String {
+    let flaw = chain.first().and_then(|own| X509::parse(own)?.flaw());
+    flaw.unwrap_or_else(|| certificate_problem(problem))
 }
 
 fn acceptance(problem: Option<&CertificateError>) -> Acceptance {
@@ -211,30 +217,18 @@ fn verify(
 
 /// Describes a certificate on the assumption that it is valid for a TLS server.
 fn read_as_node(chain: &[CertificateDer<'_>]) -> Certificate {
-    let parsed = chain
-        .first()
-        .and_then(|own| CertificateInner::<Raw>::from_der(own).ok());
-    let fields = parsed.as_ref().map(CertificateInner::tbs_certificate);
-    let name = fields.and_then(|fields| only_common_name(fields.subject()));
-    let usage = fields.and_then(|fields| fields.get_extension::<ExtendedKeyUsage>().ok()?);
+    let own = chain.first().and_then(X509::parse);
+    let states_usage = own.as_ref().is_some_and(X509::has_extended_key_usage);
     Certificate {
-        name: name.unwrap_or_default(),
-        purpose: usage.map_or(Purpose::Unstated, |_| Purpose::Node),
+        name: own
+            .and_then(|own| own.names().into_iter().next())
+            .unwrap_or_default(),
+        purpose: if states_usage {
+            Purpose::Node
+        } else {
+            Purpose::Unstated
+        },
     }
-}
-
-/// Returns the common name, unless there are several. Nobody can tell which of them the CA has checked.
-fn only_common_name(subject: &Name) -> Option<String> {
-    if subject
-        .iter()
-        .filter(|part| part.oid == COMMON_NAME)
-        .count()
-        > 1
-    {
-        return None;
-    }
-    let name = subject.common_name().ok().flatten()?;
-    Some(name.value().into_owned())
 }
 
 /// The verifiers for the certificates of callers, of callers that need none, and of called nodes.

@@ -19,6 +19,9 @@ impl From<TlsFailure> for io::Error {
 pub(crate) const UNEXPECTED: &str = "TLS is enabled on only one side of this connection: give --tls-cert, --tls-key and \
  --tls-ca to both sides or to neither";
 
+pub(super) const SUPPORTED_KEYS: &str =
+    "RSA with 2048 to 4096 bits, ECDSA with P-256 or P-384, or Ed25519";
+
 /// Replaces a `rustls` error with a readable message. Other errors are returned unchanged.
 pub(crate) fn describe(error: io::Error) -> io::Error {
     let inner = error.get_ref().and_then(|inner| inner.downcast_ref());
@@ -46,19 +49,22 @@ pub(crate) fn certificate_problem(error: &CertificateError) -> String {
     match error {
         Expired | ExpiredContext { .. } => "has expired: renew it".into(),
         NotValidYet | NotValidYetContext { .. } => "is not valid yet: check the clocks".into(),
-        UnknownIssuer | BadSignature => "was not issued by the CA given with --tls-ca".into(),
+        UnknownIssuer | BadSignature => {
+            "was not issued by the CA given with --tls-ca, or lacks an intermediate certificate"
+                .into()
+        }
         InvalidPurpose | InvalidPurposeContext { .. } => {
             "has the wrong extended key usage: a node certificate must allow both server and \
          client authentication, and a client certificate must allow client authentication"
                 .into()
         }
-        // `rustls` has no variant for this error and does not export the type of its cause, so compare
-        // the text.
-        CertificateError::Other(cause) if cause.to_string() == "UnsupportedCertVersion" => {
-            "uses X.509 version 1, but version 3 is required: reissue it with an extension, \
-             for example with `openssl x509 -req -extfile`"
-                .into()
+        CertificateError::UnsupportedSignatureAlgorithmContext { .. }
+        | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {
+            format!(
+                "has an unsupported signature: its CA must use SHA-256 or SHA-384, and {SUPPORTED_KEYS}"
+            )
         }
+        CertificateError::Other(cause) => format!("was rejected: {cause}"),
         other => format!("was rejected: {other}"),
     }
 }

@@ -1,15 +1,7 @@
-//! Finds out when certificates expire, and words the warning about it.
-//!
-//! `rustls` has no function that returns a certificate's dates, but the error for an expired certificate
-//! contains its last valid second. Verifying a certificate at a time in the far future therefore reveals that
-//! second, without a second X.509 parser that could disagree with the verifier.
-
-use std::time::Duration;
+//! `Lifetime`: when a certificate is valid, and the warning about its end.
 
 use jiff::Timestamp;
-use rustls::CertificateError::ExpiredContext;
-use rustls::pki_types::{CertificateDer, UnixTime};
-use rustls::server::danger::ClientCertVerifier;
+use rustls::pki_types::UnixTime;
 
 use crate::base::plural::counted;
 
@@ -20,42 +12,32 @@ const DAY: u64 = 24 * HOUR;
 /// Warnings start this many seconds before a certificate expires.
 const WARNING_PERIOD: u64 = 14 * DAY;
 
-/// A time after the year 9999, which is the last year that a certificate can name.
-const FAR_FUTURE: Duration = Duration::from_secs(1 << 40);
+/// Warnings start no earlier than in the last of this many parts of a lifetime. step-ca and cert-manager renew a
+/// certificate when a third is left, and its whole lifetime may be only a day.
+const PARTS: u64 = 6;
 
-/// Returns the last second in which the first certificate of `chain` and the intermediate certificates that it
-/// needs are all valid. Returns `None` if the certificate cannot be parsed.
-pub(super) fn last_valid(
-    verifier: &dyn ClientCertVerifier,
-    chain: &[CertificateDer<'_>],
-) -> Option<UnixTime> {
-    let (own, intermediates) = chain.split_first()?;
-    let mut last = None;
-    // Each round reports one certificate that has expired by then, so the date only moves backward.
-    for _ in chain {
-        let at = last.unwrap_or(UnixTime::since_unix_epoch(FAR_FUTURE));
-        match verifier.verify_client_cert(own, intermediates, at) {
-            Err(rustls::Error::InvalidCertificate(ExpiredContext { not_after, .. })) => {
-                last = Some(not_after);
-            }
-            _ => break,
-        }
-    }
-    last
+/// The first and the last second in which a certificate is valid.
+#[derive(Clone, Copy)]
+pub(super) struct Lifetime {
+    pub start: UnixTime,
+    pub end: UnixTime,
 }
 
-/// Returns a phrase that can follow "the certificate", if it has expired or will expire soon.
-pub(super) fn warning(last_valid: UnixTime, now: UnixTime) -> Option<String> {
-    let time_left = match last_valid.as_secs().checked_sub(now.as_secs()) {
-        None => return Some(format!("has expired, at {}: renew it", date(last_valid))),
-        Some(left @ ..DAY) => counted(left / HOUR + 1, "hour"),
-        Some(left @ ..WARNING_PERIOD) => counted(left / DAY + 1, "day"),
-        Some(_) => return None,
-    };
-    Some(format!(
-        "expires in less than {time_left}, at {}: renew it",
-        date(last_valid)
-    ))
+impl Lifetime {
+    /// Returns a phrase that can follow "the certificate", if it has expired or will expire soon.
+    pub fn warning(self, now: UnixTime) -> Option<String> {
+        let length = self.end.as_secs().saturating_sub(self.start.as_secs());
+        let time_left = match self.end.as_secs().checked_sub(now.as_secs()) {
+            None => return Some(format!("has expired, at {}: renew it", date(self.end))),
+            Some(left) if left >= WARNING_PERIOD.min(length / PARTS) => return None,
+            Some(left @ ..DAY) => counted(left / HOUR + 1, "hour"),
+            Some(left) => counted(left / DAY + 1, "day"),
+        };
+        Some(format!(
+            "expires in less than {time_left}, at {}: renew it",
+            date(self.end)
+        ))
+    }
 }
 
 /// Returns a time in the form in which messages show it.
@@ -65,13 +47,30 @@ pub(super) fn date(time: UnixTime) -> Timestamp {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
+
+    fn warning(end: u64, now: u64) -> Option<String> {
+        let [start, end, now] =
+            [0, end, now].map(|seconds| UnixTime::since_unix_epoch(Duration::from_secs(seconds)));
+        Lifetime { start, end }.warning(now)
+    }
+
+    #[test]
+    fn a_certificate_for_one_day_is_reported_only_when_its_renewal_is_overdue() {
+        assert_eq!(warning(DAY, 20 * HOUR), None);
+        assert!(
+            warning(DAY, 20 * HOUR + 1)
+                .unwrap()
+                .contains("less than 4 hours")
+        );
+    }
 
     #[test]
     fn the_warning_counts_down_in_days_and_then_in_hours() {
-        let at = |seconds| UnixTime::since_unix_epoch(Duration::from_secs(seconds));
-        let end = 20 * DAY;
-        assert_eq!(warning(at(end), at(end - 14 * DAY)), None);
+        let end = 90 * DAY;
+        assert_eq!(warning(end, end - 14 * DAY), None);
         for (now, start) in [
             (end - 14 * DAY + 1, "expires in less than 14 days"),
             (end - DAY, "expires in less than 2 days"),
@@ -79,8 +78,8 @@ mod tests {
             (end, "expires in less than 1 hour"),
             (end + 1, "has expired"),
         ] {
-            let expected = format!("{start}, at 1970-01-21T00:00:00Z: renew it");
-            assert_eq!(warning(at(end), at(now)), Some(expected));
+            let expected = format!("{start}, at 1970-04-01T00:00:00Z: renew it");
+            assert_eq!(warning(end, now), Some(expected));
         }
     }
 }

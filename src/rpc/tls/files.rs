@@ -37,7 +37,8 @@ impl Files {
 
 /// Returns the certificates in the file, of which there is at least one.
 pub(super) fn certificates(file: &WatchedFile) -> Result<Vec<CertificateDer<'static>>, Error> {
-    let parsed: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&file.contents).collect();
+    let parsed: Result<Vec<_>, _> =
+        CertificateDer::pem_slice_iter(text_of(file).as_bytes()).collect();
     let certificates = parsed.map_err(|e| malformed(file, e))?;
     if certificates.is_empty() {
         return Err(unusable(file, "it contains no certificate in PEM format"));
@@ -46,11 +47,23 @@ pub(super) fn certificates(file: &WatchedFile) -> Result<Vec<CertificateDer<'sta
 }
 
 pub(super) fn private_key(file: &WatchedFile) -> Result<PrivateKeyDer<'static>, Error> {
-    let none = "it contains no private key in PEM format (encrypted keys are not supported)";
-    PrivateKeyDer::from_pem_slice(&file.contents).map_err(|e| match e {
-        pem::Error::NoItemsFound => unusable(file, none),
+    let text = text_of(file);
+    PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|e| match e {
+        _ if text.contains("ENCRYPTED") => unusable(
+            file,
+            "encrypted keys are not supported; decrypt it with `openssl pkey`",
+        ),
+        pem::Error::NoItemsFound => unusable(file, "it contains no private key in PEM format"),
         other => malformed(file, other),
     })
+}
+
+/// Returns the file's text with each section at the start of a line, because the parser silently skips any other.
+/// Editors add a byte order mark, and Vault prints no final newline, so that `cat` joins two sections in one line.
+fn text_of(file: &WatchedFile) -> String {
+    let (text, ..) = encoding_rs::UTF_8.decode(&file.contents);
+    text.replace('\u{feff}', "")
+        .replace("----------BEGIN", "-----\n-----BEGIN")
 }
 
 fn malformed(file: &WatchedFile, error: pem::Error) -> Error {

@@ -28,7 +28,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use log::{info, warn};
-use rustls::pki_types::{ServerName, UnixTime};
+use rustls::pki_types::ServerName;
 use rustls::{ClientConnection, CommonState, ServerConnection};
 
 use crate::auth::{Certificate, Purpose};
@@ -106,7 +106,7 @@ impl Identity {
     /// certificates), its private key, and the certificate of the CA. When the files are replaced, new
     /// connections use the new contents within two seconds.
     ///
-    /// Logs a warning if peers will reject the certificate, or if it expires within two weeks. A node
+    /// Logs a warning if peers will reject the certificate, or if it expires soon. A node
     /// repeats the warning at least once a day.
     ///
     /// # Errors
@@ -161,8 +161,10 @@ impl Identity {
             warnings.push(format!("the previous TLS files stay in use, because {why}"));
         }
         TlsStatus {
-            expires: current.expires.as_ref().map(UnixTime::as_secs),
-            authority_expires: current.authority_expires.as_ref().map(UnixTime::as_secs),
+            expires: current.lifetime.map(|lifetime| lifetime.end.as_secs()),
+            authority_expires: current
+                .authority_lifetime
+                .map(|lifetime| lifetime.end.as_secs()),
             is_reload_failing: failure.is_some(),
             warnings,
         }
@@ -211,8 +213,11 @@ impl Identity {
             return Err(unusable(file, format!("it {why}")));
         }
         let mut line = "reloaded the TLS files".to_owned();
-        if let Some(end) = renewed.expires {
-            line += &format!("; the certificate in {file} is valid until {}", date(end));
+        if let Some(lifetime) = renewed.lifetime {
+            line += &format!(
+                "; the certificate in {file} is valid until {}",
+                date(lifetime.end)
+            );
         }
         self.shared.current.store(Arc::new(renewed));
         info!("{line}");

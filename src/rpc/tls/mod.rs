@@ -7,3 +7,4 @@ mod expiry;
 mod files;
 pub mod identity;
 pub(crate) mod stream;
+mod x509;
