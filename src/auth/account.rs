@@ -1,4 +1,4 @@
-//! `Account`: a user's current entry and open connections.
+//! `Account`: the current entry and the open connections of one certificate or password.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
@@ -9,11 +9,9 @@ use super::right::Right;
 use crate::base::closer::Closer;
 use crate::sys::{ArcSwap, Mutex};
 
-/// An account only ever gains rights. If the user loses one, the account is revoked and another takes its place.
+/// An account only ever gains rights. If its holder loses one, the account is revoked and another takes its place.
 pub(super) struct Account {
     pub entry: ArcSwap<Entry>,
-    /// Set once a node's certificate with this user's name has been seen.
-    pub has_node_certificate: AtomicBool,
     is_revoked: AtomicBool,
     /// None once the account is revoked. The lock is held only to add or take logins.
     logins: Mutex<Option<Vec<Weak<Login>>>>,
@@ -27,10 +25,9 @@ pub(crate) struct Login {
 }
 
 impl Account {
-    pub fn new(entry: Entry) -> Arc<Account> {
+    pub fn new(entry: Arc<Entry>) -> Arc<Account> {
         Arc::new(Account {
-            entry: ArcSwap::from_pointee(entry),
-            has_node_certificate: AtomicBool::new(false),
+            entry: ArcSwap::new(entry),
             is_revoked: AtomicBool::new(false),
             logins: Mutex::new(Some(Vec::new())),
         })

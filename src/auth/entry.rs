@@ -14,11 +14,13 @@ const MAX_GRANTS: usize = 1_000;
 /// Two passwords are enough to replace one without an outage.
 const MAX_PASSWORDS: usize = 2;
 
-const EXPECTED: &str = "expected password=, read=, write=, subscribe=, publish=, monitor or admin";
+const EXPECTED: &str =
+    "expected password=, read=, write=, subscribe=, publish=, monitor, admin or node";
 
-/// The passwords and rights of one user. The default entry has none, not even [`Right::User`].
+/// The passwords and rights of one user or node.
 #[derive(Default)]
 pub(super) struct Entry {
+    pub name: Vec<u8>,
     pub passwords: Vec<Arc<PasswordHash>>,
     grants: Vec<Grant>,
 }
@@ -41,19 +43,28 @@ impl Grant {
 }
 
 impl Entry {
+    /// Returns an entry that has no line in the file.
+    pub fn with_only(right: Right<'static>, name: &[u8]) -> Arc<Entry> {
+        Arc::new(Entry {
+            name: name.to_vec(),
+            passwords: Vec::new(),
+            grants: vec![Grant::General(right)],
+        })
+    }
+
+    pub fn is_node(&self) -> bool {
+        self.allows(Right::Node)
+    }
+
     pub fn allows(&self, right: Right<'_>) -> bool {
         self.grants
             .iter()
             .any(|grant| grant.right().includes(right))
     }
 
-    /// Returns true if this entry has all rights and passwords of `other`.
+    /// Returns true if this entry has all rights of `other`.
     pub fn includes(&self, other: &Entry) -> bool {
         other.grants.iter().all(|grant| self.allows(grant.right()))
-            && other
-                .passwords
-                .iter()
-                .all(|hash| self.passwords.contains(hash))
     }
 
     pub fn judge(&self, password: &[u8]) -> Verdict {
@@ -65,6 +76,7 @@ impl Entry {
         match word.split_once('=') {
             None if word == "monitor" => self.grants.push(Grant::General(Right::Monitor)),
             None if word == "admin" => self.grants.push(Grant::General(Right::Admin)),
+            None if word == "node" => self.grants.push(Grant::General(Right::Node)),
             None => return Err(EXPECTED.into()),
             Some(("password", hash)) => self.passwords.push(PasswordHash::parse(hash)?.into()),
             Some((action, names)) => self.grants.push(parse_grant(parse_action(action)?, names)?),
@@ -113,9 +125,18 @@ pub(super) fn parse(contents: &[u8]) -> Result<BTreeMap<Vec<u8>, Entry>, String>
                 format!("the user {} already has a line", shown(&name)),
             ));
         }
-        let mut entry = Entry::default();
+        let mut entry = Entry {
+            name: name.clone(),
+            ..Entry::default()
+        };
         for (word, position) in words.zip(2..) {
             entry.add(word).map_err(|why| failed(position, why))?;
+        }
+        if entry.is_node() && entry.grants.len() + entry.passwords.len() > 1 {
+            return Err(failed(
+                3,
+                "a node has all rights and no password, so its line is just NAME node".into(),
+            ));
         }
         entry.grants.push(Grant::General(Right::User));
         entries.insert(name, entry);
@@ -266,6 +287,7 @@ mod tests {
             ),
             (costly, "line 1, word 2: a hash may have"),
             ("a admin secret", "line 1, word 3: expected password="),
+            ("a read=b node", "line 1, word 3: a node has all"),
             ("a read=", "line 1, word 2: expected a name"),
             ("a read=a*b", "line 1, word 2: * can only"),
             ("a read=a,b*", "line 1, word 2: there are no lists"),

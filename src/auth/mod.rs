@@ -5,14 +5,15 @@
 //! carry its own certificate, so replication knows nothing about users.
 //!
 //! Some things outlast their check: a subscription, a queued transaction, a long poll. None of them is checked again.
-//! Instead, a user who loses any right or password loses all open connections.
+//! Instead, a connection is closed when it loses any right, or the password with which it has logged in.
 //!
 //! | file | job |
 //! |---|---|
 //! | `gate` | Turns a certificate or a password into a principal. |
 //! | `principal` | Checks the rights of one connection, and logs and counts the denials. |
 //! | `users` | Follows the file, and keeps the accounts up to date. |
-//! | `account` | Holds a user's current entry and open connections. |
+//! | `account` | Holds the current entry and the open connections of one certificate or password. |
+//! | `policy` | Decides which entry a certificate or a password has, and who is a node. |
 //! | `entry` | Parses the file. |
 //! | `right`, `password` | Define rights, and hash passwords. |
 
@@ -20,13 +21,15 @@ mod account;
 mod entry;
 mod gate;
 mod password;
+mod policy;
 mod principal;
 mod right;
 mod users;
 
 pub(crate) use account::Login;
-pub(crate) use gate::{Certificate, Gate, Purpose};
+pub(crate) use gate::Gate;
 pub(crate) use password::{Fingerprint, Guess, MAX_PASSWORD, Verdict, hash_password};
+pub(crate) use policy::{Certificate, Purpose};
 pub(crate) use principal::{Principal, Restricted};
 pub(crate) use right::{Action, DATABASES, Databases, Names, Right};
 pub(crate) use users::Users;

@@ -12,8 +12,9 @@ use crate::base::refusal::StoreError;
 /// Cloning is cheap.
 #[derive(Clone)]
 pub(crate) enum Principal {
-    /// A node, or anybody at a port that cannot tell its callers apart.
+    /// A node in a cluster without users, or anybody at a port that cannot tell its callers apart.
     Unrestricted,
+    /// With users, this may be a node too, because the file can take its rights away.
     Client(Arc<Restricted>),
 }
 
@@ -48,7 +49,10 @@ impl Principal {
             (account, entry)
         });
         Principal::Client(Arc::new(Restricted {
-            name: name.to_vec(),
+            name: account
+                .as_ref()
+                .map_or(name, |(_, entry)| &entry.name)
+                .to_vec(),
             account,
             login,
             audit: audit.clone(),
@@ -58,7 +62,9 @@ impl Principal {
     /// Returns the name of the user, in a form without spaces or control characters.
     pub fn user(&self) -> Option<String> {
         match self {
-            Principal::Client(client) if client.account.is_some() => Some(shown(&client.name)),
+            Principal::Client(client) if client.account.is_some() && !client.has(Right::Node) => {
+                Some(shown(&client.name))
+            }
             _ => None,
         }
     }
@@ -92,7 +98,9 @@ impl Restricted {
     pub fn deny(&self, operation: &str, right: Right<'_>) -> StoreError {
         let name = shown(&self.name);
         let who = match &self.account {
-            _ if name.is_empty() => "a certificate without exactly one common name (CN)".into(),
+            _ if name.is_empty() => {
+                "a certificate with no name, or with several common names (CN),".into()
+            }
             None => format!("the client \"{name}\""),
             Some(_) if self.has(Right::User) => format!("the user \"{name}\""),
             Some(_) => format!("\"{name}\" is not in the file of users, and so"),

@@ -27,7 +27,7 @@ pub enum Right<'a> {
     User,
     Monitor,
     Admin,
-    /// No user has it.
+    /// It includes all other rights, and no user has it.
     Node,
     To(Action, Names<'a>),
 }
@@ -61,7 +61,7 @@ impl Right<'_> {
             (Right::To(action, names), Right::To(other_action, other_names)) => {
                 action.includes(other_action) && names.include(other_names)
             }
-            (Right::Admin, Right::Monitor) => true,
+            (Right::Node, _) | (_, Right::Anyone) | (Right::Admin, Right::Monitor) => true,
             _ => self == other,
         }
     }

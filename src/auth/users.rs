@@ -1,19 +1,20 @@
 //! `Users`: follows the file of users, and keeps the accounts up to date.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
-use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use log::{info, warn};
 use ring::digest::{SHA256, digest};
 
 use super::account::Account;
-use super::entry::{self, Entry};
+use super::entry::Entry;
 use super::password::{Guess, Verdict};
+use super::policy::{Certificate, Credential, Policy};
 use super::right::shown;
 use crate::base::error::Error;
+use crate::base::location::Location;
 use crate::base::plural::counted;
 use crate::base::shutdown::Shutdown;
 use crate::base::watched_file::{WatchedFile, unusable};
@@ -23,21 +24,27 @@ use crate::sys::{ArcSwap, Instant, Mutex};
 /// often valid, and would disconnect the users in its second half.
 const CHECK_INTERVAL: Duration = Duration::from_millis(800);
 
+/// The most addresses whose certificates are remembered.
+const MAX_MEMBERS: usize = 10_000;
+
 pub(crate) struct Users {
     current: ArcSwap<Version>,
+    /// The accounts that connections use. The lock is held while an account gets its entry, so that no account misses
+    /// a change.
+    accounts: Mutex<BTreeMap<Credential, Weak<Account>>>,
+    /// The certificates of this node and of the nodes that it has called. No other lock is taken under this lock.
+    members: Mutex<BTreeMap<Location, Certificate>>,
     /// Why the file on disk cannot be used. The lock is held only to copy or replace the text.
     failure: Mutex<Option<String>>,
+    /// When a right was last taken away. The lock is held only to copy or replace the time.
+    revoked_at: Mutex<Option<Instant>>,
 }
 
-/// The accounts of one version of the file.
+/// One version of the file.
 struct Version {
     file: WatchedFile,
     digest: String,
-    accounts: BTreeMap<Vec<u8>, Arc<Account>>,
-    /// Has the connections of all other names. The next version revokes it, so that a new user's client reconnects.
-    strangers: Arc<Account>,
-    /// When a user last lost a right.
-    revoked_at: Option<Instant>,
+    policy: Policy,
 }
 
 impl Users {
@@ -46,18 +53,25 @@ impl Users {
     /// # Errors
     /// [`Error::Usage`] if it cannot be read or has a mistake.
     pub fn load(path: &Path) -> Result<Users, Error> {
-        let version = Version::new(WatchedFile::read(path)?, &BTreeMap::new())?;
+        let version = Version::new(WatchedFile::read(path)?, &Policy::default())?;
         info!("loaded {}", version.summary());
         Ok(Users {
             current: ArcSwap::from_pointee(version),
+            accounts: Mutex::default(),
+            members: Mutex::default(),
             failure: Mutex::new(None),
+            revoked_at: Mutex::new(None),
         })
     }
 
-    /// Keeps applying the changes of the file until `shutdown` is requested.
-    pub fn follow_file(&self, shutdown: &Shutdown) {
+    /// Keeps applying the changes of the file until `shutdown` is requested. A version that would deny a member is
+    /// held back for as long as the member `is_running`, so that a mistake cannot split the cluster.
+    pub fn follow_file(&self, shutdown: &Shutdown, is_running: impl Fn(&Location) -> bool) {
         let mut previous = None;
         while !shutdown.wait_for(CHECK_INTERVAL) {
+            self.accounts
+                .lock()
+                .retain(|_, account| account.strong_count() > 0);
             let read = self
                 .current
                 .load_full()
@@ -68,7 +82,8 @@ impl Users {
                 previous = Some(read);
                 continue;
             }
-            let applied = read.and_then(|file| self.apply(file).map_err(|e| e.to_string()));
+            let applied =
+                read.and_then(|file| self.apply(file, &is_running).map_err(|e| e.to_string()));
             let failure = applied
                 .err()
                 .map(|why| format!("the previous users stay in force, because {why}"));
@@ -81,66 +96,153 @@ impl Users {
         }
     }
 
-    fn apply(&self, file: WatchedFile) -> Result<(), Error> {
+    fn apply(
+        &self,
+        file: WatchedFile,
+        is_running: impl Fn(&Location) -> bool,
+    ) -> Result<(), Error> {
         let old = self.current.load_full();
         if file == old.file {
             return Ok(());
         }
-        let mut new = Version::new(file, &old.accounts)?;
-        let mut revoked = old.accounts.clone();
-        revoked.retain(|name, account| {
-            !new.accounts
-                .get(name)
-                .is_some_and(|kept| Arc::ptr_eq(kept, account))
-        });
-        new.revoked_at = if revoked.is_empty() {
-            old.revoked_at
-        } else {
-            Some(Instant::now())
-        };
-        let summary = new.summary();
-        self.current.store(Arc::new(new));
-        old.strangers.revoke();
-        for (name, account) in revoked {
-            account.revoke();
-            info!(
-                "the user {} has lost a right or a password, and with it any open connections",
-                shown(&name)
-            );
+        let new = Arc::new(Version::new(file, &old.policy)?);
+        let members = self.members.lock().clone();
+        for (member, certificate) in members {
+            if let Err(why) = new.policy.check_member(&certificate) {
+                if is_running(&member) {
+                    let why = format!("the member {member} is running, and its certificate {why}");
+                    return Err(unusable(&new.file, why));
+                }
+                self.members.lock().remove(&member);
+            }
         }
-        info!("reloaded {summary}");
+        if !new.policy.keeps_all_of(&old.policy) {
+            *self.revoked_at.lock() = Some(Instant::now());
+        }
+        self.current.store(new.clone());
+        // The accounts that need a slow hash come last, so that they delay no other change.
+        let undecided = self.awaiting_hash(&new.policy);
+        self.review(|credential| !undecided.contains(credential));
+        for credential in undecided {
+            self.learn(credential.guess().expect("only a password has a hash"));
+            self.review(|other| *other == credential);
+        }
+        info!("reloaded {}", new.summary());
         Ok(())
     }
 
-    /// Returns the account of a user, or an account without rights if there is no such user.
-    pub(super) fn account(&self, name: &[u8]) -> Arc<Account> {
-        let current = self.current.load();
-        current
-            .accounts
-            .get(name)
-            .unwrap_or(&current.strangers)
-            .clone()
+    /// Returns the credentials that keep all their rights if their password matches a hash that has yet to be computed.
+    fn awaiting_hash(&self, policy: &Policy) -> BTreeSet<Credential> {
+        let mut accounts = self.accounts.lock().clone();
+        accounts.retain(|credential, account| {
+            credential
+                .guess()
+                .is_some_and(|guess| self.judge(guess) == Verdict::Unknown)
+                && account
+                    .upgrade()
+                    .is_some_and(|account| policy.keeps(&account.entry.load()))
+        });
+        accounts.into_keys().collect()
     }
 
-    pub(super) fn contains(&self, name: &[u8]) -> bool {
-        self.current.load().accounts.contains_key(name)
+    /// Gives the selected accounts their present entries, and revokes the accounts that would lose a right.
+    fn review(&self, is_selected: impl Fn(&Credential) -> bool) {
+        let mut revoked = Vec::new();
+        self.accounts.lock().retain(|credential, account| {
+            if is_selected(credential)
+                && let Some(account) = account.upgrade()
+            {
+                let entry = self.entry_for(credential);
+                if !entry.includes(&account.entry.load()) {
+                    revoked.push(account);
+                    return false;
+                }
+                account.entry.store(entry);
+            }
+            true
+        });
+        for account in revoked {
+            *self.revoked_at.lock() = Some(Instant::now());
+            account.revoke();
+            let name = shown(&account.entry.load().name);
+            info!("closed the connections of \"{name}\" that have lost a right or their password");
+        }
+    }
+
+    fn entry_for(&self, credential: &Credential) -> Arc<Entry> {
+        let is_member = |certificate: &Certificate| {
+            self.members
+                .lock()
+                .values()
+                .any(|known| known == certificate)
+        };
+        self.current
+            .load_full()
+            .policy
+            .entry_for(credential, is_member)
+    }
+
+    /// Returns the account of a credential. It has no rights if the credential belongs to nobody.
+    pub(super) fn account(&self, credential: Credential) -> Arc<Account> {
+        let mut accounts = self.accounts.lock();
+        if let Some(account) = accounts.get(&credential).and_then(Weak::upgrade) {
+            return account;
+        }
+        let account = Account::new(self.entry_for(&credential));
+        accounts.insert(credential, Arc::downgrade(&account));
+        account
+    }
+
+    /// Records the certificate with which `member` serves.
+    ///
+    /// # Errors
+    /// Fails if this node would deny the member's calls. The error can follow "the certificate".
+    pub fn accept_member(
+        &self,
+        member: &Location,
+        certificate: &Certificate,
+    ) -> Result<(), String> {
+        self.current.load().policy.check_member(certificate)?;
+        let mut members = self.members.lock();
+        if members.len() >= MAX_MEMBERS {
+            members.pop_first();
+        }
+        let before = members.insert(member.clone(), certificate.clone());
+        drop(members);
+        if before.as_ref() != Some(certificate) {
+            self.review(|credential| matches!(credential, Credential::Certificate(held) if held == certificate));
+        }
+        Ok(())
+    }
+
+    pub fn names_nodes(&self) -> bool {
+        self.current.load().policy.nodes > 0
+    }
+
+    pub(super) fn entry(&self, name: &[u8]) -> Option<Arc<Entry>> {
+        self.current.load().policy.entry(name).cloned()
     }
 
     /// Judges a guess without the slow hash.
     pub fn judge(&self, guess: Guess<'_>) -> Verdict {
-        self.account(guess.user).entry.load().judge(guess.password)
+        self.entry(guess.user)
+            .map_or(Verdict::Wrong, |entry| entry.judge(guess.password))
     }
 
     /// Computes the slow hashes, after which [`judge`](Users::judge) recognizes the guess if it is right.
     pub fn learn(&self, guess: Guess<'_>) {
-        for hash in &self.account(guess.user).entry.load_full().passwords {
+        for hash in self
+            .entry(guess.user)
+            .iter()
+            .flat_map(|entry| &entry.passwords)
+        {
             hash.learn(guess.password);
         }
     }
 
     /// Returns true if a request that is denied now may have been allowed at `time`.
     pub fn has_revoked_since(&self, time: Instant) -> bool {
-        self.current.load().revoked_at >= Some(time)
+        *self.revoked_at.lock() >= Some(time)
     }
 
     /// Returns the beginning of what `sha256sum` prints for the file that is in force.
@@ -152,37 +254,11 @@ impl Users {
     pub fn failure(&self) -> Option<String> {
         self.failure.lock().clone()
     }
-
-    /// Records that a node's certificate has this name. The rights of a user with that name would be an illusion.
-    pub(super) fn note_node(&self, name: &[u8]) {
-        if self.contains(name) && !self.account(name).has_node_certificate.swap(true, Relaxed) {
-            warn!("{}", unrestricted_warning(name));
-        }
-    }
-
-    /// Returns a sentence for each problem that an operator has to fix.
-    pub fn warnings(&self) -> Vec<String> {
-        let mut warnings = Vec::from_iter(self.failure());
-        for (name, account) in &self.current.load_full().accounts {
-            if account.has_node_certificate.load(Relaxed) {
-                warnings.push(unrestricted_warning(name));
-            }
-        }
-        warnings
-    }
 }
 
 impl Version {
-    /// Parses the file. The users who have lost nothing keep their `earlier` accounts, which get the new entries.
-    fn new(file: WatchedFile, earlier: &BTreeMap<Vec<u8>, Arc<Account>>) -> Result<Version, Error> {
-        let mut accounts = BTreeMap::new();
-        for (name, entry) in entry::parse(&file.contents).map_err(|why| unusable(&file, why))? {
-            let account = match earlier.get(&name) {
-                Some(account) => successor(account, entry),
-                None => Account::new(entry),
-            };
-            accounts.insert(name, account);
-        }
+    fn new(file: WatchedFile, earlier: &Policy) -> Result<Version, Error> {
+        let policy = Policy::parse(&file.contents, earlier).map_err(|why| unusable(&file, why))?;
         let digest = digest(&SHA256, &file.contents);
         Ok(Version {
             digest: digest.as_ref()[..6]
@@ -190,42 +266,16 @@ impl Version {
                 .map(|byte| format!("{byte:02x}"))
                 .collect(),
             file,
-            accounts,
-            strangers: Account::new(Entry::default()),
-            revoked_at: None,
+            policy,
         })
     }
 
     fn summary(&self) -> String {
         format!(
             "{} from {} ({})",
-            counted(self.accounts.len(), "user"),
+            counted(self.policy.users(), "user"),
             self.file,
             self.digest
         )
     }
-}
-
-/// Returns the account that has a user's new entry.
-fn successor(account: &Arc<Account>, mut entry: Entry) -> Arc<Account> {
-    let before = account.entry.load_full();
-    // What has been learned about a password stays valid.
-    for hash in &mut entry.passwords {
-        if let Some(known) = before.passwords.iter().find(|known| *known == hash) {
-            *hash = known.clone();
-        }
-    }
-    if !entry.includes(&before) {
-        return Account::new(entry);
-    }
-    account.entry.store(Arc::new(entry));
-    account.clone()
-}
-
-fn unrestricted_warning(name: &[u8]) -> String {
-    format!(
-        "a certificate with the name of the user {} allows server authentication, so it has all rights of a node; a \
-         user's certificate must allow only client authentication",
-        shown(name)
-    )
 }

@@ -212,6 +212,16 @@ impl Error {
         self.refusal_kind() == Some(RefusalKind::Denied)
     }
 
+    /// Returns true if the peer does not take this node's certificate for a node's.
+    pub(crate) fn is_denied_as_node(&self) -> bool {
+        matches!(self, Error::Tls(_, thrift::Error::Application(_)))
+    }
+
+    /// Returns true if this node has not made the call, because it would deny the peer's own calls.
+    pub(crate) fn denies_peer(&self) -> bool {
+        matches!(self, Error::Tls(_, thrift::Error::User(_)))
+    }
+
     /// Returns true if the peer does not know the method. Legacy nodes know only the methods of 2009.
     pub fn is_unknown_method(&self) -> bool {
         matches!(self, Error::Remote(_, thrift::Error::Application(e))

@@ -39,7 +39,7 @@ impl Node {
     pub(super) fn check_callback(&self, peer: &Location) -> Result<(), Error> {
         match self.ask_to_call_back(peer) {
             Ok(false) => (),
-            Err(e) if e.is_denied() => {
+            Err(e) if e.is_denied_as_node() => {
                 return Err(Error::NoPeer(format!("this node may not join: {e}")));
             }
             // A legacy node cannot be asked, and a peer that has stopped answering fails the join later, with a more

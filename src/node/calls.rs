@@ -63,7 +63,7 @@ impl Node {
             connect: timeout,
             reply: timeout,
         };
-        let stream = self.dialer().open(timeouts, peer)?;
+        let stream = self.member_dialer().open(timeouts, peer)?;
         let reply = call_over(&stream, timeouts, Peer::new, peer, body)?;
         Ok((reply, stream))
     }
@@ -103,7 +103,8 @@ impl Node {
         gossip.network
     }
 
-    /// Returns true if `location` replies to a ping. Blocks for up to the timeout of an indirect probe.
+    /// Returns true if `location` replies and does not deny this node. Blocks for up to the timeout of an indirect
+    /// probe.
     ///
     /// # Errors
     /// Fails without a call unless `location` is a known member or may be a joining caller. An answer of false would
@@ -123,7 +124,13 @@ impl Node {
             }
         }
         let timeout = config::PING_REQ_TIMEOUT * self.patience();
-        Ok(self.call(timeout, location, |peer| peer.ping()).is_ok())
+        if !self.dialer().has_identity() {
+            return Ok(self.call(timeout, location, |peer| peer.ping()).is_ok());
+        }
+        // Anybody may ping. A tunnel from a node to itself is declined as quickly, but only a node may ask for it.
+        let reply = self.call(timeout, location, |peer| peer.tunnel(location.into()));
+        // A node in another language may not have the method.
+        Ok(matches!(reply, Ok(_) | Err(Error::Remote(..))))
     }
 
     /// Opens a tunnel for a caller that cannot reach a member directly. Connects to the member and
@@ -138,7 +145,7 @@ impl Node {
         if !is_member || location == self.location() {
             return false;
         }
-        match self.dialer().open(timeouts, location) {
+        match self.member_dialer().open(timeouts, location) {
             Ok(target) if self.dialer().has_identity() || !target.is_local() => {
                 tunnel::hand_over(target);
                 true

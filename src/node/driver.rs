@@ -184,6 +184,9 @@ impl Node {
             Request::Exchange(_) => self.call_and_watch(timeout, peer, request),
             _ => self.call(timeout, peer, request),
         });
+        if matches!(action.request, Request::Exchange(_)) {
+            self.shared.denials.record(peer, outcome.as_ref().err());
+        }
         // A helper denies the probe of a joiner or leaver that it does not know. If that counted as silence, this
         // node would take itself for cut off.
         if matches!(action.request, Request::PingReq(_))

@@ -20,7 +20,7 @@ use std::sync::{Arc, OnceLock};
 use log::{info, warn};
 
 use super::redis_errors::RedisErrors;
-use crate::auth::{Gate, Purpose, Users};
+use crate::auth::{Certificate, Gate, Users};
 use crate::base::error::Error;
 use crate::base::location::Location;
 use crate::base::shutdown::Shutdown;
@@ -35,6 +35,9 @@ use crate::sys::Mutex;
 
 const USERS_WITHOUT_TLS: &str = "without TLS, --users restricts only Redis clients, whose passwords travel in clear \
     text; every process on the host has all rights at the Thrift port";
+
+const NODES_NOT_NAMED: &str = "the file of users names no nodes, so every certificate that allows server \
+    authentication has all rights unless its name is in the file; add the line \"NAME node\" for each node";
 
 /// Options that say where a service listens and which peers it accepts.
 #[derive(Debug, Clone)]
@@ -117,7 +120,7 @@ impl Endpoint {
     pub fn bind(options: &BindOptions) -> Result<Endpoint, Error> {
         let identity = &options.identity;
         if let Some(identity) = identity {
-            identity.require(Purpose::Unstated)?;
+            identity.require(Box::new(Certificate::check_can_serve))?;
         }
         let address = match (options.advertise, options.bind) {
             (Some(address), _) => check_advertised(address)?,
@@ -153,7 +156,7 @@ impl Endpoint {
     /// options with which it was bound.
     ///
     /// # Errors
-    /// [`Error::Usage`] if other hosts could get around the users, or if nodes could not be told from clients.
+    /// [`Error::Usage`] if other hosts could get around the users, or if they would deny this node itself.
     pub(crate) fn restrict_to(&self, users: Users, options: &BindOptions) -> Result<(), Error> {
         let is_open = |address: &IpAddr| !address.to_canonical().is_loopback();
         let unprotected = |port: &str, remedy: &str| {
@@ -162,17 +165,24 @@ impl Endpoint {
                  --tls-key and --tls-ca, or {remedy} to accept local connections only"
             )))
         };
+        let users = Arc::new(users);
         match &options.identity {
-            Some(identity) => identity.require(Purpose::Node)?,
+            Some(identity) => {
+                let (users, location) = (users.clone(), self.location.clone());
+                identity.require(Box::new(move |own| users.accept_member(&location, own)))?;
+            }
             None if self.listened.iter().any(is_open) => {
                 return unprotected("Thrift", "--bind 127.0.0.1");
             }
             None if options.http.is_some_and(|http| is_open(&http.ip())) => {
                 return unprotected("HTTP", "--http 127.0.0.1:PORT");
             }
-            None => warn!("{USERS_WITHOUT_TLS}"),
+            None => (),
         }
-        self.gate.users.get_or_init(|| Arc::new(users));
+        self.gate.users.get_or_init(|| users);
+        for warning in self.access_warnings() {
+            warn!("{warning}");
+        }
         Ok(())
     }
 
@@ -181,9 +191,11 @@ impl Endpoint {
         let Some(users) = self.gate.users.get() else {
             return Vec::new();
         };
-        let mut warnings = users.warnings();
+        let mut warnings = Vec::from_iter(users.failure());
         if !self.dialer.has_identity() {
             warnings.push(USERS_WITHOUT_TLS.into());
+        } else if !users.names_nodes() {
+            warnings.push(NODES_NOT_NAMED.into());
         }
         warnings
     }

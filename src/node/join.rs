@@ -81,6 +81,7 @@ impl Node {
         };
         if let Some(peer) = &peer {
             may_join(peer)?;
+            self.check_certificates(slice::from_ref(peer))?;
             // If this fails, the first exchange asks again.
             let _ = self.take_time(peer);
             self.check_clock(peer)?;

@@ -24,6 +24,7 @@ mod addresses;
 mod callback;
 mod calls;
 mod clock;
+mod denials;
 mod driver;
 pub mod endpoint;
 mod events;
@@ -100,6 +101,11 @@ impl Node {
     /// Returns a dialer that connects to other nodes with this node's TLS identity.
     pub fn dialer(&self) -> &Dialer {
         self.shared.endpoint.dialer()
+    }
+
+    /// Returns the dialer for the cluster's own protocols, which rejects a peer that the file of users denies.
+    pub(crate) fn member_dialer(&self) -> Dialer {
+        self.dialer().for_members(&self.endpoint().gate)
     }
 
     /// Returns the state of the node's certificate, or `None` if the node does not use TLS.

@@ -10,6 +10,7 @@ use std::time::Duration;
 use super::Node;
 use super::activity::Activity;
 use super::clock::{Clock, SAMPLE};
+use super::denials::Denials;
 use super::events::PendingEvents;
 use super::hangups::Hangups;
 use super::health::Health;
@@ -54,6 +55,7 @@ pub(super) struct Shared {
     /// The members on this host. Updated by the driver.
     pub local_peers: LocalPeers,
     pub hangups: Hangups,
+    pub denials: Denials,
     /// True if a member only counts as exited when there is proof (see `Node::require_proof`).
     pub requires_proof: AtomicBool,
     /// The state of the health checks.
@@ -205,6 +207,7 @@ impl Shared {
             isolations: AtomicU64::new(0),
             local_peers,
             hangups: Hangups::default(),
+            denials: Denials::default(),
             requires_proof: AtomicBool::new(false),
             health: Health::default(),
             activity: Activity::new(now.unix_millis),

@@ -10,8 +10,10 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::auth::Gate;
 use crate::base::error::Error;
 use crate::base::location::Location;
+use crate::base::refusal::StoreError;
 use crate::base::retry::until_resolved;
 use crate::locator::{LocatorSyncClient, TLocatorSyncClient};
 use crate::rpc::message::client_protocols;
@@ -84,6 +86,8 @@ pub fn call<C, T>(
 #[derive(Debug, Clone, Default)]
 pub struct Dialer {
     identity: Option<Identity>,
+    /// Set if every peer must be a node at this gate.
+    gate: Option<Arc<Gate>>,
     /// Shared between the node, which adds and removes detours, and the pools, which use them.
     detours: Arc<Mutex<Detours>>,
     watcher: Option<Watcher>,
@@ -100,6 +104,14 @@ impl Dialer {
         Dialer {
             identity,
             ..Dialer::default()
+        }
+    }
+
+    /// Returns a dialer that calls only peers whose own calls would pass `gate` as a node's.
+    pub(crate) fn for_members(&self, gate: &Arc<Gate>) -> Dialer {
+        Dialer {
+            gate: Some(gate.clone()),
+            ..self.clone()
         }
     }
 
@@ -250,7 +262,17 @@ impl Dialer {
     ) -> Result<Stream, Error> {
         if let Some(identity) = &self.identity {
             let tls = identity.connect(stream.tcp.clone(), timeouts.reply, stream.watch.clone());
-            stream.tls = Some(tls.map_err(|e| Error::of_handshake(location, e))?);
+            let tls = tls.map_err(|e| Error::of_handshake(location, e))?;
+            if let Some(users) = self.gate.as_ref().and_then(|gate| gate.users.get()) {
+                let certificate = tls.inspect(|tls| identity.certificate_of(tls));
+                let certificate = certificate.expect("the handshake requires a certificate");
+                if let Err(why) = users.accept_member(location, &certificate) {
+                    let denial = StoreError::denied(format_args!("the peer's certificate {why}"));
+                    return Err(Error::Tls(location.clone(), denial.into()));
+                }
+            }
+            stream.tls = Some(tls);
+            stream.is_between_members = self.gate.is_some();
         }
         Ok(stream)
     }

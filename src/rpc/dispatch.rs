@@ -114,12 +114,7 @@ impl Rules {
 impl Protocol for Thrift {
     fn serve(&self, connection: &Connection, stream: Stream) -> Result<(), Closing> {
         caller::set_connection(&stream.tcp, connection.principal(&stream, &self.rules.gate));
-        // The fast path of somebody else's service checks no rights.
-        let fast_path = if caller::has(Right::User) {
-            self.methods.fast_path.as_deref()
-        } else {
-            None
-        };
+        let mut fast_path = None;
         let state = &connection.server;
         let is_trusted = state.identity.is_some() || stream.is_local();
         let limits = &state.limits;
@@ -151,6 +146,10 @@ impl Protocol for Thrift {
             connection.begin_call(input.transport.buffered())?;
             deferred.iter().for_each(|deferred| deferred.wait());
             times.start(input.transport.buffered());
+            // The fast path of somebody else's service checks no rights.
+            if fast_path.is_none() && caller::has(Right::User) {
+                fast_path = self.methods.fast_path.as_deref();
+            }
             let mut defer = || Some(deferred?.defer(times.defer()));
             let handled =
                 match Thrift::try_fast_path(fast_path, &mut input, &mut output, &mut defer) {

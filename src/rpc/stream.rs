@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use crate::base::error::Error;
 use crate::base::location::Location;
+use crate::base::refusal::ACCESS_DENIED;
 use crate::rpc::timed::{TimeLimit, Timed, name_timeout};
 use crate::rpc::tls::errors::TlsFailure;
 use crate::rpc::tls::stream::TlsStream;
@@ -25,6 +26,8 @@ pub(crate) struct Stream {
     pub watch: Option<Arc<Watch>>,
     /// What the timeout of each message measures.
     pub limit: TimeLimit,
+    /// True if a node has opened this TLS connection to another member.
+    pub is_between_members: bool,
     /// True once a read has failed because of TLS. The stream must remember that, because the Thrift crate keeps
     /// only the text of the error.
     has_tls_failed: Arc<AtomicBool>,
@@ -38,6 +41,7 @@ impl Stream {
             tls,
             watch: None,
             limit: TimeLimit::Stall,
+            is_between_members: false,
             has_tls_failed: Arc::default(),
         }
     }
@@ -56,6 +60,13 @@ impl Stream {
     pub(crate) fn call_error(&self, peer: &Location, error: thrift::Error) -> Error {
         // If the peer rejects our certificate, its alert arrives in place of the first reply.
         if self.has_tls_failed.load(Relaxed) {
+            return Error::Tls(peer.clone(), error);
+        }
+        // A member that denies this node will deny every call. If that counted as a reply, a pool would keep the
+        // connection instead of taking a detour, and a client would get a denial that is not its own.
+        let is_denied =
+            matches!(&error, thrift::Error::Application(e) if e.message.starts_with(ACCESS_DENIED));
+        if is_denied && self.is_between_members {
             return Error::Tls(peer.clone(), error);
         }
         Error::of_call(peer, error)

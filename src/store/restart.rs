@@ -196,7 +196,8 @@ impl Restart {
     /// called before the node joins. It does nothing if the node has no data directory.
     ///
     /// # Errors
-    /// Fails as [`DirectoryClaim::check`] does, and returns [`Error::Io`] if a thread cannot be started.
+    /// Fails as [`DirectoryClaim::check`] does. Returns [`Error::Tls`] if this node would deny a member, and
+    /// [`Error::Io`] if a thread cannot be started.
     pub fn find_members(&self, peers: &[Location]) -> Result<(), Error> {
         let Some(claim) = &self.claim else {
             return Ok(());
@@ -216,7 +217,8 @@ impl Restart {
         seeds.extend(peers.iter().cloned());
         seeds.remove(self.view.node.location());
         let seeds = self.seeds.get_or_init(|| seeds);
-        let seeds = seeds.iter().cloned().collect();
+        let seeds = Vec::from_iter(seeds.iter().cloned());
+        self.view.node.check_certificates(&seeds)?;
         self.view.node.add_seeds(seeds).map_err(Error::Io)
     }
 

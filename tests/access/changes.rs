@@ -12,7 +12,7 @@ use crate::resp::Resp;
 use crate::site::{Site, Tls, password};
 
 #[track_caller]
-fn assert_closed(mut client: Resp<Tls>) {
+pub fn assert_closed(mut client: Resp<Tls>) {
     assert_eq!(
         client.receive().unwrap_err().kind(),
         ErrorKind::UnexpectedEof
@@ -73,6 +73,28 @@ fn only_the_users_who_lose_something_lose_their_connections() {
 }
 
 #[test]
+fn removing_a_password_closes_only_the_connections_that_use_it() {
+    let (old, new) = (password("old"), password("new"));
+    let site = Site::new(&format!("shop {old} {new}"));
+    let node = site.start();
+    let [with_old, with_new] = ["old", "new"].map(|word| {
+        let mut client = site.redis(&node, None);
+        assert_eq!(client.call(&format!("auth shop {word}")), "+OK");
+        client
+    });
+    let mut kept = [with_new, site.redis(&node, Some("shop"))];
+    assert_eq!(kept[1].call("ping"), "+PONG");
+    // A script that writes the whole file again gives the same password another salt.
+    for (hash, key) in [(new, "a"), (password("new"), "b")] {
+        site.change(&node, &format!("shop read=a read={key} {hash}"));
+        for client in &mut kept {
+            assert_eq!(client.call(&format!("get {key}")), "$-1");
+        }
+    }
+    assert_closed(with_old);
+}
+
+#[test]
 fn a_retry_after_a_revocation_does_not_claim_that_its_write_had_no_effect() {
     let site = Site::new("shop write=*");
     let node = site.start();
@@ -114,7 +136,7 @@ fn a_retry_after_a_revocation_does_not_claim_that_its_write_had_no_effect() {
 
 #[test]
 fn a_broken_file_leaves_the_users_in_force_and_is_reported() {
-    let site = Site::new("shop read=a");
+    let site = Site::new("shop read=a\nnode node");
     let node = site.start();
     let mut shop = site.redis(&node, Some("shop"));
     for (contents, why) in [
@@ -134,7 +156,7 @@ fn a_broken_file_leaves_the_users_in_force_and_is_reported() {
         assert_eq!(shop.call("get a"), "$-1");
         assert!(shop.call("set a 1").starts_with("-NOPERM"));
     }
-    fs::write(&site.users, "shop read=a").unwrap();
+    fs::write(&site.users, "shop read=a\nnode node").unwrap();
     eventually("the warning ends", SOON, || {
         site.status(&node).access_warnings().is_empty()
     });
@@ -142,7 +164,10 @@ fn a_broken_file_leaves_the_users_in_force_and_is_reported() {
 
 #[test]
 fn the_status_names_the_nodes_with_another_file_or_none() {
-    let (site, other) = (Site::new("shop read=a"), Site::new("shop read=b"));
+    let (site, other) = (
+        Site::new("shop read=a\nnode node"),
+        Site::new("shop read=b\nnode node"),
+    );
     let first = site.start();
     let second = site.start_with(&["-h", first.at(), "--users", &other.users]);
     let third = site.start_with(&["-h", first.at()]);
@@ -160,6 +185,6 @@ fn the_status_names_the_nodes_with_another_file_or_none() {
     let metrics = site.get(&nodes[1], Some("node"), "/metrics");
     let (_, digest) = metrics.split_once("thrifty_users_info{digest=\"").unwrap();
     assert!(different.contains(&format!("{} at {}", &digest[..12], nodes[1].at())));
-    other.change(&nodes[1], "shop read=a");
+    other.change(&nodes[1], "shop read=a\nnode node");
     assert_eq!(site.status(&nodes[0]).access_warnings(), [open]);
 }

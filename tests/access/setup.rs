@@ -7,6 +7,7 @@ use std::time::SystemTime;
 use rcgen::{CertificateParams, DnType, Issuer, KeyPair};
 use thrifty_p2p::locator::{LocatorSyncClient, TLocatorSyncClient};
 
+use crate::changes::assert_closed;
 use crate::common::authority::Role;
 use crate::common::certificates::{DAY, with};
 use crate::common::stores::redis_port;
@@ -137,19 +138,27 @@ fn a_certificate_without_a_key_usage_is_a_nodes_only_while_there_are_no_users() 
 }
 
 #[test]
-fn a_user_with_a_nodes_certificate_is_reported() {
+fn a_certificate_for_servers_is_a_nodes_only_until_the_nodes_are_named_and_never_if_it_is_a_users()
+{
     let site = Site::new("shop read=a");
     let node = site.start();
-    site.certificates
-        .authority
-        .issue("shop", Role::Node, SystemTime::now() + 30 * DAY)
-        .unwrap();
-    assert_eq!(site.run(&node, "shop", "storeput b 1").0, Some(0));
-    assert!(
-        site.status(&node)
-            .table()
-            .contains("the user shop allows server authentication")
-    );
+    let [mut shop, mut unlisted] = ["shop", "unlisted"].map(|name| {
+        site.certificates
+            .authority
+            .issue(name, Role::Node, SystemTime::now() + 30 * DAY)
+            .unwrap();
+        site.redis(&node, Some(name))
+    });
+    assert!(shop.call("flushall").starts_with("-NOPERM"));
+    assert_eq!(unlisted.call("flushall"), "+OK");
+    assert!(site.status(&node).table().contains("names no nodes"));
+
+    site.change(&node, "node node");
+    assert!(site.status(&node).access_warnings().is_empty());
+    for (name, connection) in [("shop", shop), ("unlisted", unlisted)] {
+        assert_closed(connection);
+        assert_eq!(site.run(&node, name, "storeget a").0, Some(7));
+    }
 }
 
 #[test]

@@ -108,7 +108,7 @@ impl Node {
                 return None;
             }
             // Among four members, a removal needs the vote of an examiner behind a cut link too.
-            let finding = self.dialer().call_by_detour(
+            let finding = self.member_dialer().call_by_detour(
                 timeouts,
                 LocatorSyncClient::new,
                 examiner,

@@ -13,9 +13,10 @@ pub(crate) struct UserOptions {
     /// Allow clients only what this file grants them, on all ports
     ///
     /// Each line has a name and its rights, as in `shop write=shop:* read=config:*`. A client is identified by the
-    /// common name in its certificate, or on the Redis port by a password. The rights are read=KEYS and write=KEYS
+    /// name in its certificate, or on the Redis port by a password. The rights are read=KEYS and write=KEYS
     /// (read@3=KEYS for database 3, read@*=KEYS for all), subscribe=CHANNELS, publish=CHANNELS, monitor and admin.
-    /// Changes take effect within two seconds. Give all nodes the same file.
+    /// Name the certificates of the nodes too, as in `store1 node`. Changes take effect within two seconds. Give all
+    /// nodes the same file.
     #[arg(long, value_name = "FILE", help_heading = "Users")]
     users: Option<PathBuf>,
 }

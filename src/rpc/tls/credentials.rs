@@ -31,7 +31,7 @@ pub(super) struct Credentials {
     pub server: Arc<ServerConfig>,
     /// Like `server`, but also accepts clients without a certificate.
     pub lenient_server: Arc<ServerConfig>,
-    pub purpose: Purpose,
+    pub own: Certificate,
     /// The lifetime of the certificate, or of an intermediate certificate that expires earlier.
     pub lifetime: Option<Lifetime>,
     /// The lifetime of the CA that issued it. `None` if the CA file lacks that CA.
@@ -68,12 +68,13 @@ impl Credentials {
             nodes,
         } = verifiers(&provider, &authorities).map_err(|e| unusable(&files.authority, e))?;
         // Other faults of this process's own certificate only lead to warnings.
-        let purpose = match nodes.verify(&chain) {
-            Err(rustls::Error::InvalidCertificate(
-                CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. },
-            )) => Purpose::Client,
-            _ => read_as_node(&chain).purpose,
-        };
+        let mut own = read_as_node(&chain);
+        if let Err(rustls::Error::InvalidCertificate(
+            CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. },
+        )) = nodes.verify(&chain)
+        {
+            own.purpose = Purpose::Client;
+        }
         let mismatch = |e| match e {
             rustls::Error::InvalidCertificate(e) => unusable(
                 &files.certificate,
@@ -109,7 +110,7 @@ impl Credentials {
             client: Arc::new(client),
             server: Arc::new(server),
             lenient_server,
-            purpose,
+            own,
             nodes,
             lifetime,
             chain,
@@ -220,11 +221,9 @@ fn read_as_node(chain: &[CertificateDer<'_>]) -> Certificate {
     let own = chain.first().and_then(X509::parse);
     let states_usage = own.as_ref().is_some_and(X509::has_extended_key_usage);
     Certificate {
-        name: own
-            .and_then(|own| own.names().into_iter().next())
-            .unwrap_or_default(),
+        names: own.as_ref().map(X509::names).unwrap_or_default(),
         purpose: if states_usage {
-            Purpose::Node
+            Purpose::Server
         } else {
             Purpose::Unstated
         },

@@ -3,11 +3,10 @@
 //! Each cluster has its own certificate authority (CA). Both sides of every connection present a
 //! certificate from that CA over TLS 1.3. Any other peer is rejected before it can make a call.
 //!
-//! **The names of nodes are not checked.** A node is identified by its IP address, and any member
-//! may advertise any address. A process with a node's certificate from the CA can join and receive
-//! keys, whatever name its certificate has. Checking names would add no protection, but would lock out
-//! hosts whose addresses change and clients that look for a node at 127.0.0.1. The CA must therefore be
-//! dedicated to the cluster, and must not be a company-wide CA.
+//! **The name in a certificate is not compared with an address.** Any member may advertise any address, so that would
+//! add no protection, but would lock out hosts whose addresses change and clients that look for a node at 127.0.0.1.
+//! Only a file of users can limit the names of nodes, and clients have no such file. The CA must therefore be dedicated
+//! to the cluster, and must not be a company-wide CA.
 //!
 //! The *extended key usage* is checked if a certificate has one. A node's certificate must allow both
 //! server and client authentication. A certificate that only allows client authentication is not
@@ -31,7 +30,7 @@ use log::{info, warn};
 use rustls::pki_types::ServerName;
 use rustls::{ClientConnection, CommonState, ServerConnection};
 
-use crate::auth::{Certificate, Purpose};
+use crate::auth::Certificate;
 use crate::base::error::Error;
 use crate::base::shutdown::Shutdown;
 use crate::base::watched_file::unusable;
@@ -71,11 +70,14 @@ pub struct Identity {
     shared: Arc<Shared>,
 }
 
+/// Checks this process's own certificate just before it is used. The error can follow "the certificate".
+type Requirement = Box<dyn Fn(&Certificate) -> Result<(), String> + Send + Sync>;
+
 struct Shared {
     /// The credentials for new connections.
     current: ArcSwap<Credentials>,
-    /// What a renewed certificate must allow at least. The lock is held only briefly.
-    required: Mutex<Purpose>,
+    /// What a renewed certificate must meet. The lock is held only during a check.
+    requirement: Mutex<Requirement>,
     /// Held while the files are read. Nobody waits for it, so a disk that hangs stops only one thread.
     checks: Mutex<Checks>,
     /// Since when the files have been unusable, and the latest reason. The lock is held only briefly.
@@ -120,24 +122,24 @@ impl Identity {
         checks.log(credentials.warnings());
         let shared = Arc::new(Shared {
             current: ArcSwap::from_pointee(credentials),
-            required: Mutex::new(Purpose::Client),
+            requirement: Mutex::new(Box::new(|_| Ok(()))),
             checks: Mutex::new(checks),
             failure: Mutex::new(None),
         });
         Ok(Identity { shared })
     }
 
-    /// Checks that the certificate allows at least `purpose`, and requires the same of every renewed certificate.
+    /// Checks that the certificate meets a requirement, and requires the same of every renewed certificate.
     ///
     /// # Errors
     /// [`Error::Usage`] if it does not.
-    pub(crate) fn require(&self, purpose: Purpose) -> Result<(), Error> {
-        if let Some(why) = shortcoming(self.shared.current.load().purpose, purpose) {
+    pub(crate) fn require(&self, requirement: Requirement) -> Result<(), Error> {
+        if let Err(why) = requirement(&self.shared.current.load_full().own) {
             return Err(Error::Usage(format!(
                 "the certificate given with --tls-cert {why}"
             )));
         }
-        *self.shared.required.lock() = purpose;
+        *self.shared.requirement.lock() = requirement;
         Ok(())
     }
 
@@ -209,7 +211,7 @@ impl Identity {
         let renewed = Credentials::new(files)?;
         renewed.check_can_replace(&current)?;
         let file = &renewed.files.certificate;
-        if let Some(why) = shortcoming(renewed.purpose, *self.shared.required.lock()) {
+        if let Err(why) = self.shared.requirement.lock()(&renewed.own) {
             return Err(unusable(file, format!("it {why}")));
         }
         let mut line = "reloaded the TLS files".to_owned();
@@ -266,20 +268,6 @@ impl Identity {
             ClientCertificates::Optional => self.credentials().lenient_server.clone(),
         };
         ServerConnection::new(config).map_err(io::Error::other)
-    }
-}
-
-/// Returns why a node cannot use a certificate, as a phrase that can follow "the certificate".
-fn shortcoming(purpose: Purpose, required: Purpose) -> Option<&'static str> {
-    match purpose {
-        _ if purpose >= required => None,
-        Purpose::Client => Some(
-            "is a client certificate: a node needs a certificate that also allows server authentication",
-        ),
-        _ => Some(
-            "has no extended key usage, so a node with --users would take it for a client's: first give all nodes \
-             certificates with extendedKeyUsage = serverAuth, clientAuth",
-        ),
     }
 }
 

@@ -13,6 +13,7 @@ use crate::auth::Right;
 use crate::base::error::Error;
 use crate::base::location::Location;
 use crate::membership::Event;
+use crate::node::Node;
 use crate::node::endpoint::Endpoint;
 use crate::rpc::dispatch::{Methods, Rules};
 use crate::rpc::server::ServerHandle;
@@ -68,8 +69,7 @@ where
             "HTTP is only available for cluster nodes, and this service does not join a cluster";
         return Err(Error::Usage(reason.into()));
     }
-    // This service may have methods of its own that are named like a locator's, such as `add`.
-    while_serving(&handler, processor, &[], || {
+    while_serving(&handler, processor, None, || {
         info!("Starting the server at {}...", endpoint.location());
         endpoint.shutdown().wait();
     })?;
@@ -102,7 +102,7 @@ where
     node.prepare_to_join(peers);
     let watcher = handler.clone();
     let http = start_http(&handler)?;
-    let served = while_serving(&handler, processor, LOCATOR_RIGHTS, || {
+    let served = while_serving(&handler, processor, Some(node), || {
         let may_join = |peer: &Location| handler.may_join(peer);
         let on_change = move |changes: &[Event]| watcher.ring_changed(changes);
         let joined = node.join_network(&handler.service_type(), peers, may_join, on_change);
@@ -147,7 +147,7 @@ fn start_http<H: LocatorHandler>(handler: &H) -> Result<Option<ServerHandle>, Er
 fn while_serving<H, P, T>(
     handler: &H,
     processor: impl FnOnce(H) -> P,
-    inherited: &[(Right<'static>, &str)],
+    node: Option<&Node>,
     body: impl FnOnce() -> T,
 ) -> Result<T, Error>
 where
@@ -158,8 +158,10 @@ where
     server.set_member_methods([service_chain(MEMBER_METHODS), handler.member_methods()].concat());
     let handle = server.handle();
     let (processor, methods) = (processor(handler.clone()), methods(handler));
+    // A service without a node may have methods of its own that are named like a locator's, such as `add`.
+    let inherited = if node.is_some() { LOCATOR_RIGHTS } else { &[] };
     let rules = rules(handler, inherited, &methods);
-    follow_users_file(handler.endpoint())?;
+    follow_users_file(handler.endpoint(), node.cloned())?;
     let shutdown = handler.endpoint().shutdown().clone();
     let run = move || {
         server.run_with_rules(processor, methods, rules);
@@ -192,14 +194,16 @@ fn follow_tls_files(endpoint: &Endpoint) {
 }
 
 /// Starts the thread that applies the changes to the file of users until the shutdown, if there is such a file.
-fn follow_users_file(endpoint: &Endpoint) -> Result<(), Error> {
+fn follow_users_file(endpoint: &Endpoint, node: Option<Node>) -> Result<(), Error> {
     let Some(users) = endpoint.gate.users.get().cloned() else {
         return Ok(());
     };
     let shutdown = endpoint.shutdown().clone();
+    let is_running =
+        move |member: &Location| node.as_ref().is_none_or(|node| node.is_running(member));
     let thread = thread::Builder::new().name("users".into());
     thread
-        .spawn(move || users.follow_file(&shutdown))
+        .spawn(move || users.follow_file(&shutdown, is_running))
         .map(drop)
         .map_err(Error::Io)
 }

@@ -8,7 +8,8 @@ use crate::status::table::list;
 impl StoreStatus {
     /// Returns a sentence for each problem with the users, such as nodes whose files differ.
     pub fn access_warnings(&self) -> Vec<String> {
-        let (mut warnings, mut older, mut open) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut older, mut open) = (Vec::new(), Vec::new());
+        let mut by_warning: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
         let mut by_file: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
         for node in self
             .nodes
@@ -26,8 +27,15 @@ impl StoreStatus {
                 .iter()
                 .flat_map(|stats| &stats.access_warnings)
                 .flatten();
-            warnings.extend(own.map(|warning| format!("{name}: {warning}")));
+            for warning in own {
+                by_warning.entry(warning).or_default().push(name);
+            }
         }
+        let mut warnings = Vec::from_iter(
+            by_warning
+                .iter()
+                .map(|(warning, nodes)| format!("{}: {warning}", list(nodes))),
+        );
         let has_tls = self
             .stats()
             .any(|stats| stats.certificate_expires_at > Some(0));

@@ -44,7 +44,7 @@ pub(crate) struct Peers {
 
 impl Peers {
     pub fn new(view: &Arc<View>) -> Arc<Peers> {
-        let dialer = || view.node.dialer().clone();
+        let dialer = || view.node.member_dialer();
         Arc::new(Peers {
             view: view.clone(),
             primaries: Arc::new(Pool::new(dialer(), split_client, PRIMARY_TIMEOUTS)),

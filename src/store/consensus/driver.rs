@@ -108,7 +108,7 @@ impl Consensus {
         stopped: Shutdown,
     ) -> Arc<Consensus> {
         Arc::new(Consensus {
-            calls: Pool::new(node.dialer().clone(), StoreSyncClient::new, PEER_TIMEOUTS),
+            calls: Pool::new(node.member_dialer(), StoreSyncClient::new, PEER_TIMEOUTS),
             node,
             host,
             stopped,

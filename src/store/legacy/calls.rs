@@ -170,7 +170,7 @@ impl LegacyNodes {
             let paused = std::io::ErrorKind::TimedOut;
             return Err(Error::Unreachable(peer.clone(), paused.into()));
         }
-        let dialer = self.view.node.dialer();
+        let dialer = self.view.node.member_dialer();
         let result = dialer.call_with_timeouts(timeouts, StoreSyncClient::new, peer, body);
         if let Err(e) = &result {
             self.doubts.lock().on_failure(peer, self.view.node.time());

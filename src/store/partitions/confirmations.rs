@@ -49,7 +49,7 @@ impl Confirmations {
         Arc::new(Confirmations {
             view: view.clone(),
             calls: Pool::new(
-                view.node.dialer().clone(),
+                view.node.member_dialer(),
                 StoreSyncClient::new,
                 QUORUM_TIMEOUTS,
             ),

@@ -149,6 +149,8 @@ pub(super) fn node_stats(store: &Store, count_primary: bool) -> wire::NodeStats 
     let tls = store.view.node.tls_status();
     let expires = tls.as_ref().and_then(|tls| tls.expires);
     let endpoint = store.view.node.endpoint();
+    let (denials, mut cut_links) = (store.view.node.denials(), store.view.node.cut_links());
+    cut_links.retain(|peer| !denials.contains_key(peer));
     wire::NodeStats {
         keys: Some(keys as i64),
         primary_keys: count_primary.then(|| primary_keys(store) as i64),
@@ -162,7 +164,7 @@ pub(super) fn node_stats(store: &Store, count_primary: bool) -> wire::NodeStats 
         silent: Some(silent.iter().map(Into::into).collect()),
         silent_for: Some(silent_for.map_or(0, |time| time.as_millis() as i64)),
         superseded: Some(store.losses.total() as i64),
-        cut_links: Some(store.view.node.cut_links().iter().map(Into::into).collect()),
+        cut_links: Some(cut_links.iter().map(Into::into).collect()),
         is_stopped: Some(!store.view.has_quorum()),
         stops_on_split: routing.replicas().map(|_| routing.stops_on_split()),
         full_disk: store.storage.disk().full().map(String::from),
@@ -191,7 +193,12 @@ pub(super) fn node_stats(store: &Store, count_primary: bool) -> wire::NodeStats 
                 .map(|users| users.digest())
                 .unwrap_or_default(),
         ),
-        access_warnings: Some(endpoint.access_warnings()),
+        access_warnings: Some(
+            denials
+                .into_values()
+                .chain(endpoint.access_warnings())
+                .collect(),
+        ),
         redis_refusals: Some(endpoint.redis_errors.recent()),
         node_id: store.restart.claim().map(DirectoryClaim::id),
         node_age: store.restart.claim().map(DirectoryClaim::age),

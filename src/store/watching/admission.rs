@@ -47,7 +47,7 @@ pub(super) struct Permit<'a> {
 
 impl Admission {
     pub fn new(view: &Arc<View>) -> Arc<Admission> {
-        let dialer = view.node.dialer().clone();
+        let dialer = view.node.member_dialer();
         Arc::new(Admission {
             view: view.clone(),
             long_polls: Pool::new(dialer, StoreSyncClient::new, WAIT_TIMEOUTS),

@@ -60,6 +60,10 @@ fn wait_until_free<T>(mutex: &parking_lot::Mutex<T>, timeout: Duration) {
 pub struct ArcSwap<T>(arc_swap::ArcSwap<T>);
 
 impl<T> ArcSwap<T> {
+    pub fn new(value: Arc<T>) -> ArcSwap<T> {
+        ArcSwap(arc_swap::ArcSwap::new(value))
+    }
+
     pub fn from_pointee(value: T) -> ArcSwap<T> {
         ArcSwap(arc_swap::ArcSwap::from_pointee(value))
     }

@@ -163,7 +163,9 @@ fn a_node_keeps_its_certificate_if_peers_would_reject_the_new_one() {
         (for_clients, "is a client certificate"),
     ] {
         let (directory, identity) = identity_of(&authority.issue(until(2100)));
-        identity.require(Purpose::Unstated).unwrap();
+        identity
+            .require(Box::new(Certificate::check_can_serve))
+            .unwrap();
         write(directory.path(), &authority.issue(params));
         assert_eq!(in_use(&identity), start_of(2100));
         let error = identity.reload().unwrap_err().to_string();
