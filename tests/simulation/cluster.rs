@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use log::info;
@@ -15,7 +15,7 @@ use thrifty_p2p::error::Error;
 use thrifty_p2p::location::Location;
 use thrifty_p2p::locator::{Member, Status, TLocatorSyncClient};
 use thrifty_p2p::programs::storeserver;
-use thrifty_p2p::rpc::dialer::{self, Dialer, Input, Output};
+use thrifty_p2p::rpc::dialer::{Dialer, Input, Output};
 use thrifty_p2p::status::store::StoreStatus;
 use thrifty_p2p::sys::simulated::process;
 
@@ -32,6 +32,13 @@ const TOMBSTONE_AGE: Duration = ms(45_000);
 /// Replaces the option `--data` in a scenario that needs the real database instead of rows in memory.
 pub const DATABASE: &str = "--data=database";
 
+/// The dialer of the clients in a scenario with TLS.
+pub static DIALER: OnceLock<Dialer> = OnceLock::new();
+
+fn dialer() -> Dialer {
+    DIALER.get().cloned().unwrap_or_default()
+}
+
 /// Where the node of a host listens.
 pub fn location(host: Host) -> Location {
     SocketAddr::new(address_of(host), 9900).into()
@@ -43,7 +50,7 @@ fn directory(host: Host) -> PathBuf {
 
 /// A client that calls one node.
 pub fn client(host: Host) -> StoreClient {
-    StoreClient::new(location(host))
+    StoreClient::of(dialer(), vec![location(host)])
 }
 
 /// Calls a node as a generated client does: once, on a connection of its own.
@@ -51,7 +58,7 @@ pub fn call<T>(
     host: Host,
     body: impl FnOnce(&mut StoreSyncClient<Input, Output>) -> thrift::Result<T>,
 ) -> Result<T, Error> {
-    dialer::call(StoreSyncClient::new, &location(host), body)
+    dialer().call(StoreSyncClient::new, &location(host), body)
 }
 
 /// What a node tells `storestatus`, if it replies.

@@ -8,6 +8,7 @@ mod comparisons;
 mod conditions;
 mod connections;
 mod database;
+mod denials;
 mod directories;
 mod disks;
 mod evictions;
