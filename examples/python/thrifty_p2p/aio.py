@@ -12,7 +12,7 @@ from .awaiting import Steps, listing, long_call, short_call
 from .connection import now
 from .keys import K, Key, Value, several
 from .lease import MAX_SLEEP
-from .locks import DEFAULT_TTL, BaseLock
+from .locks import DEFAULT_TTL, BaseLock, is_cancellation
 from .status import Status
 from .store import MAX_PAGE, Change, Entry, Page, Store, V
 from .watches import deadline_after
@@ -30,7 +30,8 @@ class AsyncLock(BaseLock):
         return self
 
     async def __aexit__(self, exception: type[BaseException] | None, *_: object) -> None:
-        if exception is GeneratorExit:  # a coroutine that is being destroyed cannot await
+        # A coroutine that is being destroyed cannot await.
+        if exception is GeneratorExit or is_cancellation(exception):
             self._lease.give_up()
         else:
             self._end_block(await self.release(), exception)

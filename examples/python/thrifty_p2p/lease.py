@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import atexit
 import logging
+import math
 import os
 import sys
 import threading
@@ -24,6 +25,7 @@ from .local_queue import queues_of
 
 RENEWALS = 6  # the number of renewals within one time to live
 MAX_SLEEP = 0.25  # the most seconds between two looks at the clock, as a timeout does not count a suspend
+RELEASE_TIMEOUT = 0.25  # how many seconds a release may take if the cluster is healthy
 EXIT_TIMEOUT = 2.0  # how many seconds an exiting interpreter waits for its locks to be released
 
 log = logging.getLogger("thrifty_p2p")
@@ -37,12 +39,20 @@ class Stage(Enum):
     LOST = auto()  # the lease has run out, or the key no longer has the holder's value
 
 
+class Handle(Enum):
+    """What has become of the application's `Lock` object."""
+
+    ALIVE = auto()
+    DROPPED = auto()  # the application may still rely on the lock
+    ABANDONED = auto()  # dropped, and known to be unwanted
+
+
 class Lease:
     """The thread first calls `prepare`, and then waits for the lock until the deadline."""
 
     def __init__(self, claim: Claim, deadline: float, prepare: Callable[[], None]) -> None:
         self.name = claim.name
-        self.is_abandoned = False  # a plain flag, because a finalizer must not take a lock
+        self.handle = Handle.ALIVE  # not guarded, because a finalizer must not take a lock
         self._claim, self._deadline, self._prepare = claim, deadline, prepare
         self._process = os.getpid()
         threading.current_thread()  # makes a calling greenlet count as a daemon thread at exit
@@ -88,12 +98,12 @@ class Lease:
         self._waits.cancel()
         self._may_call.set()
 
-    def release(self) -> bool:
-        """Gives up, and waits for the deletion until the lease ends. Returns false after a loss."""
+    def release(self, timeout: float = math.inf) -> bool:
+        """Gives up, and waits for the deletion while the lease lasts. Returns false after a loss."""
         if self.is_detached:
             return False
         self.give_up()
-        self._stays_in(Stage.RELEASING, float("inf"))
+        self._stays_in(Stage.RELEASING, now() + timeout)
         return self._stage in (Stage.RELEASING, Stage.RELEASED)
 
     def _run(self, token: Future[int]) -> None:
@@ -114,6 +124,8 @@ class Lease:
             with queues_of(self._process).place(self._claim.lock_id, self._may_call):
                 left = max(self._deadline - now(), 0)
                 self._may_call.wait(None if left > threading.TIMEOUT_MAX else left)
+                if not left:
+                    self._wait_for_releases()
                 self._waits.run(self._prepare)
                 grant = self._claim.acquire(self._deadline, self._waits)
         except Cancelled:
@@ -128,11 +140,27 @@ class Lease:
             self._delete(self._renew(grant))
         self._claim.withdraw()
 
+    def _wait_for_releases(self) -> None:
+        """Keeps a caller who cannot wait from finding the lock busy right after its own cancelled block."""
+        deadline = now() + RELEASE_TIMEOUT
+        for lease in _running.copy():
+            if lease._claim.lock_id == self._claim.lock_id and not lease.is_detached:
+                lease._stays_in(Stage.RELEASING, deadline)
+
     def _renew(self, grant: Grant) -> Grant:
         """Renews the lock until it is released or lost, and returns the last grant."""
         interval = self._claim.ttl / RENEWALS
-        due = grant.sent_at + interval
-        while self.outlasts(due):
+        due, has_warned = grant.sent_at + interval, False
+        while self.outlasts(min(due, now() + MAX_SLEEP)):
+            if self.handle is Handle.DROPPED and not has_warned:
+                has_warned = True
+                log.warning(
+                    "the lock %r stays held until this process exits, although nothing refers to it; "
+                    "use `with`, or keep the result of `lock`",
+                    self.name,
+                )
+            if now() < due:
+                continue
             try:
                 renewed = self._claim.renew(grant.version, lambda: self.time_left() > 0)
             except Error as e:
@@ -153,8 +181,8 @@ class Lease:
             is_releasing = self._stage is Stage.RELEASING
             if not is_releasing:
                 self._enter(Stage.LOST)
-        if self.is_abandoned and not is_releasing and now() < self._valid_until:
-            log.warning("releasing the lock %r, because nothing refers to it any more", self.name)
+        if self.handle is Handle.ABANDONED and not is_releasing and now() < self._valid_until:
+            log.warning("releasing the lock %r: its caller has given up, and nothing refers to it", self.name)
         # Even after a loss the key may still have our value, which would keep the waiters waiting.
         try:
             was_own = self._claim.delete(grant.version)
@@ -167,7 +195,9 @@ class Lease:
             self._enter(Stage.RELEASED if was_own else Stage.LOST)
 
     def _lease_left(self) -> float:
-        return 0.0 if self.is_abandoned or self.is_detached else max(self._valid_until - now(), 0.0)
+        if self.handle is Handle.ABANDONED or self.is_detached:
+            return 0.0
+        return max(self._valid_until - now(), 0.0)
 
     def _enter(self, stage: Stage) -> None:
         with self._guard:

@@ -3,10 +3,17 @@
 from __future__ import annotations
 
 from .errors import LockLost
-from .lease import Lease
+from .lease import RELEASE_TIMEOUT, Handle, Lease
 from .watches import deadline_after
 
 DEFAULT_TTL = 30.0  # in seconds
+
+
+def is_cancellation(exception: type[BaseException] | None) -> bool:
+    """Returns true if a block that ends with `exception` has no time to wait for the release of its lock."""
+    if exception is None or issubclass(exception, (SystemExit, GeneratorExit)):
+        return False
+    return issubclass(exception, TimeoutError) or not issubclass(exception, Exception)
 
 
 class BaseLock:
@@ -14,9 +21,10 @@ class BaseLock:
 
     def __init__(self, lease: Lease, token: int) -> None:
         self._lease, self.token = lease, token
+        self._is_unwanted = False  # true if the caller of `lock` is known to have given up
 
     def __del__(self) -> None:
-        self._lease.is_abandoned = True
+        self._lease.handle = Handle.ABANDONED if self._is_unwanted else Handle.DROPPED
 
     def __repr__(self) -> str:
         return f"<Lock {self._lease.name!r} with token {self.token}, {self.time_left:.1f} s left>"
@@ -48,16 +56,27 @@ class Lock(BaseLock):
     then, so call `check()` before each step. A process can be paused right after that check, so also pass
     `token` to the resource that the lock protects. It is larger than the token of every earlier holder.
 
-    The end of a `with` block releases the lock, and raises `LockLost` if the lock was lost. The lock is also
-    released when nothing refers to this object any more. A forked child does not hold its parent's lock.
+    The end of a `with` block releases the lock, and raises `LockLost` if the lock was lost. A lock that is
+    never released stays held until the process exits. A forked child does not hold its parent's lock.
     """
 
     def __enter__(self) -> Lock:
-        self.check()
+        try:
+            self.check()
+        except BaseException:  # after ctrl-C at this point, Python does not call `__exit__`
+            self._lease.give_up()
+            raise
         return self
 
     def __exit__(self, exception: type[BaseException] | None, *_: object) -> None:
-        self._end_block(self.release(), exception)
+        self._is_unwanted = True  # in case a signal interrupts the following steps
+        if exception is KeyboardInterrupt:
+            # A worker of `multiprocessing` is about to exit without running `atexit`.
+            self._lease.release(RELEASE_TIMEOUT)
+        elif is_cancellation(exception):
+            self._lease.give_up()
+        else:
+            self._end_block(self.release(), exception)
 
     def wait_until_lost(self, timeout: float | None = None) -> bool:
         """Returns true as soon as the lock is lost or released, or false after `timeout` seconds."""

@@ -12,7 +12,7 @@ from functools import partial
 from itertools import chain
 from typing import Generic, Literal, TypeVar, cast, overload
 
-from . import status, updates, watches
+from . import delivery, status, updates, watches
 from .claim import Claim
 from .connection import MAX_VALUE, now
 from .errors import Conflict, Error
@@ -244,7 +244,9 @@ class Store(Network, Generic[V]):
         """
         lease = self._lease(name, ttl, timeout)
         try:
-            return Lock(lease, lease.start().result())
+            lock = Lock(lease, lease.start().result())
+            delivery.track(lock)
+            return lock
         except BaseException:
             lease.give_up()
             raise

@@ -137,6 +137,32 @@ class AsyncTest(Case, unittest.IsolatedAsyncioTestCase):
         self.assertIn("nothing refers to it", logged.output[0])
         self.assertIsNone(await self.store.get("l"))
 
+    def test_a_lock_that_nothing_refers_to_stays_held_with_a_warning(self) -> None:
+        self.passes("""
+            import concurrent.futures, gc, logging, time
+            blocking, warnings, is_cancelled = Store(), [], threading.Event()
+            logging.getLogger("thrifty_p2p").addFilter(lambda record: warnings.append(record.getMessage()))
+            def guard_itself():
+                blocking.lock("cancelled job")
+                is_cancelled.wait()
+            async def main():
+                await store.lock("awaited")
+                await asyncio.to_thread(blocking.lock, "delivered")
+                job = asyncio.get_running_loop().run_in_executor(None, guard_itself)
+                await store.wait_for_change("cancelled job", 0)
+                job.cancel()
+                is_cancelled.set()
+            blocking.lock("l")
+            threading.Thread(target=blocking.lock, args=["thread"]).start()
+            concurrent.futures.ThreadPoolExecutor().submit(blocking.lock, "pool").result()
+            asyncio.run(main())
+            while len(warnings) < 6:
+                gc.collect()
+                time.sleep(0.05)
+            assert all("stays held" in warning for warning in warnings), warnings
+            assert blocking.count() == 6
+        """)
+
     async def test_a_watch_loses_nothing_when_its_waits_are_cancelled(self) -> None:
         changes, seen = self.store.watch_prefix("k"), []
         for number in range(50):
