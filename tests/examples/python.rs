@@ -258,6 +258,11 @@ fn the_package_works_under_gevent() {
 }
 
 #[test]
+fn the_package_recovers_although_its_callers_give_up() {
+    package_passes("test_deadlines");
+}
+
+#[test]
 fn a_job_under_storelock_gets_its_signals_and_never_outlives_its_lock() {
     package_passes("test_jobs");
 }

@@ -9,9 +9,10 @@
 membership. `Node` makes this process a member of a cluster, so that it takes its share of some work.
 `thrifty_p2p.aio.AsyncStore` wraps a `Store` for asyncio.
 
-The modules, from the bottom up, are errors, address, keys, ring, rendezvous, share, parallel, tls,
-connection, cancellation and peers. The clients (network, router, watches, claim, local_queue, lease, locks,
-status, store, awaiting, aio) and the node (server, service) build on them. `gen` holds the Thrift stubs.
+The modules, from the bottom up, are errors, address, keys, ring, rendezvous, share, cancellation, parallel,
+tls, connection, background, pool, liveness and peers. The clients (network, router, watches, claim,
+local_queue, lease, delivery, locks, status, store, awaiting, aio) and the node (server, service) build on
+them. `gen` holds the Thrift stubs.
 """
 
 from .errors import Conflict, Error, LockBusy, LockLost, RefusalKind, Refused, Unavailable

@@ -1,14 +1,14 @@
-"""`Scope` lets one thread cancel the calls that another thread makes."""
+"""`Scope` lets one thread cancel the calls that other threads make."""
 
 from __future__ import annotations
 
+import inspect
 import os
 import threading
 from collections.abc import Callable
 from contextvars import ContextVar
+from traceback import walk_tb
 from typing import TypeVar
-
-from .connection import Connection
 
 T = TypeVar("T")
 
@@ -23,7 +23,7 @@ class Scope:
     def __init__(self) -> None:
         self._process = os.getpid()
         self._is_cancelled = False
-        self._connection: Connection | None = None  # the connection of the call in progress
+        self._interrupts: set[Callable[[], None]] = set()  # each one ends a wait that is in progress
         self._guard = threading.RLock()  # keeps `cancel` away from a connection that is back in its pool
 
     def run(self, work: Callable[[], T]) -> T:
@@ -35,26 +35,46 @@ class Scope:
             current_scope.reset(token)
 
     def cancel(self) -> None:
-        """Ends the call in progress, without waiting for it. A write may still take effect."""
+        """Ends the calls in progress, without waiting for them. A write may still take effect."""
         with self._guard:
             self._is_cancelled = True
-            if self._connection:
-                self._connection.interrupt()
+            for interrupt in self._interrupts.copy():
+                interrupt()
 
     def check(self) -> None:
         if self._is_cancelled or self._process != os.getpid():
             raise Cancelled
 
-    def call(self, body: Callable[[Connection], T], connection: Connection) -> T:
-        self._connection = connection
+    def call(self, wait: Callable[[], T], interrupt: Callable[[], None]) -> T:
+        self._interrupts.add(interrupt)
         try:
             self.check()
-            return body(connection)
+            return wait()
         finally:
             with self._guard:
-                self._connection = None
+                self._interrupts.discard(interrupt)
             # The caller must neither reuse an interrupted connection nor blame its node.
             self.check()
+
+
+def cancellable(wait: Callable[[], T], interrupt: Callable[[], None]) -> T:
+    """Returns the result of `wait`. Cancelling this thread's scope calls `interrupt` to end the wait."""
+    scope = current_scope.get()
+    return scope.call(wait, interrupt) if scope else wait()
+
+
+def is_from_signal(error: BaseException) -> bool:
+    """Returns true if a signal handler raised `error`, which may be a `TimeoutError` like a socket's.
+
+    A handler is recognized by its argument, the frame that the signal has interrupted.
+    """
+    frames = [frame for frame, _ in walk_tb(error.__traceback__)]
+    for caller, called in zip(frames, frames[1:]):
+        names, rest, _, values = inspect.getargvalues(called)
+        arguments = [*map(values.get, names), *values.get(rest or "", ())]
+        if any(argument is caller for argument in arguments):
+            return True
+    return False
 
 
 current_scope: ContextVar[Scope | None] = ContextVar("thrifty_p2p scope", default=None)

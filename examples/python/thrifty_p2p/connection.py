@@ -18,20 +18,27 @@ from thrift.Thrift import TApplicationException
 from thrift.transport.TTransport import TBufferedTransport, TTransportException
 
 from .address import split
+from .cancellation import is_from_signal
 from .gen.diststore import Store
+from .gen.locator.ttypes import Gossip
 
 CONNECT_TIMEOUT = 1.0  # in seconds, like all durations in this module
 CLOCK_AGE = 30.0  # how long a reading of a node's clock is used before the node is asked again
 SLOW_CALL = 0.2  # a call that has waited for this long checks whether its node still serves
+VERDICT_POLL = 0.05  # how often a slow call then looks for the result of the check
 ROUND_TRIPS = 4  # a call to a distant node is slow only after this many round trips
 MAX_VALUE = 16 * 1024 * 1024
 BUFFER = 64 * 1024
 
 FAILURES = (TTransportException, TApplicationException, TProtocolException, OSError, UnicodeError)
+TLS_CLOSED = (ssl.SSLEOFError, ssl.SSLZeroReturnError)  # without and with close_notify
+TLS_HINTS = {
+    "TLSV1_ALERT_UNKNOWN_CA": "; the client's certificate is from another CA, or lacks its intermediate CA",
+    "SSLV3_ALERT_UNSUPPORTED_CERTIFICATE": "; check that the client's certificate has the usage clientAuth",
+}
 
-# Takes the name of a node, the time for which a call has waited for it, and the time at which that wait ends.
-# Returns true if the call should give up.
-ShouldLeave = Callable[[str, float, float], bool]
+# Takes the name of a node and the time for which a call has waited for it. Returns true to end the call.
+ShouldLeave = Callable[[str, float], bool]
 T = TypeVar("T")
 
 # This clock keeps running while the machine is suspended, as the nodes' clocks do. On Linux,
@@ -60,8 +67,13 @@ class CallFailed(Exception):
             return CallFailed(f"cannot resolve {node}: {cause}", True)
         if isinstance(cause, socket.timeout):
             return CallFailed(f"{node} did not answer in time")
-        if isinstance(cause, ssl.SSLError) and not isinstance(cause, ssl.SSLEOFError):
-            return CallFailed(f"cannot establish a trusted TLS connection to {node}: {cause}", True)
+        if (
+            isinstance(cause, ssl.SSLError)
+            and not isinstance(cause, TLS_CLOSED)
+            and cause.errno != ssl.SSL_ERROR_SYSCALL
+        ):
+            hint = TLS_HINTS.get(getattr(cause, "reason", ""), "")
+            return CallFailed(f"cannot establish a trusted TLS connection to {node}: {cause}{hint}", True)
         if isinstance(cause, TProtocolException):
             hint = (
                 "check that this is the node's --port, and not its --http port or another service's port; "
@@ -92,7 +104,7 @@ class Stream:
     def __init__(self, connected: socket.socket) -> None:
         self.socket = connected
         # The locks that are released at exit still need their connections.
-        weakref.finalize(self, connected.close).atexit = False
+        weakref.finalize(self, _close, connected, os.getpid()).atexit = False
 
     def wait_for(self, operation: Callable[..., T], *arguments: object) -> T:
         """Performs a socket operation, which blocks for the socket's timeout at most."""
@@ -119,7 +131,7 @@ class Stream:
 
 
 class WatchedStream(Stream):
-    """A stream to the node `name`. While it is blocked, it asks every `interval` whether to give up."""
+    """A stream to the node `name`. Once blocked for `interval`, it keeps asking whether to give up."""
 
     def __init__(self, name: str, connected: socket.socket, interval: float) -> None:
         super().__init__(connected)
@@ -130,7 +142,7 @@ class WatchedStream(Stream):
     def set_limits(self, timeout: float, should_leave: ShouldLeave | None) -> None:
         """Sets how long each read and write may block, and the function that can end the wait earlier."""
         self._timeout, self._should_leave = timeout, should_leave
-        self._block_for(timeout)
+        self._block_for(timeout, self._interval)
 
     def wait_for(self, operation: Callable[..., T], *arguments: object) -> T:
         """Repeats a socket operation until it completes. Raises `socket.timeout` if the call gives up."""
@@ -138,8 +150,8 @@ class WatchedStream(Stream):
         while True:
             try:
                 return operation(*arguments)
-            except socket.timeout:
-                if not self._keeps_waiting(started):
+            except socket.timeout as e:
+                if is_from_signal(e) or not self._keeps_waiting(started):
                     raise
 
     def write(self, data: bytes) -> None:
@@ -150,18 +162,18 @@ class WatchedStream(Stream):
                 raise socket.timeout
 
     def _keeps_waiting(self, started: float) -> bool:
-        waited, deadline = max(now() - started, self._interval), started + self._timeout
-        if self._should_leave and self._should_leave(self._name, waited, deadline):
+        waited, deadline = now() - started, started + self._timeout
+        if self._should_leave and waited >= self._interval and self._should_leave(self._name, waited):
             return False
         left = deadline - now()
         if left <= 0:
             return False
-        self._block_for(left)
+        self._block_for(left, VERDICT_POLL)
         return True
 
-    def _block_for(self, timeout: float) -> None:
+    def _block_for(self, timeout: float, interval: float) -> None:
         if self._should_leave:
-            timeout = min(timeout, self._interval)
+            timeout = min(timeout, interval)
         if timeout != self.socket.gettimeout():
             self.socket.settimeout(timeout)
 
@@ -176,8 +188,11 @@ class Connection:
         self, name: str, tls: ssl.SSLContext | None, timeout: float, should_leave: ShouldLeave | None = None
     ) -> None:
         host, port = split(name)
-        started = now()
+        started, self._process = now(), os.getpid()
         plain = socket.create_connection((host, port), min(timeout, CONNECT_TIMEOUT))
+        if self._process != os.getpid():  # a greenlet lives on in a forked child
+            plain.close()
+            raise ConnectionAbortedError("the connection belongs to the parent process")
         plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         # The kernel accepts connections even for a process that hangs, so connecting takes one round trip.
         interval = max(SLOW_CALL, ROUND_TRIPS * (now() - started))
@@ -188,7 +203,7 @@ class Connection:
             self.set_limits(timeout, should_leave)
             if secure:
                 self._stream.wait_for(secure.do_handshake)
-        except (ssl.SSLEOFError, ConnectionError) as e:
+        except (*TLS_CLOSED, ConnectionError) as e:
             reason = "the node closed the connection during the handshake; it may be running without TLS"
             raise ssl.SSLError(ssl.SSL_ERROR_EOF, reason) from e
         transport = TBufferedTransport(self._stream, BUFFER)
@@ -197,6 +212,7 @@ class Connection:
         self.stub = Store.Client(protocol)
         self.used_at = now()
         self.is_reusable = True  # false for a legacy node, which serves only one connection at a time
+        self.needs_clock = False  # true once the connection has been used for a write
         self._clock, self._clock_at = 0, float("-inf")
 
     def set_limits(self, timeout: float, should_leave: ShouldLeave | None) -> None:
@@ -207,13 +223,23 @@ class Connection:
 
         The result may be slightly early, but it is never late.
         """
+        self.needs_clock = True
         if now() - self._clock_at > CLOCK_AGE:
             self._clock, self._clock_at = self.stub.write_as_primary([], 0).clock, now()
         return self._clock + int((moment - self._clock_at) * 1000) - 1
 
+    def gossip(self) -> Gossip:
+        """Returns what the node knows about the members, which is nothing for a legacy node."""
+        try:
+            return self.stub.members()
+        except TApplicationException as e:
+            if not is_unknown_method(e):
+                raise
+        self.is_reusable = False
+        return Gossip(network="", members=[])
+
     def close(self) -> None:
-        """Closes the socket without sending anything, so a forked child does not disturb its parent."""
-        self._stream.socket.close()
+        _close(self._stream.socket, self._process)
 
     def interrupt(self) -> None:
         """Makes the call fail that another thread is making."""
@@ -232,7 +258,17 @@ class Connection:
         """
         with suppress(OSError):  # the socket may be closed already
             self._stream.socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
-        self.close()
+        self._stream.socket.close()
+
+
+def _close(connected: socket.socket, process: int) -> None:
+    """Closes a socket that `process` has opened. A forked child sends nothing, as its parent uses it."""
+    if isinstance(connected, ssl.SSLSocket) and process == os.getpid():
+        # This sends close_notify, and then fails instead of waiting for the node's answer.
+        with suppress(OSError, ValueError):
+            connected.setblocking(False)
+            connected.unwrap()
+    connected.close()
 
 
 def _close_inherited_connections() -> None:

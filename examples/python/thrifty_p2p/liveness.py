@@ -1,8 +1,8 @@
 """`Liveness` decides when a call stops waiting for a node that has not replied.
 
 A slow reply does not show that a node is faulty, because the node may be waiting for a replica that hangs.
-The waiting thread therefore probes the node on a new connection. It gives up only if the node fails the probe
-and another node passes it, so a client stays with its node when all nodes are slow or far away.
+A background job therefore probes the node on a new connection. The call gives up only if the node fails the
+probe and another node passes it, so a client stays with its node when all nodes are slow or far away.
 """
 
 from __future__ import annotations
@@ -24,22 +24,16 @@ class Liveness:
         self._verdicts: dict[str, tuple[bool, float]] = {}  # whether to leave a node, and until when
         self._witness = 0  # the index of the next node to compare with, which grows when that node fails
 
-    def should_leave(
-        self, name: str, others: list[str], serves: Probe, waited: float, deadline: float
-    ) -> bool:
-        """Returns true if a call that has waited for `waited` seconds should go to one of the `others`."""
+    def should_leave(self, name: str) -> bool | None:
+        """Returns true if slow calls should go to another node, or None if there is no recent verdict."""
         leaves, until = self._verdicts.get(name, (False, 0.0))
-        if now() < until:
-            return leaves
+        return leaves if now() < until else None
+
+    def probe(self, name: str, others: list[str], serves: Probe, waited: float) -> None:
+        """Reaches a verdict on a node for which a call has waited for `waited` seconds."""
         timeout = min(waited, MAX_PROBE_TIMEOUT)
-        # The two probes must not outlast the call.
-        if not others or now() + 2 * timeout > deadline:
-            return False
-        # Other threads keep waiting while this thread probes, so that a busy node is not flooded.
-        self._record(name, False, 2 * timeout)
-        leaves = not serves(name, timeout) and self._one_serves(others, serves, timeout)
-        self._record(name, leaves, VERDICT_AGE)
-        return leaves
+        leaves = bool(others) and not serves(name, timeout) and self._one_serves(others, serves, timeout)
+        self._record(name, leaves)
 
     def _one_serves(self, nodes: list[str], serves: Probe, timeout: float) -> bool:
         """Probes one node after another, and starts no further probe after `timeout`.
@@ -56,8 +50,8 @@ class Liveness:
                 break
         return False
 
-    def _record(self, name: str, leaves: bool, duration: float) -> None:
+    def _record(self, name: str, leaves: bool) -> None:
         for known, (_, until) in self._verdicts.copy().items():
             if until <= now():
                 self._verdicts.pop(known, None)
-        self._verdicts[name] = leaves, now() + duration
+        self._verdicts[name] = leaves, now() + VERDICT_AGE

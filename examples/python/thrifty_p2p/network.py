@@ -8,7 +8,7 @@ from contextlib import suppress
 from typing import NamedTuple, TypeVar
 
 from .address import given_peers, is_local, matching, name_of
-from .connection import FAILURES, CallFailed, Connection, is_unknown_method, now
+from .connection import CallFailed, Connection, now
 from .errors import Unavailable
 from .gen.locator import ttypes
 from .keys import K, Key, several
@@ -62,8 +62,12 @@ class Network:
         self._timeout = timeout
         self._peers = Peers(given_peers(peers), self._service, tls or Tls.of_environment())
         self._ring, self._ring_at = Ring([]), float("-inf")
-        self._peers.ask(self._check_service, self._deadline())
-        self.ring()
+        try:
+            self._peers.ask(self._check_service, self._deadline())
+            self.ring()
+        except BaseException:
+            self._peers.close()
+            raise
 
     def __repr__(self) -> str:
         return f"{type(self).__name__}({','.join(self._peers.seeds)!r})"
@@ -75,7 +79,7 @@ class Network:
         self.close()
 
     def close(self) -> None:
-        """Closes all idle connections. The client stays usable and opens new connections when needed."""
+        """Closes all idle connections and ends background work, without waiting. The client stays usable."""
         self._peers.close()
 
     def members(self) -> dict[str, dict[str, str]]:
@@ -190,12 +194,7 @@ class Network:
 
 
 def _members(node: Connection) -> tuple[str, Members, Members]:
-    try:
-        gossip = node.stub.members()
-    except FAILURES as e:
-        if not is_unknown_method(e):
-            raise
-        gossip, node.is_reusable = ttypes.Gossip(network="", members=[]), False
+    gossip = node.gossip()
     tags = {name_of(member.location): member.tags for member in gossip.members}
     members = {name: tags.get(name) or {} for name in sorted(map(name_of, node.stub.get_all()))}
     if gossip.joins is not None or not members:

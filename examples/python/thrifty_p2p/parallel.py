@@ -6,6 +6,8 @@ from collections.abc import Callable, Collection
 from concurrent.futures import ThreadPoolExecutor
 from typing import TypeVar
 
+from .cancellation import Scope, cancellable
+
 MAX_THREADS = 32
 T = TypeVar("T")
 
@@ -15,5 +17,11 @@ def at_each(nodes: Collection[str], call: Callable[[str], T]) -> dict[str, T]:
 
     Raises `RuntimeError` if no thread can be started, for example while Python is exiting.
     """
-    with ThreadPoolExecutor(MAX_THREADS) as threads:
-        return dict(zip(nodes, threads.map(call, nodes)))
+    threads, scope = ThreadPoolExecutor(MAX_THREADS), Scope()
+    try:
+        results = threads.map(lambda node: scope.run(lambda: call(node)), nodes)
+        return cancellable(lambda: dict(zip(nodes, results)), scope.cancel)
+    finally:
+        # An interrupted caller must not wait for a node that hangs.
+        scope.cancel()
+        threads.shutdown(wait=False, cancel_futures=True)

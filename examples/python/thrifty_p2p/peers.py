@@ -1,27 +1,36 @@
 """`Peers` calls the nodes of one cluster over pooled connections.
 
-This module uses no locks and no threads, because `fork()` copies a held lock and drops all other threads.
+A caller can give up at any moment, through a timeout, a cancellation or a signal. Its connection is then
+aborted, so that a write is not delivered late. That says nothing about the node, so a background job *checks*
+the node with a harmless call and a full timeout. The check either replaces the connection or marks the node
+as failed. The client therefore recovers even if no caller ever waits for long enough.
+
+This module uses no locks and no lasting threads, because `fork()` copies a held lock and drops other threads.
 Shared state is either replaced as a whole or changed by a single dict or deque operation, which is atomic.
 """
 
 from __future__ import annotations
 
+import atexit
 import os
 import random
 import socket
 import ssl
 import time
-from collections import deque
+import weakref
 from collections.abc import Callable, Iterable
 from contextlib import closing, suppress
+from functools import partial
 from typing import TypeVar
 
 from .address import FIRST_PORT, all_peers, location_of
-from .cancellation import current_scope
+from .background import Background
+from .cancellation import cancellable, current_scope, is_from_signal
 from .connection import FAILURES, CallFailed, Connection, ShouldLeave, is_denial, now
 from .errors import RefusalKind, Refused, Unavailable, refusal_kind
 from .gen.diststore import ttypes
 from .liveness import Liveness
+from .pool import Pool
 from .tls import Renewing, Tls
 
 QUESTION_TIMEOUT = 2.0  # seconds, for calls that a node answers without calling other nodes
@@ -29,8 +38,7 @@ PROBE_TIMEOUT = 0.5
 PAUSE = 0.05  # the average pause before a retry
 FAILURE_PAUSE = 1.0  # how long a node is avoided after it failed
 RELAY_TIME = 30.0  # how long calls go through one node before the members' own addresses are tried again
-MAX_IDLE = 60.0  # a connection that was idle for longer is dropped, as a firewall may have forgotten it
-MAX_KEPT = 64  # the most idle connections that are kept for one node
+RELAY_RENEWAL = 5.0  # how long before the end of RELAY_TIME a hidden member is checked again
 PROBED = range(FIRST_PORT, FIRST_PORT + 10)
 STORE = "diststore.Store"
 
@@ -63,6 +71,20 @@ def find_peer(tls: ssl.SSLContext | None, is_wanted: Callable[[list[str]], bool]
     raise Unavailable("; ".join([f"{none}: start one, name one, or set THRIFTY_PEER", *reasons[:1]]))
 
 
+def _call_on(connection: Connection, body: Callable[[Connection], T], pool: Pool) -> T:
+    """Makes a call, and gives the connection to `pool` if the call succeeds."""
+    try:
+        result = cancellable(partial(body, connection), connection.interrupt)
+    except ttypes.Refused:
+        connection.close()
+        raise
+    except BaseException:  # ctrl-C too: the next call would mistake a late reply for its own
+        connection.abort()
+        raise
+    pool.give_back(connection)
+    return result
+
+
 class Peers:
     """The nodes that a client can call, and its connections to them.
 
@@ -75,12 +97,15 @@ class Peers:
         self.seeds = seeds or [find_peer(self._context, lambda types: service in types)]
         self._given = all_peers(self.seeds)
         self._relay_until = 0.0
+        self._hidden: str | None = None  # the unreachable member that is the reason for relaying
         self._names = self._given  # once known: the node that answered last, then all members
         self._network = ""  # the cluster's id, once a node has reported it
         self._failed_at: dict[str, float] = {}
-        self._idle: dict[str, deque[Connection]] = {}  # connections that no call uses
-        self._process = os.getpid()  # the process that opened these connections
+        self._pools: dict[str, Pool] = {}
+        self._background = Background()
+        self._process = os.getpid()  # the process to which the pools and the background jobs belong
         self._liveness = Liveness()
+        _clients.add(weakref.ref(self, _clients.discard))
 
     def __reduce__(self) -> tuple[object, ...]:
         known = {"_names": self._names, "_network": self._network}
@@ -91,8 +116,22 @@ class Peers:
         """The SSL context for a new connection."""
         return self._contexts.context() if isinstance(self._contexts, Renewing) else self._contexts
 
+    def background(self) -> Background:
+        """Returns the jobs that the next `close` ends. A forked child first drops what it has inherited."""
+        if self._process != os.getpid():
+            self._pools, self._background, self._process = {}, Background(), os.getpid()
+        return self._background
+
     def close(self) -> None:
-        self._idle = {}
+        background, self._background = self.background(), Background()
+        pools, self._pools = self._pools.copy(), {}
+        background.close()
+        for pool in pools.values():
+            pool.close()
+
+    def drop_idle(self) -> None:
+        for pool in self._pools.copy().values():
+            pool.drop_idle()
 
     def has_failed(self, name: str) -> bool:
         return name in self._failed_at and now() < self._failed_at.get(name, 0.0) + FAILURE_PAUSE
@@ -117,6 +156,13 @@ class Peers:
         with suppress(CallFailed, Refused):
             if self.call(contact, lambda node: node.stub.ping_req(location_of(name)), timeout):
                 self.start_relaying()
+                self._hidden = name
+
+    def renew_relaying(self) -> None:
+        """Checks the hidden member before relaying ends, so that no caller has to wait for that member."""
+        if (name := self._hidden) and now() > self._relay_until - RELAY_RENEWAL:
+            self._hidden = None
+            self._start_check(self.background(), name, needs_clock=False)
 
     def in_order(self, others: Iterable[str] = ()) -> list[str]:
         """Returns the known nodes and `others`, with the most recently failed node last."""
@@ -130,69 +176,97 @@ class Peers:
         If `may_leave` is true, the attempt ends early when the node stops serving and another node serves.
         """
         should_leave = self._should_leave if may_leave else None
-        connection, scope = None, current_scope.get()
-        if scope:
+        if scope := current_scope.get():
             scope.check()
+        background, pool = self.background(), self._pool(name)
+        connection, timeout, started = None, max(timeout, PAUSE), now()
         try:
-            connection = self._take(name, max(timeout, PAUSE), should_leave)
-            try:
-                result = scope.call(body, connection) if scope else body(connection)
-            except ttypes.Refused:
-                connection.close()
-                raise
-            except BaseException:  # ctrl-C too: the next call would mistake a late reply for its own
-                connection.abort()
-                raise
+            connection = pool.take_idle() or pool.wait_for(
+                partial(self._connect, name, self._context, should_leave), timeout
+            )
+            connection.set_limits(timeout, should_leave)
+            return _call_on(connection, body, pool)
         except ttypes.Refused as e:
             kind = refusal_kind(e.kind, e.reason or "")
             raise Refused(f"{name} refuses: {e.reason}", kind=kind) from None
-        except (CallFailed, *FAILURES) as e:
+        except BaseException as e:
+            needs_clock = connection is not None and connection.needs_clock
+            if not isinstance(e, (CallFailed, *FAILURES)) or is_from_signal(e):
+                self._start_check(background, name, needs_clock)
+                raise
             if is_denial(e):
                 raise Refused(f"{name} refuses: {e}", kind=RefusalKind.DENIED) from None
-            self._failed_at[name] = now()
-            self._idle.pop(name, None)
-            # A firewall may have forgotten all connections, and each of them would cost another timeout.
-            if connection and isinstance(e, socket.timeout):
-                self.close()
+            is_overdue = isinstance(e, socket.timeout) and now() >= started + timeout
+            # The node is not to blame for a short timeout, or for a slow name lookup.
+            if is_overdue and (timeout < QUESTION_TIMEOUT or not connection):
+                self._start_check(background, name, needs_clock)
+            elif connection:  # `_connect` records its own failures
+                self._mark_failed(name)
+                # A firewall may have forgotten all connections, and each of them would cost another timeout.
+                if is_overdue:
+                    self.drop_idle()
             if isinstance(e, CallFailed):
                 raise
             failure = CallFailed.of(name, e)
             failure.was_connected = connection is not None
             raise failure from e
-        if connection.is_reusable:
-            connection.used_at = now()
-            self._idle.setdefault(name, deque(maxlen=MAX_KEPT)).append(connection)
-        return result
 
-    def _take(self, name: str, timeout: float, should_leave: ShouldLeave | None) -> Connection:
-        if self._process != os.getpid():
-            # After a `fork()` the replies on these connections belong to the parent.
-            self._idle, self._process = {}, os.getpid()
+    def _pool(self, name: str) -> Pool:
+        return self._pools.get(name) or self._pools.setdefault(name, Pool())
+
+    def _connect(self, name: str, tls: ssl.SSLContext | None, should_leave: ShouldLeave | None) -> Connection:
+        """Opens a connection, and records a failure even if no caller is waiting any more."""
         try:
-            connection = self._idle[name].pop()
-        except LookupError:
-            return Connection(name, self._context, timeout, should_leave)
-        if now() - connection.used_at > MAX_IDLE:
-            self._idle.pop(name, None)  # the others are older
-            return Connection(name, self._context, timeout, should_leave)
-        connection.set_limits(timeout, should_leave)
-        return connection
+            return Connection(name, tls, QUESTION_TIMEOUT, should_leave)
+        except FAILURES:
+            self._mark_failed(name)
+            raise
 
-    def _should_leave(self, name: str, waited: float, deadline: float) -> bool:
-        others = [other for other in dict.fromkeys([*self._names, *self._given]) if other != name]
-        return self._liveness.should_leave(name, others, self._serves, waited, deadline)
+    def _mark_failed(self, name: str) -> None:
+        self._failed_at[name] = now()
+        self._pool(name).drop_idle()
+
+    def _start_check(self, background: Background, name: str, needs_clock: bool) -> None:
+        def prepare(node: Connection) -> None:
+            self._ask_if_serving(node)
+            if needs_clock:  # the next write may not have the time for a second round trip
+                node.by_its_clock(now())
+
+        def check() -> None:
+            try:
+                connection = self._connect(name, self._context, self._should_leave)
+            except FAILURES:
+                self.relay_if_hidden(name, now() + QUESTION_TIMEOUT)
+                return
+            try:
+                _call_on(connection, prepare, self._pool(name))
+            except (ttypes.Refused, *FAILURES):
+                self._mark_failed(name)
+
+        background.start(("check", name), check)
+
+    def _should_leave(self, name: str, waited: float) -> bool:
+        verdict = self._liveness.should_leave(name)
+        if verdict is None:
+            others = [other for other in dict.fromkeys([*self._names, *self._given]) if other != name]
+            probe = partial(self._liveness.probe, name, others, self._serves, waited)
+            self.background().start(("probe", name), probe)
+        return bool(verdict)
 
     def _serves(self, name: str, timeout: float) -> bool:
         """Returns true if a node accepts a connection and says in time that it serves clients."""
         try:
             with closing(Connection(name, self._context, timeout)) as node:
-                if self._service == STORE:
-                    node.stub.topology()
-                else:
-                    node.stub.ping()
+                self._ask_if_serving(node)
         except (ttypes.Refused, *FAILURES):
             return False
         return True
+
+    def _ask_if_serving(self, node: Connection) -> None:
+        if self._service == STORE:
+            node.stub.topology()
+        else:
+            node.gossip()
 
     def ask(
         self,
@@ -245,7 +319,18 @@ class Peers:
                 raise
             network, members, result = foreign[-1]
         self._network, self._names = network or self._network, members
-        for gone in {*self._idle.copy(), *self._failed_at.copy()}.difference(members, self._given):
-            self._idle.pop(gone, None)
+        for gone in {*self._pools.copy(), *self._failed_at.copy()}.difference(members, self._given):
+            self._pools.pop(gone, None)
             self._failed_at.pop(gone, None)
         return result
+
+
+@atexit.register
+def _close_idle_connections() -> None:
+    """Ends TLS connections with close_notify. This runs after `lease` has released its locks."""
+    for reference in _clients.copy():
+        if peers := reference():
+            peers.drop_idle()
+
+
+_clients: set[weakref.ref[Peers]] = set()  # a `WeakSet` cannot be copied while another thread adds to it

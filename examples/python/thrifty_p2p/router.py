@@ -195,13 +195,15 @@ class Router:
                 groups = self._by_node(keys, left, reads, deadline)
             is_one_call = False
             for name, indexes in groups.items():
-                if now() >= deadline:  # a node without time to reply would count as failed
+                if now() >= deadline:
                     break
                 call = partial(at_serving_node, partial(attempt, indexes))
                 try:
                     replies = self._peers.call(name, call, min(patience, deadline - now()))
                 except CallFailed as e:
-                    replies, reason, self._stale_at = [], str(e), 0.0
+                    replies, reason = [], str(e)
+                    if self._peers.has_failed(name):
+                        self._stale_at = 0.0
                     if not e.was_connected:
                         self._peers.relay_if_hidden(name, deadline)
                 if len(replies) == len(indexes) == len(keys) and all(replies):
@@ -222,9 +224,10 @@ class Router:
     ) -> dict[str, list[int]]:
         if now() >= self._stale_at:
             self._stale_at = now() + TOPOLOGY_AGE  # meanwhile, other threads use the old topology
-            self._topology = self._peers.learn(self._ask_for_topology, deadline)
+            self._refresh(deadline)
         self._check_addresses(deadline)
         if self._peers.is_relayed():
+            self._peers.renew_relaying()
             return {self._peers.contact: indexes}
         groups: dict[str, list[int]] = {}
         for name, group in self._topology.by_primary(keys, indexes, reads).items():
@@ -232,6 +235,20 @@ class Router:
                 name = self._peers.in_order()[0]
             groups[name] = sorted(groups.get(name, []) + group)
         return groups
+
+    def _refresh(self, deadline: float) -> None:
+        """Fetches the topology. A background job takes over if the caller gives up or runs out of time."""
+
+        def fetch(until: float) -> None:
+            self._topology = self._peers.learn(self._ask_for_topology, until)
+
+        background = self._peers.background()
+        try:
+            fetch(deadline)
+        except BaseException as e:
+            if not isinstance(e, Error) or now() >= deadline:
+                background.start("topology", partial(fetch, now() + ATTEMPT_TIMEOUT))
+            raise
 
     def _check_addresses(self, deadline: float) -> None:
         """Starts to relay if the peer may be a forwarded port, and a member's address does not lead to it.

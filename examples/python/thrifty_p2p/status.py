@@ -55,7 +55,7 @@ def ask(peers: Peers, members: Collection[str]) -> Status:
             return e
 
     # Use fresh connections. On an old connection, a node that has restarted would appear not to respond.
-    peers.close()
+    peers.drop_idle()
     nodes: dict[str, NodeStatus | None] = {}
     answers, full_disks, full_memories = [], [], []
     for name, stats in at_each(members, stats_of).items():

@@ -1,4 +1,4 @@
-"""Tests locks and watches in programs that gevent has patched."""
+"""Tests locks, watches and timeouts in programs that gevent has patched."""
 
 from __future__ import annotations
 
@@ -20,9 +20,9 @@ store = Store(text=True)
 
 @unittest.skipUnless(find_spec("gevent"), "needs the package gevent")
 class GeventTest(Case):
-    def passes(self, script: str) -> None:
+    def passes(self, script: str, prelude: str = PRELUDE) -> None:
         peer = self.node("--bootstrap", "--on-split", "stop")
-        process, output = self.spawn(sys.executable, "-c", PRELUDE + dedent(script), peer=peer)
+        process, output = self.spawn(sys.executable, "-c", prelude + dedent(script), peer=peer)
         self.assertEqual((process.wait(SOON), output.read_text()), (0, ""))
 
     def test_a_forked_child_leaves_its_parents_holder_and_waiter_alone(self) -> None:
@@ -67,3 +67,15 @@ class GeventTest(Case):
                 time.sleep(0.01)
             assert "l" not in store
         """)
+
+    def test_a_connection_opens_although_every_caller_times_out_first(self) -> None:
+        script = """
+            import socket
+            connect = socket.create_connection
+            socket.create_connection = lambda *to: time.sleep(0.3) or connect(*to)
+            store.close()
+            while not gevent.with_timeout(0.1, store.put, "k", "v", timeout_value=0):
+                pass
+        """
+        self.passes(script)
+        self.passes(script, PRELUDE.replace("patch_all()", "patch_all(thread=False)"))

@@ -11,7 +11,7 @@ from contextlib import suppress
 from typing import Any
 from unittest.mock import patch
 
-from nodes import IS_LONG, Case
+from nodes import IS_LONG, Case, eventually
 
 from thrifty_p2p import Store
 from thrifty_p2p.address import split
@@ -72,6 +72,16 @@ class LinkTest(Case):
                     store[key] = value
                 self.assertEqual(dict(store.items()), pairs)
             self.assertEqual(len(attempts), 1, attempts)
+
+    def test_a_hidden_member_is_checked_again_before_relaying_ends(self) -> None:
+        node = self.node("--bootstrap")
+        port = self.forward(node)
+        self.redirect({node: None})
+        with patch.multiple("thrifty_p2p.peers", RELAY_TIME=3600, RELAY_RENEWAL=3600):
+            store = Store(port)
+            store["a"] = "apple"
+            until = store._peers._relay_until
+            eventually("relaying is extended", lambda: store["a"] and store._peers._relay_until > until)
 
     def test_a_local_cluster_at_the_address_of_a_remote_member_gets_no_call(self) -> None:
         remote, local = self.node("--bootstrap"), self.node("--bootstrap")

@@ -139,8 +139,8 @@ class LockTest(Case):
         store, silent_ends = Store(*self.three("--on-split", "stop")), []
         with store.lock("l", ttl=3600):
             store.status()
-            for idle in store._peers._idle.values():
-                for connection in idle:
+            for pool in store._peers._pools.values():
+                for connection in pool._idle:
                     near, far = socket.socketpair()
                     self.addCleanup(far.close)
                     with near:

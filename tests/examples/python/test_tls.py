@@ -3,17 +3,22 @@
 from __future__ import annotations
 
 import shutil
+import socket
+import ssl
 import subprocess
 import unittest
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 
-from nodes import Case, eventually
+from nodes import SOON, Case, eventually
 
-from thrifty_p2p import RefusalKind, Refused, Store, Tls
+from thrifty_p2p import RefusalKind, Refused, Store, Tls, Unavailable
+from thrifty_p2p.connection import FAILURES, CallFailed, Connection
 
 EXTENSIONS = {
     "ca": "basicConstraints = critical, CA:true",
     "node": "extendedKeyUsage = serverAuth, clientAuth",
+    "server": "extendedKeyUsage = serverAuth",
     "client": "extendedKeyUsage = clientAuth",
 }
 
@@ -78,6 +83,14 @@ class TlsTest(Case):
         store = Store(self.node_of("middle"), tls=self.issue("client", "client", "middle"))
         self.assertIsNone(store.get("a"))
 
+    def test_a_rejected_certificate_is_explained(self) -> None:
+        self.issue("root", "ca", None)
+        self.issue("middle", "ca", "root")
+        node, server = self.node_of("root"), self.issue("server", "server", "root")
+        without_chain = self.issue("client", "client", "middle")._replace(ca=server.ca)
+        self.assertRaisesRegex(Unavailable, "usage clientAuth", Store, node, tls=server)
+        self.assertRaisesRegex(Unavailable, "intermediate CA", Store, node, tls=without_chain)
+
     def test_renewed_files_take_effect_when_all_of_them_have_been_replaced(self) -> None:
         self.issue("old", "ca", None)
         self.issue("new", "ca", None)
@@ -95,3 +108,30 @@ class TlsTest(Case):
         self.node_of("new", at=node)
         store.close()
         self.assertIsNone(store.get("a"))
+
+    def connected_pair(self) -> tuple[Connection, ssl.SSLSocket]:
+        """Returns a connection and its other end, whose reads fail if close_notify is missing."""
+        self.issue("root", "ca", None)
+        files, context = self.issue("node", "node", "root"), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        context.load_cert_chain(files.cert, files.key)
+        context.options &= ~getattr(ssl, "OP_IGNORE_UNEXPECTED_EOF", 0)
+        with socket.create_server(("127.0.0.1", 0)) as listener, ThreadPoolExecutor() as pool:
+            near = pool.submit(Connection, f"127.0.0.1:{listener.getsockname()[1]}", files.context(), SOON)
+            far = context.wrap_socket(listener.accept()[0], server_side=True, suppress_ragged_eofs=False)
+        self.addCleanup(far.close)
+        return near.result(), far
+
+    def test_a_connection_ends_with_close_notify(self) -> None:
+        near, far = self.connected_pair()
+        near.close()
+        self.assertEqual(far.recv(1), b"")
+
+    def test_a_call_may_be_repeated_after_the_close_notify_of_a_node(self) -> None:
+        near, far = self.connected_pair()
+        far.setblocking(False)
+        self.assertRaises(ssl.SSLWantReadError, far.unwrap)
+        far.close()
+        for _ in range(2):  # first the read fails, and then the write
+            with self.assertRaises(FAILURES) as raised:
+                near.stub.ping()
+            self.assertFalse(CallFailed.of("node", raised.exception).is_final)
