@@ -71,7 +71,8 @@ def is_from_signal(error: BaseException) -> bool:
     frames = [frame for frame, _ in walk_tb(error.__traceback__)]
     for caller, called in zip(frames, frames[1:]):
         names, rest, _, values = inspect.getargvalues(called)
-        arguments = [*map(values.get, names), *values.get(rest or "", ())]
+        more = values.get(rest or "")
+        arguments = [*map(values.get, names), *(more if isinstance(more, tuple) else ())]
         if any(argument is caller for argument in arguments):
             return True
     return False
