@@ -19,7 +19,13 @@ pub(crate) fn print_password_hash() -> Result<(), Error> {
     } else {
         read(io::stdin())
     };
-    let password = decode(&input.map_err(Error::Io)?, "the password on stdin")?;
+    let input = input.map_err(Error::Io)?;
+    let password = decode(&input, "the password on stdin")?;
+    if password != without_line_ending(&input) {
+        warn!(
+            "stdin starts with a byte order mark; clients must send the password without it, in UTF-8"
+        );
+    }
     if password.contains(&b'\n') {
         return Err(Error::Usage(
             "the password on stdin must be one line".into(),
