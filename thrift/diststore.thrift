@@ -410,7 +410,7 @@ struct NodeStats {
     11: i64 silent_for,
     /** How many keys of this primary lost a value that was written during a network partition. */
     12: i64 superseded,
-    /** Members that this node cannot reach directly. It reaches them through other members. */
+    /** Members that this node reaches only through other members, unless a denial is the reason. */
     13: list<locator.Location> cut_links,
     /** True if the node refuses calls because it cannot reach a majority of the members. */
     14: bool is_stopped,
@@ -458,7 +458,7 @@ struct NodeStats {
      * if the node is too old to restrict any client.
      */
     45: optional string users_digest,
-    /** A sentence for each problem with the node's users, such as a file that cannot be used. */
+    /** A sentence for each problem with the node's users, such as a broken file or a denial between members. */
     46: optional list<string> access_warnings,
     /** A sentence for each Redis command that the node has refused within the last hour. */
     47: optional list<string> redis_refusals,

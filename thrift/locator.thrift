@@ -205,7 +205,8 @@ service Locator extends Base {
     /**
      * Returns true if the node can reach `location` right now. A caller uses this as an indirect
      * probe before it suspects a member. Unless the caller has a node's certificate, `location` must be a
-     * known member or, without TLS, have the caller's own address.
+     * known member or, without TLS, have the caller's own address. With TLS, a location counts as
+     * unreachable if it denies the node or is denied by it.
      */
     bool ping_req(1: Location location),
     /**

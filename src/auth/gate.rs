@@ -8,7 +8,7 @@ use super::account::Login;
 use super::password::{Guess, Verdict};
 use super::policy::{Certificate, Credential, Purpose};
 use super::principal::{Audit, Principal};
-use super::right::shown;
+use super::right::{Right, shown};
 use super::users::Users;
 
 #[derive(Default)]
@@ -45,12 +45,9 @@ impl Gate {
             user: guess.user.to_vec(),
             password: guess.password.to_vec(),
         });
-        Some(Principal::client(
-            guess.user,
-            Some(account),
-            login,
-            &self.audit,
-        ))
+        let principal = Principal::client(guess.user, Some(account), login, &self.audit);
+        // The file may have changed since the password was judged.
+        Some(principal).filter(|principal| principal.has(Right::User))
     }
 
     /// Logs and counts a failed login.

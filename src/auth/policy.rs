@@ -2,19 +2,23 @@
 //!
 //! Most CAs issue the same kind of certificate to servers and clients, so the file should name the nodes. If it names
 //! none, a certificate that allows server authentication is a node's, unless it has the name of a user and is not known
-//! to belong to a member.
+//! to belong to a member. Removing a line must not give anybody all rights, so a policy inherits both of these
+//! restrictions from the policy before it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::entry::{self, Entry};
 use super::password::{Guess, Verdict};
 use super::right::{Right, shown};
 
+/// The most names of removed users that are remembered.
+const MAX_REMOVED: usize = 100_000;
+
 /// What a verified certificate says about its holder.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Certificate {
-    /// The first of these names that is in the file of users counts.
+    /// These names are looked up in the file of users, in this order.
     pub names: Vec<String>,
     pub purpose: Purpose,
 }
@@ -43,8 +47,10 @@ pub(super) enum Credential {
 #[derive(Default)]
 pub(super) struct Policy {
     entries: BTreeMap<Vec<u8>, Arc<Entry>>,
-    /// How many of the entries are for nodes.
-    pub nodes: usize,
+    removed: BTreeSet<Vec<u8>>,
+    pub names_nodes: bool,
+    /// The certificates of running members, which stay nodes although the file denies them.
+    pub spared: BTreeSet<Certificate>,
 }
 
 impl Certificate {
@@ -84,14 +90,24 @@ impl Policy {
                     *hash = same.clone();
                 }
             }
-            policy.nodes += usize::from(entry.is_node());
             policy.entries.insert(name, Arc::new(entry));
         }
+        policy.names_nodes =
+            earlier.names_nodes || policy.entries.values().any(|entry| entry.is_node());
+        let former = earlier.entries.keys().chain(&earlier.removed);
+        policy.removed = former
+            .filter(|name| policy.entry(name).is_none())
+            .take(MAX_REMOVED)
+            .cloned()
+            .collect();
         Ok(policy)
     }
 
     pub fn users(&self) -> usize {
-        self.entries.len() - self.nodes
+        self.entries
+            .values()
+            .filter(|entry| !entry.is_node())
+            .count()
     }
 
     pub fn entry(&self, name: &[u8]) -> Option<&Arc<Entry>> {
@@ -132,10 +148,15 @@ impl Policy {
             .names
             .iter()
             .find_map(|name| self.entry(name.as_bytes()));
-        if self.nodes == 0
+        let has_users_name = listed.is_some()
+            || certificate
+                .names
+                .iter()
+                .any(|name| self.removed.contains(name.as_bytes()));
+        let is_node_by_usage = !self.names_nodes
             && certificate.purpose == Purpose::Server
-            && (listed.is_none() || is_member(certificate))
-        {
+            && (!has_users_name || is_member(certificate));
+        if is_node_by_usage || self.spared.contains(certificate) {
             return Entry::with_only(Right::Node, certificate.name());
         }
         match listed {
@@ -158,7 +179,7 @@ impl Policy {
         let why = if entry.name.is_empty() {
             "it has no name that the file of users could list: reissue it with one common name (CN)"
                 .into()
-        } else if self.nodes == 0 {
+        } else if !self.names_nodes {
             format!(
                 "it has no extended key usage: name every node in the file of users, with a line such as {line}"
             )
@@ -177,19 +198,26 @@ mod tests {
     #[test]
     fn a_certificate_is_a_nodes_only_in_the_documented_cases() {
         let (unnamed, named) = ("shop monitor", "shop monitor\nstore node");
+        // An arrow separates the versions of a file.
         for (file, names, purpose, is_member, expected) in [
             (unnamed, "store", Server, false, Right::Node),
             (unnamed, "store", Unstated, true, Right::Anyone),
             (unnamed, "shop", Server, false, Right::Monitor),
             (unnamed, "shop", Server, true, Right::Node),
             (unnamed, "shop", Client, true, Right::Monitor),
+            ("shop -> a -> b", "shop", Server, false, Right::Anyone),
+            ("store node -> a", "other", Server, false, Right::Anyone),
             (named, "store", Server, false, Right::Node),
             (named, "other store", Unstated, false, Right::Node),
             (named, "store", Client, false, Right::User),
             (named, "shop store", Server, true, Right::Monitor),
             (named, "other", Server, true, Right::Anyone),
         ] {
-            let policy = Policy::parse(file.as_bytes(), &Policy::default()).unwrap();
+            let policy = file
+                .split(" -> ")
+                .fold(Policy::default(), |earlier, version| {
+                    Policy::parse(version.as_bytes(), &earlier).unwrap()
+                });
             let certificate = Certificate {
                 names: names.split(' ').map(Into::into).collect(),
                 purpose,

@@ -34,7 +34,7 @@ pub(crate) struct Users {
     accounts: Mutex<BTreeMap<Credential, Weak<Account>>>,
     /// The certificates of this node and of the nodes that it has called. No other lock is taken under this lock.
     members: Mutex<BTreeMap<Location, Certificate>>,
-    /// Why the file on disk cannot be used. The lock is held only to copy or replace the text.
+    /// Why the file on disk is not fully in force. The lock is held only to copy or replace the text.
     failure: Mutex<Option<String>>,
     /// When a right was last taken away. The lock is held only to copy or replace the time.
     revoked_at: Mutex<Option<Instant>>,
@@ -64,8 +64,8 @@ impl Users {
         })
     }
 
-    /// Keeps applying the changes of the file until `shutdown` is requested. A version that would deny a member is
-    /// held back for as long as the member `is_running`, so that a mistake cannot split the cluster.
+    /// Keeps applying the changes of the file until `shutdown` is requested. A member keeps its rights for as long as
+    /// it `is_running`, so that a mistake in the file cannot split the cluster.
     pub fn follow_file(&self, shutdown: &Shutdown, is_running: impl Fn(&Location) -> bool) {
         let mut previous = None;
         while !shutdown.wait_for(CHECK_INTERVAL) {
@@ -82,11 +82,11 @@ impl Users {
                 previous = Some(read);
                 continue;
             }
-            let applied =
-                read.and_then(|file| self.apply(file, &is_running).map_err(|e| e.to_string()));
-            let failure = applied
-                .err()
-                .map(|why| format!("the previous users stay in force, because {why}"));
+            let reloaded =
+                read.and_then(|file| self.reload(file, &is_running).map_err(|e| e.to_string()));
+            let failure = reloaded.unwrap_or_else(|why| {
+                Some(format!("the previous users stay in force, because {why}"))
+            });
             if failure != self.failure()
                 && let Some(warning) = &failure
             {
@@ -96,26 +96,38 @@ impl Users {
         }
     }
 
-    fn apply(
+    /// Applies the file if anything has changed. Returns a warning if a member had to be spared.
+    fn reload(
         &self,
         file: WatchedFile,
         is_running: impl Fn(&Location) -> bool,
-    ) -> Result<(), Error> {
+    ) -> Result<Option<String>, Error> {
         let old = self.current.load_full();
-        if file == old.file {
-            return Ok(());
+        if file == old.file && old.policy.spared.is_empty() {
+            return Ok(None);
         }
-        let new = Arc::new(Version::new(file, &old.policy)?);
+        let (mut new, mut warning) = (Version::new(file, &old.policy)?, None);
         let members = self.members.lock().clone();
         for (member, certificate) in members {
-            if let Err(why) = new.policy.check_member(&certificate) {
-                if is_running(&member) {
-                    let why = format!("the member {member} is running, and its certificate {why}");
-                    return Err(unusable(&new.file, why));
-                }
+            let Err(why) = new.policy.check_member(&certificate) else {
+                continue;
+            };
+            if is_running(&member) {
+                new.policy.spared.insert(certificate);
+                warning = Some(format!(
+                    "{member} stays a member only until it stops: its certificate {why}"
+                ));
+            } else {
                 self.members.lock().remove(&member);
             }
         }
+        if new.file != old.file || new.policy.spared != old.policy.spared {
+            self.replace(&old, Arc::new(new));
+        }
+        Ok(warning)
+    }
+
+    fn replace(&self, old: &Version, new: Arc<Version>) {
         if !new.policy.keeps_all_of(&old.policy) {
             *self.revoked_at.lock() = Some(Instant::now());
         }
@@ -128,7 +140,6 @@ impl Users {
             self.review(|other| *other == credential);
         }
         info!("reloaded {}", new.summary());
-        Ok(())
     }
 
     /// Returns the credentials that keep all their rights if their password matches a hash that has yet to be computed.
@@ -216,7 +227,7 @@ impl Users {
     }
 
     pub fn names_nodes(&self) -> bool {
-        self.current.load().policy.nodes > 0
+        self.current.load().policy.names_nodes
     }
 
     pub(super) fn entry(&self, name: &[u8]) -> Option<Arc<Entry>> {
@@ -250,7 +261,7 @@ impl Users {
         self.current.load().digest.clone()
     }
 
-    /// Returns the warning that the file on disk cannot be used, if that is so.
+    /// Returns the warning that the file on disk is not fully in force, if that is so.
     pub fn failure(&self) -> Option<String> {
         self.failure.lock().clone()
     }

@@ -2720,7 +2720,7 @@ pub struct NodeStats {
   pub silent_for: Option<i64>,
   /// How many keys of this primary lost a value that was written during a network partition.
   pub superseded: Option<i64>,
-  /// Members that this node cannot reach directly. It reaches them through other members.
+  /// Members that this node reaches only through other members, unless a denial is the reason.
   pub cut_links: Option<Vec<locator::Location>>,
   /// True if the node refuses calls because it cannot reach a majority of the members.
   pub is_stopped: Option<bool>,
@@ -2764,7 +2764,7 @@ pub struct NodeStats {
   /// The start of the SHA-256 of the file of users that is in force, or empty if the node has no users. It is absent
   /// if the node is too old to restrict any client.
   pub users_digest: Option<String>,
-  /// A sentence for each problem with the node's users, such as a file that cannot be used.
+  /// A sentence for each problem with the node's users, such as a broken file or a denial between members.
   pub access_warnings: Option<Vec<String>>,
   /// A sentence for each Redis command that the node has refused within the last hour.
   pub redis_refusals: Option<Vec<String>>,

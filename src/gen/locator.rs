@@ -2064,7 +2064,8 @@ pub trait TLocatorSyncClient : TBaseSyncClient {
   fn members(&mut self) -> thrift::Result<Gossip>;
   /// Returns true if the node can reach `location` right now. A caller uses this as an indirect
   /// probe before it suspects a member. Unless the caller has a node's certificate, `location` must be a
-  /// known member or, without TLS, have the caller's own address.
+  /// known member or, without TLS, have the caller's own address. With TLS, a location counts as
+  /// unreachable if it denies the node or is denied by it.
   fn ping_req(&mut self, location: Location) -> thrift::Result<bool>;
   /// Turns this connection into a tunnel to the member at `location`, for a caller that cannot reach
   /// that member directly. After returning true, the node relays all bytes in both directions.
@@ -2547,7 +2548,8 @@ pub trait LocatorSyncHandler : BaseSyncHandler {
   fn handle_members(&self) -> thrift::Result<Gossip>;
   /// Returns true if the node can reach `location` right now. A caller uses this as an indirect
   /// probe before it suspects a member. Unless the caller has a node's certificate, `location` must be a
-  /// known member or, without TLS, have the caller's own address.
+  /// known member or, without TLS, have the caller's own address. With TLS, a location counts as
+  /// unreachable if it denies the node or is denied by it.
   fn handle_ping_req(&self, location: Location) -> thrift::Result<bool>;
   /// Turns this connection into a tunnel to the member at `location`, for a caller that cannot reach
   /// that member directly. After returning true, the node relays all bytes in both directions.

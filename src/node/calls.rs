@@ -124,13 +124,20 @@ impl Node {
             }
         }
         let timeout = config::PING_REQ_TIMEOUT * self.patience();
+        Ok(self.ping_as_node(timeout, location).is_ok())
+    }
+
+    /// Checks that `peer` replies, and that it takes this node for a node.
+    pub(super) fn ping_as_node(&self, timeout: Duration, peer: &Location) -> Result<(), Error> {
         if !self.dialer().has_identity() {
-            return Ok(self.call(timeout, location, |peer| peer.ping()).is_ok());
+            return self.call(timeout, peer, |client| client.ping());
         }
         // Anybody may ping. A tunnel from a node to itself is declined as quickly, but only a node may ask for it.
-        let reply = self.call(timeout, location, |peer| peer.tunnel(location.into()));
-        // A node in another language may not have the method.
-        Ok(matches!(reply, Ok(_) | Err(Error::Remote(..))))
+        match self.call(timeout, peer, |client| client.tunnel(peer.into())) {
+            // A node in another language may not have the method.
+            Ok(_) | Err(Error::Remote(..)) => Ok(()),
+            Err(e) => Err(e),
+        }
     }
 
     /// Opens a tunnel for a caller that cannot reach a member directly. Connects to the member and

@@ -58,23 +58,30 @@ impl Node {
     /// if the node has users.
     ///
     /// # Errors
-    /// [`Error::Tls`] if it would deny a live member, or all peers that can be reached.
+    /// [`Error::Tls`] if it would deny a live member, or all peers that can be reached. Also if a member denies this
+    /// node, unless the node returns from its disk: one wrong file must not keep a whole cluster from restarting.
     pub(crate) fn check_certificates(&self, peers: &[Location]) -> Result<(), Error> {
         if self.endpoint().gate.users.get().is_none() || !self.dialer().has_identity() {
             return Ok(());
         }
-        let ask = |nodes: &[Location]| parallel_map(nodes, PARALLEL, |node| self.state_of(node));
-        let mut replies = ask(&self.resolve_peers(peers).0);
+        let (peers, _) = self.resolve_peers(peers);
+        let states = parallel_map(&peers, PARALLEL, |peer| self.state_of(peer));
         // A peer that is no longer a member may be denied on purpose.
-        if let Some(gossip) = replies.iter().flatten().next() {
+        let replies = if let Some(gossip) = states.iter().flatten().next() {
             let live = gossip
                 .members
                 .iter()
                 .filter(|it| it.status.is_live() && it.location != *self.location());
-            replies = ask(&Vec::from_iter(live.map(|member| member.location.clone())));
-        }
+            parallel_map(&Vec::from_iter(live), PARALLEL, |member| {
+                self.ping_as_node(CHECK_TIMEOUT, &member.location)
+            })
+        } else {
+            states.into_iter().map(|state| state.map(drop)).collect()
+        };
         let mut failures = replies.into_iter().filter_map(Result::err);
-        failures.find(Error::denies_peer).map_or(Ok(()), Err)
+        let is_new = !self.shared.state.lock().is_returning;
+        let is_fatal = |e: &Error| e.denies_peer() || (is_new && e.is_denied_as_node());
+        failures.find(is_fatal).map_or(Ok(()), Err)
     }
 
     /// Returns true if `member` is on the ring or still replies, as it does while it hands its keys over. Blocks for

@@ -138,8 +138,7 @@ fn a_certificate_without_a_key_usage_is_a_nodes_only_while_there_are_no_users() 
 }
 
 #[test]
-fn a_certificate_for_servers_is_a_nodes_only_until_the_nodes_are_named_and_never_if_it_is_a_users()
-{
+fn a_users_name_or_a_list_of_nodes_restricts_a_certificate_for_servers() {
     let site = Site::new("shop read=a");
     let node = site.start();
     let [mut shop, mut unlisted] = ["shop", "unlisted"].map(|name| {
@@ -151,14 +150,15 @@ fn a_certificate_for_servers_is_a_nodes_only_until_the_nodes_are_named_and_never
     });
     assert!(shop.call("flushall").starts_with("-NOPERM"));
     assert_eq!(unlisted.call("flushall"), "+OK");
+    site.change(&node, "# no users");
+    assert_closed(shop);
+    assert_eq!(site.run(&node, "shop", "storeget a").0, Some(7));
     assert!(site.status(&node).table().contains("names no nodes"));
 
     site.change(&node, "node node");
     assert!(site.status(&node).access_warnings().is_empty());
-    for (name, connection) in [("shop", shop), ("unlisted", unlisted)] {
-        assert_closed(connection);
-        assert_eq!(site.run(&node, name, "storeget a").0, Some(7));
-    }
+    assert_closed(unlisted);
+    assert_eq!(site.run(&node, "unlisted", "storeget a").0, Some(7));
 }
 
 #[test]

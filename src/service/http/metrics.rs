@@ -89,7 +89,7 @@ tls_reload_failing gauge 1 if the TLS files on disk cannot be used, so that this
 access_denials counter Number of requests that this node has denied because the client lacked a right
 failed_logins counter Number of logins with a wrong password or an unknown user
 users_info gauge Always 1. The label identifies the file of users that is in force, and is none without users
-users_reload_failing gauge 1 if the file of users on disk cannot be used, so that this node keeps its previous contents
+users_reload_failing gauge 1 if the file of users on disk is not fully in force, because it is broken or denies a member
 store_keys gauge Number of keys stored on this node, not counting deleted keys
 store_primary_keys gauge Number of keys for which this node is the primary
 store_size_bytes gauge Estimated memory used by the keys and values on this node

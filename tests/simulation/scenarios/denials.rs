@@ -111,10 +111,13 @@ impl Site {
     }
 }
 
+fn status() -> StoreStatus {
+    StoreStatus::ask_once(DIALER.get().unwrap(), &location(1), None).unwrap()
+}
+
 #[track_caller]
 fn assert_reported(words: &str) {
-    let status = StoreStatus::ask_once(DIALER.get().unwrap(), &location(1), None);
-    let table = status.unwrap().table();
+    let table = status().table();
     assert!(
         table.contains(words) && !table.contains("is cut"),
         "{table}"
@@ -151,7 +154,7 @@ fn members_that_share_their_names_with_users_stay_nodes() {
 }
 
 #[test]
-fn a_file_that_would_deny_a_member_takes_effect_only_when_the_member_has_gone() {
+fn a_member_whose_line_is_removed_keeps_its_rights_until_it_has_gone() {
     simulate_seeds(4, |seed| {
         let mut site = Site::new(seed, BOTH, Some(NAMED));
         for host in 1..=3 {
@@ -166,6 +169,22 @@ fn a_file_that_would_deny_a_member_takes_effect_only_when_the_member_has_gone() 
         sleep(ms(5_000));
         assert!(has_logged(3, "access denied"));
         site.assert_served_by(&[1, 2]);
+    });
+}
+
+#[test]
+fn the_nodes_get_another_name_in_one_step() {
+    simulate_seeds(2, |seed| {
+        let site = Site::new(seed, BOTH, Some(NAMED));
+        for host in 1..=3 {
+            site.write_users(host, "store node");
+            site.issue(host, "store", BOTH);
+        }
+        for _ in 0..20 {
+            site.assert_served_by(&[1, 2, 3]);
+            sleep(ms(500));
+        }
+        assert!(status().access_warnings().is_empty());
     });
 }
 
@@ -207,11 +226,16 @@ fn a_denial_between_two_members_is_relayed_and_reported() {
         sleep(ms(2_000));
         site.issue(4, "n4", BOTH);
         site.start(4, Some(&with_fourth));
+        assert_eq!(site.cluster.wait_for_end(4), 3);
+        // The node gets in if it cannot ask the member that denies it.
+        site.cluster.spoil(&[4], &[3], Link::Prohibits);
+        site.start(4, Some(&with_fourth));
+        sleep(ms(300));
+        site.cluster.heal();
         site.assert_served_by(&[1, 2, 3, 4]);
         assert_reported("lacks the line \"n4 node\"");
         site.write_users(3, &with_fourth);
         sleep(ms(10_000));
-        let status = StoreStatus::ask_once(DIALER.get().unwrap(), &location(1), None);
-        assert_eq!(status.unwrap().access_warnings(), [""; 0]);
+        assert!(status().access_warnings().is_empty());
     });
 }

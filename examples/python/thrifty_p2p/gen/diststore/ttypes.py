@@ -793,7 +793,7 @@ class NodeStats(TBase):
      - silent: Members that were declared down but may still run on the other side of a network partition.
      - silent_for: The longest time for which one of the `silent` members has been down, in milliseconds.
      - superseded: How many keys of this primary lost a value that was written during a network partition.
-     - cut_links: Members that this node cannot reach directly. It reaches them through other members.
+     - cut_links: Members that this node reaches only through other members, unless a denial is the reason.
      - is_stopped: True if the node refuses calls because it cannot reach a majority of the members.
      - stops_on_split: True if the cluster runs with `--on-split stop`. It is absent until the node knows the mode.
      - program: The version of the node's software.
@@ -816,7 +816,7 @@ class NodeStats(TBase):
      - keeps_tombstones_for: If tombstones pile up for missing data directories, for how many more milliseconds they are kept.
      - users_digest: The start of the SHA-256 of the file of users that is in force, or empty if the node has no users. It is absent
     if the node is too old to restrict any client.
-     - access_warnings: A sentence for each problem with the node's users, such as a file that cannot be used.
+     - access_warnings: A sentence for each problem with the node's users, such as a broken file or a denial between members.
      - redis_refusals: A sentence for each Redis command that the node has refused within the last hour.
 
     """

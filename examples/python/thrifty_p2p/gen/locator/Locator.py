@@ -83,7 +83,8 @@ class Iface(thrifty_p2p.gen.locator.Base.Iface):
         """
         Returns true if the node can reach `location` right now. A caller uses this as an indirect
         probe before it suspects a member. Unless the caller has a node's certificate, `location` must be a
-        known member or, without TLS, have the caller's own address.
+        known member or, without TLS, have the caller's own address. With TLS, a location counts as
+        unreachable if it denies the node or is denied by it.
 
         Parameters:
          - location
@@ -369,7 +370,8 @@ class Client(thrifty_p2p.gen.locator.Base.Client, Iface):
         """
         Returns true if the node can reach `location` right now. A caller uses this as an indirect
         probe before it suspects a member. Unless the caller has a node's certificate, `location` must be a
-        known member or, without TLS, have the caller's own address.
+        known member or, without TLS, have the caller's own address. With TLS, a location counts as
+        unreachable if it denies the node or is denied by it.
 
         Parameters:
          - location
