@@ -23,7 +23,7 @@
 pub mod bulk;
 mod by_node;
 mod listing;
-pub(crate) mod liveness;
+mod liveness;
 mod lock;
 mod operations;
 mod pace;

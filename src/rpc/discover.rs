@@ -1,6 +1,8 @@
 //! Finds peers on this host and behind a host name, and checks what a peer offers and can reach.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use log::debug;
 
@@ -8,6 +10,7 @@ use crate::base::error::Error;
 use crate::base::location::Location;
 use crate::locator::{LocatorSyncClient, TBaseSyncClient, TLocatorSyncClient};
 use crate::rpc::dialer::{Dialer, Input, Output, Timeouts};
+use crate::sys::{mpsc, thread};
 
 /// The first port that nodes use by default, as in the original Python program.
 pub const FIRST_PORT: u16 = 9900;
@@ -20,6 +23,9 @@ const PROBE_TIMEOUTS: Timeouts = Timeouts::of_millis(500, 500);
 
 /// The timeouts for asking a peer whether it reaches a member. The peer gives up on the member sooner.
 const REACH_TIMEOUTS: Timeouts = Timeouts::of_millis(1_000, 2_000);
+
+/// How long a peer may be silent before the next peer is asked too.
+const HEAD_START: Duration = Duration::from_millis(200);
 
 /// Finds the first peer on this host that has exactly this service type.
 ///
@@ -103,6 +109,38 @@ pub fn check_peer(
         .iter()
         .filter_map(|node| node.try_into().ok())
         .collect())
+}
+
+/// Asks the `peers` in order, and returns the first answer. If all fail, returns the error of the first peer.
+///
+/// A silent peer delays the next peer only by [`HEAD_START`]. A command remembers nothing from its last run, so if it
+/// waited for each dead peer in turn, a short `--timeout` would end every run. Unfinished calls end in the background.
+pub(crate) fn first_answer<T: Send + 'static>(
+    peers: &[Location],
+    ask: impl Fn(&Location) -> Result<T, Error> + Clone + Send + 'static,
+) -> Result<T, Error> {
+    if let [peer] = peers {
+        return ask(peer);
+    }
+    let (sender, results) = mpsc::channel();
+    let mut unasked = peers.iter().cloned().enumerate();
+    let mut failures = BTreeMap::new();
+    while failures.len() < peers.len() {
+        if let Some((index, peer)) = unasked.next() {
+            let (ask, sender) = (ask.clone(), sender.clone());
+            let call = move || drop(sender.send((index, ask(&peer))));
+            if thread::Builder::new().spawn(call.clone()).is_err() {
+                call();
+            }
+        }
+        match results.recv_timeout(HEAD_START) {
+            Ok((_, Ok(answer))) => return Ok(answer),
+            Ok((index, Err(e))) => drop(failures.insert(index, e)),
+            Err(_) => (),
+        }
+    }
+    let no_peer = || Error::NoPeer("no peer was specified; use --host".into());
+    Err(failures.remove(&0).unwrap_or_else(no_peer))
 }
 
 /// Returns the peers that `given` stands for. A host name with several addresses stands for each of them.

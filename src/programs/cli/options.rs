@@ -17,14 +17,13 @@ use crate::base::error::Error;
 use crate::base::location::Location;
 use crate::base::retry::{Reminder, until_resolved};
 use crate::client::StoreClient;
-use crate::client::liveness::Liveness;
 use crate::client::ring::RingClient;
 use crate::membership::Tags;
 use crate::node::Node;
 use crate::node::endpoint::{BindOptions, FIRST_PORT};
 use crate::protocol::SERVICE;
 use crate::rpc::dialer::{Dialer, Timeouts};
-use crate::rpc::discover::{all_peers, check_peer, find_peer_of_kind};
+use crate::rpc::discover::{all_peers, check_peer, find_peer_of_kind, first_answer};
 use crate::rpc::tls::identity::Identity;
 use crate::sys::thread;
 
@@ -464,20 +463,13 @@ impl ClientOptions {
                 connect: CONNECT_TIMEOUT,
                 reply,
             };
-            let watched = Liveness::new(&dialer, &peers).watched_dialer();
-            let mut failure = None;
-            for peer in &peers {
-                match check_peer(&watched, peer, service_type, timeouts) {
-                    Ok(mut nodes) => {
-                        nodes.retain(|node| node != peer);
-                        nodes.insert(0, peer.clone());
-                        return Ok(nodes);
-                    }
-                    Err(e) => failure = failure.or(Some(e)),
-                }
-            }
-            Err(failure
-                .unwrap_or_else(|| Error::NoPeer("no peer was specified; use --host".into())))
+            let (dialer, service_type) = (dialer.for_slow_links(), service_type.to_owned());
+            first_answer(&peers, move |peer| {
+                let mut nodes = check_peer(&dialer, peer, &service_type, timeouts)?;
+                nodes.retain(|node| node != peer);
+                nodes.insert(0, peer.clone());
+                Ok(nodes)
+            })
         })?;
         Ok((dialer, nodes))
     }

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
+use clap::{Args, Command, FromArgMatches};
 use log::info;
+use thrifty_p2p::cli::ClientOptions;
 use thrifty_p2p::client::{RingClient, StoreClient};
 use thrifty_p2p::refusal::RefusalKind;
 use thrifty_p2p::rpc::dialer::Dialer;
@@ -74,6 +76,23 @@ fn a_store_client_leaves_a_hanging_node_as_fast_as_the_nodes_do() {
         within(AT_ONCE, || judge.put(&client, key).unwrap());
         scene.resume(hangs);
         scene.finish();
+    });
+}
+
+#[test]
+fn a_command_gets_past_three_silent_peers_within_the_shortest_timeout() {
+    simulate(2, || {
+        let cluster = Cluster::of(3, "");
+        cluster.stop(1);
+        cluster.spoil(&[kernel::host()], &[4, 5], Drops);
+        let peers = [4, 1, 5, 2, 3].map(|host| format!("--host={}", location(host)));
+        let command = Command::new("storeget")
+            .no_binary_name(true)
+            .disable_help_flag(true);
+        let matches = ClientOptions::augment_args(command).get_matches_from(peers);
+        let options = ClientOptions::from_arg_matches(&matches).unwrap();
+        let (_, nodes) = within(ms(800), || options.store_nodes().unwrap());
+        assert_eq!(nodes[0], location(2));
     });
 }
 
