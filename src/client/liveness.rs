@@ -7,6 +7,7 @@
 //! Leaving early also speeds up the failover. The next node forwards the call to the primary, and the cluster
 //! declares a silent member down sooner while one of its nodes has a call waiting for that member.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -15,6 +16,7 @@ use std::time::Duration;
 
 use crate::base::location::Location;
 use crate::diststore::{StoreSyncClient, TStoreSyncClient};
+use crate::protocol::types::{MAX_WAIT, wait_millis};
 use crate::rpc::dialer::{Dialer, Timeouts};
 use crate::sys::{Instant, Mutex};
 
@@ -23,6 +25,23 @@ const MAX_PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long the result of a check is used before the node is probed again.
 const VERDICT_AGE: Duration = Duration::from_millis(400);
+
+/// How long the reply to a long poll may be overdue before its node is probed.
+const POLL_GRACE: Duration = Duration::from_millis(200);
+
+thread_local! {
+    /// How long this thread's call may wait without a probe. It is zero except during a long poll.
+    static PATIENCE: Cell<Duration> = const { Cell::new(Duration::ZERO) };
+}
+
+/// Makes a long poll that waits for up to `timeout`, and passes `poll` that time in its Thrift form. The reply is
+/// late on purpose, so the node is not probed before the reply is overdue.
+pub(super) fn poll_for<T>(timeout: Duration, poll: impl FnOnce(i32) -> T) -> T {
+    PATIENCE.set(timeout.min(MAX_WAIT) + POLL_GRACE);
+    let reply = poll(wait_millis(timeout));
+    PATIENCE.set(Duration::ZERO);
+    reply
+}
 
 /// Checks the nodes for which a client's calls are waiting. It is shared between threads.
 pub(crate) struct Liveness {
@@ -75,6 +94,9 @@ impl Liveness {
     }
 
     fn should_leave(&self, node: &Location, waited: Duration) -> bool {
+        if waited < PATIENCE.get() {
+            return false;
+        }
         let mut others = self.nodes.lock().clone();
         others.retain(|other| other != node);
         if others.is_empty() {

@@ -9,13 +9,13 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use super::RingClient;
+use super::liveness::poll_for;
 use super::topology::{Access, KeyBatch};
 use super::values::Versioned;
 use super::watch::Outage;
 use crate::base::error::Error;
 use crate::diststore::{KeyPage, TStoreSyncClient};
 use crate::protocol::placement::Key;
-use crate::protocol::types::wait_millis;
 use crate::sys::Instant;
 
 /// The number of values that are read at a time, which limits the memory for changes that wait to be returned.
@@ -156,7 +156,9 @@ impl Follower<'_> {
         // share that node's subscriptions, and different prefixes are spread over the cluster.
         let reply = self.client.long_poll(&self.prefix, |node| {
             let (prefix, cursor) = (self.prefix.clone(), self.cursor.clone());
-            node.wait_for_prefix(prefix, cursor, wait_millis(timeout))
+            poll_for(timeout, |millis| {
+                node.wait_for_prefix(prefix, cursor, millis)
+            })
         })?;
         self.date = (reply.date, Instant::now());
         self.hinted.extend(reply.keys);

@@ -140,13 +140,13 @@ impl Router {
         let watched = liveness.watched_dialer();
         let router = Router {
             primaries: Pool::new(watched.clone(), StoreSyncClient::new, PRIMARY_TIMEOUTS),
-            proxies: by_node::pool(watched, PROXY_TIMEOUTS),
+            proxies: by_node::pool(watched.clone(), PROXY_TIMEOUTS),
             members: Pool::new(
                 dialer.for_slow_links(),
                 StoreSyncClient::new,
                 PRIMARY_TIMEOUTS,
             ),
-            long_polls: Pool::new(dialer.for_slow_links(), StoreSyncClient::new, WAIT_TIMEOUTS),
+            long_polls: Pool::new(watched, StoreSyncClient::new, WAIT_TIMEOUTS),
             liveness,
             pace: Pace::default(),
             known: Mutex::new(Known::new(peers[0].clone(), Instant::now())),

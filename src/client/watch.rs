@@ -1,14 +1,15 @@
 //! Watching one key: [`RingClient::wait_for_change`], and the iterator [`KeyWatch`] that repeats it.
 //!
 //! A watch is a series of *long polls*, which are calls that the node answers only when something has changed,
-//! or after a few seconds. They have a connection pool of their own, because the other pools take a late reply
-//! for a sign that the node hangs.
+//! or after a few seconds. They have a connection pool of their own, which has a longer timeout. The client checks
+//! whether the node hangs only when a reply is overdue.
 
 use std::time::Duration;
 
 use log::{info, warn};
 
 use super::RingClient;
+use super::liveness::poll_for;
 use super::topology::{Access, KeyBatch};
 use super::values::{Versioned, check_size};
 use crate::base::error::Error;
@@ -17,7 +18,7 @@ use crate::base::retry::jittered;
 use crate::diststore::TStoreSyncClient;
 use crate::protocol::features::Feature;
 use crate::protocol::placement::Key;
-use crate::protocol::types::{Client, MAX_WAIT, wait_millis};
+use crate::protocol::types::{Client, MAX_WAIT};
 use crate::sys::{Instant, thread};
 
 /// The pause after a long poll that has ended early without a change. It keeps the client from polling in a
@@ -52,7 +53,9 @@ impl RingClient {
         loop {
             let asked_at = Instant::now();
             let wait = |node: &mut Client| {
-                node.wait_for_change(key.to_vec(), version, wait_millis(time_left()))
+                poll_for(time_left(), |millis| {
+                    node.wait_for_change(key.to_vec(), version, millis)
+                })
             };
             let state = Versioned::from(self.long_poll(key, wait)?);
             if state.version != version || time_left().is_zero() {
@@ -83,7 +86,8 @@ impl RingClient {
         }
     }
 
-    /// Makes a long poll at the primary of `key`, or at another node if the primary cannot be reached.
+    /// Makes a long poll at the primary of `key`, or at another node if the primary cannot be reached. If `body`
+    /// asks the node to wait, it must use [`poll_for`].
     pub(super) fn long_poll<T: Send>(
         &self,
         key: &[u8],

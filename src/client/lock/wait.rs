@@ -11,9 +11,10 @@ use crate::base::error::Error;
 use crate::base::refusal::RefusalKind;
 use crate::base::retry::jittered;
 use crate::client::RingClient;
+use crate::client::liveness::poll_for;
 use crate::diststore::TStoreSyncClient;
 use crate::protocol::features::Feature;
-use crate::protocol::types::{MAX_WAIT, wait_millis};
+use crate::protocol::types::MAX_WAIT;
 use crate::sys::{Instant, thread};
 
 /// The pause between two looks at a lock for whose waiter the node has no room.
@@ -70,7 +71,9 @@ impl Wait {
         store.require(Feature::LockQueues)?;
         store.long_poll(name, |node| {
             let waited = self.began.elapsed().as_millis() as i64;
-            node.wait_for_lock(name.to_vec(), waited, wait_millis(self.time_left()), false)
+            poll_for(self.time_left(), |millis| {
+                node.wait_for_lock(name.to_vec(), waited, millis, false)
+            })
         })
     }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::{Args, Command, FromArgMatches};
 use log::info;
 use thrifty_p2p::cli::ClientOptions;
-use thrifty_p2p::client::{RingClient, StoreClient};
+use thrifty_p2p::client::{Lock, RingClient, StoreClient};
 use thrifty_p2p::refusal::RefusalKind;
 use thrifty_p2p::rpc::dialer::Dialer;
 
@@ -76,6 +76,34 @@ fn a_store_client_leaves_a_hanging_node_as_fast_as_the_nodes_do() {
         within(AT_ONCE, || judge.put(&client, key).unwrap());
         scene.resume(hangs);
         scene.finish();
+    });
+}
+
+#[test]
+fn a_wait_with_a_short_timeout_leaves_a_silent_primary_as_fast_as_the_nodes_do() {
+    simulate_seeds(16, |seed| {
+        let (scene, [silent, ..]) = Scene::of::<3>(["", "--on-split stop"][seed as usize / 8 % 2]);
+        let (ring, key) = (RingClient::connect(&location(silent)), scene.key.as_bytes());
+        let (ring, timeout) = (ring.unwrap(), ms(100));
+        ring.delete(key).unwrap();
+        let (mut watch, mut prefix_watch) = (ring.watch(key), ring.watch_prefix(key));
+        let mut wait = || match seed % 4 {
+            0 => drop(ring.wait_for_change(key, 0, timeout).unwrap()),
+            1 => drop(watch.next_timeout(timeout).unwrap()),
+            2 => drop(prefix_watch.next_timeout(timeout).unwrap()),
+            _ => drop(ring.try_lock(key, Lock::DEFAULT_TTL, timeout).unwrap()),
+        };
+        wait();
+        match seed / 4 % 2 {
+            0 => scene.stop(silent),
+            _ => scene.spoil(&[kernel::host(), 1, 2, 3], &[silent], Drops),
+        }
+        within(FAILOVER + ms(1_000), || {
+            wait();
+            ring.delete(key).unwrap();
+        });
+        sleep(ms(1_000));
+        within(timeout + AT_ONCE, wait);
     });
 }
 
