@@ -69,9 +69,12 @@ fn a_store_client_leaves_a_hanging_node_as_fast_as_the_nodes_do() {
         let (client, judge, key) = (client_of(&hosts), &scene.judge, &scene.key);
         judge.put(&client, key).unwrap();
         scene.stop(hangs);
-        within(FAILOVER, || match seed % 2 {
-            0 => drop(judge.read(&client, key).unwrap()),
-            _ => judge.put(&client, key).unwrap(),
+        within(FAILOVER, || {
+            // Another replica may answer the read before the failover, for which only the write has to wait.
+            if seed % 2 == 0 {
+                judge.read(&client, key).unwrap();
+            }
+            judge.put(&client, key).unwrap();
         });
         within(AT_ONCE, || judge.put(&client, key).unwrap());
         scene.resume(hangs);
