@@ -233,6 +233,9 @@ fn a_denial_between_two_members_is_relayed_and_reported() {
         sleep(ms(300));
         site.cluster.heal();
         site.assert_served_by(&[1, 2, 3, 4]);
+        // Only its next probe tells the new node that a denial has replaced the real cut.
+        sleep(ms(5_000));
+        site.assert_served_by(&[1, 2, 3, 4]);
         assert_reported("lacks the line \"n4 node\"");
         site.write_users(3, &with_fourth);
         sleep(ms(10_000));
