@@ -310,7 +310,7 @@ fn a_deleted_key_stays_deleted_if_members_without_it_change_sides() {
 
 #[test]
 fn a_cache_evicts_the_leftover_copies_that_a_gap_hides() {
-    simulate(1, || {
+    simulate(3, || {
         let (cluster, hosts) = (Cluster::of(3, CACHE), [1, 2, 3]);
         cluster.split(&[1], Link::Drops);
         forget_deletions(&cluster, &[&[1], &[2, 3]], HOUR);
