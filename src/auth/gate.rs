@@ -32,7 +32,7 @@ impl Gate {
             None if certificate.purpose == Purpose::Client => None,
             None => return Principal::Unrestricted,
         };
-        Principal::client(certificate.name(), account, login, &self.audit)
+        Principal::new(certificate.name(), account, login, &self.audit)
     }
 
     /// Returns the principal of a connection if its password is [known](Users::learn) to be right.
@@ -45,7 +45,7 @@ impl Gate {
             user: guess.user.to_vec(),
             password: guess.password.to_vec(),
         });
-        let principal = Principal::client(guess.user, Some(account), login, &self.audit);
+        let principal = Principal::new(guess.user, Some(account), login, &self.audit);
         // The file may have changed since the password was judged.
         Some(principal).filter(|principal| principal.has(Right::User))
     }

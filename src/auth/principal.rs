@@ -14,7 +14,10 @@ use crate::base::refusal::StoreError;
 pub(crate) enum Principal {
     /// A node in a cluster without users, or anybody at a port that cannot tell its callers apart.
     Unrestricted,
-    /// With users, this may be a node too, because the file can take its rights away.
+    /// A node in a cluster with users. Nothing is checked, but its connection is closed if its account is revoked.
+    Node {
+        _login: Arc<Restricted>,
+    },
     Client(Arc<Restricted>),
 }
 
@@ -36,7 +39,7 @@ pub(crate) struct Audit {
 }
 
 impl Principal {
-    pub(super) fn client(
+    pub(super) fn new(
         name: &[u8],
         account: Option<Arc<Account>>,
         login: &Login,
@@ -48,7 +51,7 @@ impl Principal {
             let entry = account.entry.load_full();
             (account, entry)
         });
-        Principal::Client(Arc::new(Restricted {
+        let holder = Arc::new(Restricted {
             name: account
                 .as_ref()
                 .map_or(name, |(_, entry)| &entry.name)
@@ -56,22 +59,25 @@ impl Principal {
             account,
             login,
             audit: audit.clone(),
-        }))
+        });
+        if holder.has(Right::Node) {
+            Principal::Node { _login: holder }
+        } else {
+            Principal::Client(holder)
+        }
     }
 
     /// Returns the name of the user, in a form without spaces or control characters.
     pub fn user(&self) -> Option<String> {
         match self {
-            Principal::Client(client) if client.account.is_some() && !client.has(Right::Node) => {
-                Some(shown(&client.name))
-            }
+            Principal::Client(client) if client.account.is_some() => Some(shown(&client.name)),
             _ => None,
         }
     }
 
     pub fn has(&self, right: Right<'_>) -> bool {
         match self {
-            Principal::Unrestricted => true,
+            Principal::Unrestricted | Principal::Node { .. } => true,
             Principal::Client(client) => client.has(right),
         }
     }
