@@ -8,12 +8,14 @@ use thrifty_p2p::cli::ClientOptions;
 use thrifty_p2p::client::{Lock, RingClient, StoreClient};
 use thrifty_p2p::refusal::RefusalKind;
 use thrifty_p2p::rpc::dialer::Dialer;
+use thrifty_p2p::sys::simulated::thread;
 
 use crate::cluster::{Cluster, location};
 use crate::kernel::Link::{Delays, DelaysCalls, Drops};
 use crate::kernel::{self, Host, ms, sleep, up_to};
 use crate::run::{simulate, simulate_seeds};
 use crate::scene::{CLIENT, Scene, next_call};
+use crate::trial::ring_at;
 
 /// How long a call may take when its key's primary hangs. The nodes alone need 3.3 s.
 const FAILOVER: Duration = ms(3_800);
@@ -85,7 +87,8 @@ fn a_store_client_leaves_a_hanging_node_as_fast_as_the_nodes_do() {
 #[test]
 fn a_wait_with_a_short_timeout_leaves_a_silent_primary_as_fast_as_the_nodes_do() {
     simulate_seeds(16, |seed| {
-        let (scene, [silent, ..]) = Scene::of::<3>(["", "--on-split stop"][seed as usize / 8 % 2]);
+        let (scene, [silent, other, _]) =
+            Scene::of::<3>(["", "--on-split stop"][seed as usize / 8 % 2]);
         let (ring, key) = (RingClient::connect(&location(silent)), scene.key.as_bytes());
         let (ring, timeout) = (ring.unwrap(), ms(100));
         ring.delete(key).unwrap();
@@ -101,10 +104,16 @@ fn a_wait_with_a_short_timeout_leaves_a_silent_primary_as_fast_as_the_nodes_do()
             0 => scene.stop(silent),
             _ => scene.spoil(&[kernel::host(), 1, 2, 3], &[silent], Drops),
         }
-        within(FAILOVER + ms(1_000), || {
+        let failover = thread::Builder::new().spawn(move || {
+            assert!(kernel::eventually(2 * FAILOVER, || ring_at(other).len() == 2));
+            kernel::now()
+        });
+        kernel::without_late_packets(|| {
             wait();
             ring.delete(key).unwrap();
         });
+        let lag = kernel::now().saturating_sub(failover.unwrap().join().unwrap());
+        assert!(lag <= ms(1_000), "the client lags by {lag:?}");
         sleep(ms(1_000));
         within(timeout + AT_ONCE, wait);
     });
