@@ -62,7 +62,8 @@ impl Certificate {
     /// Checks that a node without users could run with this certificate. The error can follow "the certificate".
     pub fn check_can_serve(&self) -> Result<(), String> {
         if self.purpose == Purpose::Client {
-            return Err("is a client certificate: a node needs a certificate that also allows server authentication".into());
+            let why = "is a client certificate: a node needs a certificate that also allows server authentication";
+            return Err(why.into());
         }
         Ok(())
     }

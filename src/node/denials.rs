@@ -58,8 +58,8 @@ impl Node {
     /// if the node has users.
     ///
     /// # Errors
-    /// [`Error::Tls`] if it would deny a live member, or all peers that can be reached. Also if a member denies this
-    /// node, unless the node returns from its disk: one wrong file must not keep a whole cluster from restarting.
+    /// [`Error::Tls`] if this node would deny a live member, or every peer that can be reached. A new node also fails
+    /// if a member denies it. A node that returns from its disk does not, or one wrong file could keep a cluster down.
     pub(crate) fn check_certificates(&self, peers: &[Location]) -> Result<(), Error> {
         if self.endpoint().gate.users.get().is_none() || !self.dialer().has_identity() {
             return Ok(());

@@ -45,7 +45,8 @@ fn site_with_intermediate(users: &str) -> Option<Site> {
 
 #[test]
 fn the_default_certificates_of_common_authorities_work_without_a_warning() {
-    let users = "node node\nnode.svc node\nspiffe://a/node node\nshop write=a\nshop.svc write=a\nspiffe://a/shop write=a";
+    let users = "node node\nnode.svc node\nspiffe://a/node node\n\
+                 shop write=a\nshop.svc write=a\nspiffe://a/shop write=a";
     let Some(site) = site_with_intermediate(users) else {
         return;
     };
