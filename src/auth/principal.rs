@@ -104,9 +104,7 @@ impl Restricted {
     pub fn deny(&self, operation: &str, right: Right<'_>) -> StoreError {
         let name = shown(&self.name);
         let who = match &self.account {
-            _ if name.is_empty() => {
-                "a certificate with no name, or with several common names (CN),".into()
-            }
+            _ if name.is_empty() => "a certificate without exactly one common name (CN)".into(),
             None => format!("the client \"{name}\""),
             Some(_) if self.has(Right::User) => format!("the user \"{name}\""),
             Some(_) => format!("\"{name}\" is not in the file of users, and so"),

@@ -130,7 +130,7 @@ fn a_certificate_that_cannot_work_gets_an_error_that_names_the_cause() {
         ),
         (
             format!("{P256} -subj /CN=shop/CN=node"),
-            "several common names",
+            "exactly one common name",
         ),
     ] {
         issue(&site, "shop", &format!("{usual} {options}"));
