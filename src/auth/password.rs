@@ -47,7 +47,7 @@ pub(crate) enum Verdict {
     Right,
 }
 
-/// A digest of a password, whose key exists only in the memory of this process. The time that it takes to compare two
+/// A keyed digest of a password. The key exists only in this process's memory. The time that it takes to compare two
 /// fingerprints therefore reveals nothing about their passwords.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Fingerprint([u8; 32]);

@@ -2,8 +2,8 @@
 //!
 //! Most CAs issue the same kind of certificate to servers and clients, so the file should name the nodes. If it names
 //! none, a certificate that allows server authentication is a node's, unless it has the name of a user and is not known
-//! to belong to a member. Removing a line must not give anybody all rights, so a policy inherits both of these
-//! restrictions from the policy before it.
+//! to belong to a member. Removing a line must not give anybody all rights, so a running node remembers the removed
+//! users, and whether the file has ever named a node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -47,7 +47,9 @@ pub(super) enum Credential {
 #[derive(Default)]
 pub(super) struct Policy {
     entries: BTreeMap<Vec<u8>, Arc<Entry>>,
+    /// The names that only earlier versions of the file had.
     removed: BTreeSet<Vec<u8>>,
+    /// True if this version or an earlier one has named a node.
     pub names_nodes: bool,
     /// The certificates of running members, which stay nodes although the file denies them.
     pub spared: BTreeSet<Certificate>,
@@ -115,7 +117,7 @@ impl Policy {
         self.entries.get(name)
     }
 
-    /// Returns true if the line with the name of `entry` has all its rights.
+    /// Returns true if the user of an earlier `entry` has lost no right.
     pub fn keeps(&self, entry: &Entry) -> bool {
         self.entry(&entry.name)
             .is_some_and(|own| own.includes(entry))

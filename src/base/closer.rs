@@ -1,8 +1,8 @@
 //! `Closer`: lets any thread end a connection that another thread serves.
 //!
-//! A TLS connection should end with a close alert, which only the serving thread can send. So if that thread is
-//! waiting for input, it is woken by the end of the input, and closes the connection itself. In the middle of a call it
-//! may not notice for long, and the connection is cut off instead.
+//! A TLS connection should end with a close alert, which only the serving thread can send. If that thread is waiting
+//! for input, the closer ends only the input, and the thread wakes up and closes the connection. A thread in the middle
+//! of a call could take long to notice, so its connection is cut off instead.
 
 use std::net::Shutdown;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Keeps a node that would deny the members out of their cluster, and reports the denials that happen anyway.
+//! Stops a node from joining a cluster whose members it would deny, and reports the denials that happen anyway.
 //!
 //! A node with users does not call a peer whose calls it would deny, so a denial cuts the link in both directions. The
 //! failure detector then treats it like any other cut: it relays around one link, and removes a member that nobody can

@@ -46,16 +46,13 @@ impl Node {
             reply: PROBE_TIMEOUT,
         };
         let started = Instant::now();
-        let mut client =
-            match self
-                .member_dialer()
-                .connect(timeouts, LocatorSyncClient::new, member)
-            {
-                Ok(client) => client,
-                // This process lacks a resource, which says nothing about the member.
-                Err(Error::Io(_)) => return Sample::Unknown,
-                Err(_) => return Sample::NoConnection,
-            };
+        let dialer = self.member_dialer();
+        let mut client = match dialer.connect(timeouts, LocatorSyncClient::new, member) {
+            Ok(client) => client,
+            // This process lacks a resource, which says nothing about the member.
+            Err(Error::Io(_)) => return Sample::Unknown,
+            Err(_) => return Sample::NoConnection,
+        };
         if client.ping().is_err() {
             return Sample::NoReply;
         }

@@ -12,8 +12,8 @@ const DAY: u64 = 24 * HOUR;
 /// Warnings start this many seconds before a certificate expires.
 const WARNING_PERIOD: u64 = 14 * DAY;
 
-/// Warnings start no earlier than in the last of this many parts of a lifetime. step-ca and cert-manager renew a
-/// certificate when a third is left, and its whole lifetime may be only a day.
+/// The warning period is at most the lifetime divided by this number. step-ca and cert-manager renew a certificate when
+/// a third of its lifetime is left, and that lifetime may be only a day.
 const PARTS: u64 = 6;
 
 /// The first and the last second in which a certificate is valid.
