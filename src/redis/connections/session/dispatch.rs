@@ -1,0 +1,288 @@
+//! Decides what becomes of one request: it is refused, answered at once, or added to a pipeline or a transaction.
+
+use std::task::Poll;
+use std::{iter, mem};
+
+use super::{Purpose, Session, UNKNOWN};
+use crate::auth::Principal;
+use crate::base::budget::Use;
+use crate::protocol::collections::has_header;
+use crate::redis::commands::definition::{Access, Command, Handler, Verb};
+use crate::redis::commands::operation::Operation;
+use crate::redis::commands::{pubsub, table};
+use crate::redis::execution::batch::Batch;
+use crate::redis::execution::pipeline::{Handled, Pipeline};
+use crate::redis::execution::task::{KeyTask, Task};
+use crate::redis::execution::transaction::Transaction;
+use crate::redis::pubsub::inbox::Loss;
+use crate::redis::wire::arguments::is;
+use crate::redis::wire::reply::{OK, Reply, quoted};
+use crate::redis::workers::Effort;
+use crate::rpc::server_state::Closing;
+use crate::rpc::stats::CloseReason;
+
+impl Session {
+    pub(super) fn handle(&mut self, words: &[&[u8]], effort: Effort) -> Handled {
+        let [name, arguments @ ..] = words else {
+            return Handled::Taken;
+        };
+        let command = table::find(name);
+        // A web page can make a browser post to localhost, and the lines of the body would be commands.
+        if command.is_none() && (is(name, "post") || is(name, "host:")) {
+            let why = "expected the Redis protocol, but got HTTP, which a web page may have sent";
+            self.end = Some(Err(Closing::new(CloseReason::Malformed, why)));
+            self.pipeline = Pipeline::default();
+            return Handled::Taken;
+        }
+        let counted_as = command.map_or(UNKNOWN, |command| command.name);
+        if !self.client.is_authenticated()
+            && !command.is_some_and(Command::runs_before_login)
+            && let Err(error) = self.client.principal()
+        {
+            return self.refuse(counted_as, &error);
+        }
+        let Some(command) = command else {
+            return self.refuse_as(UNKNOWN, &quoted(name), &table::unknown(name, arguments));
+        };
+        if let Err(refusal) = self.admit(command, arguments) {
+            // The only refusal that `admit` can return is for an unknown subcommand.
+            let subcommand = quoted(arguments.first().copied().unwrap_or_default());
+            return self.refuse_as(
+                command.name,
+                &format!("{}|{subcommand}", command.name),
+                &refusal,
+            );
+        }
+        let database = self.transaction.database().unwrap_or(self.client.database);
+        if let Some(Principal::Client(user)) = &self.client.principal
+            && let Some(right) = command.missing_right(user, database, arguments)
+        {
+            // The request is handled again after the pipeline, and its denial must be counted only once.
+            if !self.pipeline.is_empty() {
+                return Handled::AfterPipeline;
+            }
+            if command.is(Verb::Watch) {
+                self.transaction.fail_watch();
+            }
+            let denial = user.deny(command.name, right);
+            return self.refuse(command.name, &denial.into());
+        }
+        let is_pipelined = matches!(
+            command.handler,
+            Handler::Key(..) | Handler::Keys(_) | Handler::Script(_) | Handler::Publish(_)
+        );
+        if is_pipelined && !self.transaction.has_begun() {
+            return self.add(command, arguments, effort);
+        }
+        if !self.pipeline.is_empty() {
+            return Handled::AfterPipeline;
+        }
+        if self.vouches_for_messages(command) {
+            if effort == Effort::Brief {
+                if !self.store().bus.receiver.review() {
+                    return Handled::NeedsWorker;
+                }
+            } else if let Err(error) = self.store().bus.wait_for_contact() {
+                return self.refuse(command.name, &error.into());
+            }
+            if let Err(loss) = self.flush_messages() {
+                self.end = Some(Err(Closing::new(loss.reason, loss.text)));
+                return Handled::Taken;
+            }
+        }
+        if let Handler::Login(find_guess, _) = command.handler
+            && let Some(guess) = find_guess(arguments)
+        {
+            match self.client.poll_login(guess) {
+                Poll::Ready(Ok(())) => (),
+                Poll::Ready(Err(error)) => return self.refuse(command.name, &error),
+                Poll::Pending => return Handled::AfterLogin,
+            }
+        }
+        let is_slow = command.is_slow() || (command.is(Verb::Exec) && self.transaction.is_slow());
+        if is_slow && effort == Effort::Brief {
+            return Handled::NeedsWorker;
+        }
+        if let Ok(Some(reply)) | Err(reply) = self.execute(command, arguments, effort) {
+            self.answer(command.name, &reply);
+        }
+        Handled::Taken
+    }
+
+    /// Returns true if the reply tells the client that it is getting all messages. A subscriber's `PING` does.
+    fn vouches_for_messages(&self, command: &Command) -> bool {
+        match command.handler {
+            _ if self.transaction.has_begun() => false,
+            Handler::Subscribe(_) => true,
+            Handler::Server(_) => self.client.subscriber.is_some() && command.is_for_listeners(),
+            _ => false,
+        }
+    }
+
+    /// Moves the waiting messages to the output, so that the next reply does not overtake them.
+    fn flush_messages(&mut self) -> Result<(), Loss> {
+        if let Some(subscriber) = &self.client.subscriber {
+            for message in subscriber.inbox.take(usize::MAX) {
+                self.output.push(&message.items, self.client.resp);
+                self.output.mark_prepaid();
+            }
+            subscriber.inbox.waiting_bytes()?;
+        }
+        Ok(())
+    }
+
+    /// Checks that a command may run with these arguments.
+    fn admit(&mut self, command: &Command, arguments: &[&[u8]]) -> Result<(), Reply> {
+        if command.is(Verb::Exec) && !arguments.is_empty() {
+            self.transaction = Transaction::default();
+            return Err(Reply::error(
+                "EXECABORT Transaction discarded because of: wrong number of arguments for 'exec' command",
+            ));
+        }
+        command.check(arguments)?;
+        if self.client.only_listens() && !command.is_for_listeners() {
+            return Err(Reply::failure(format!(
+                "Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this \
+                 context",
+                command.name
+            )));
+        }
+        Ok(())
+    }
+
+    /// Adds a command to the pipeline, unless it can be answered at once.
+    fn add(&mut self, command: &'static Command, arguments: &[&[u8]], effort: Effort) -> Handled {
+        if self.pipeline.is_empty()
+            && let Some((reply, is_hit)) = self.read_at_once(command, arguments)
+            && self
+                .client
+                .memory
+                .try_cover(self.output.memory() + reply.stored_bytes(), Use::Buffer)
+        {
+            self.client.service.statistics.record_read(is_hit);
+            self.answer(command.name, &reply);
+            return Handled::Taken;
+        }
+        let added = self.pipeline.add(&self.client, command, arguments, effort);
+        added.unwrap_or_else(|error| self.refuse(command.name, &error))
+    }
+
+    /// Returns the reply to a read that needs neither a message nor much work, and whether the key exists.
+    fn read_at_once(&self, command: &Command, arguments: &[&[u8]]) -> Option<(Reply, bool)> {
+        let (store, database) = (self.store(), self.client.database);
+        if command.name == "get" {
+            let value = store.value_at_hand(&database.stored(arguments[0])?)?;
+            if value.as_deref().is_some_and(has_header) {
+                return None;
+            }
+            let is_hit = value.is_some();
+            return Some((Reply::value(value), is_hit));
+        }
+        let Handler::Key(Access::Read, ..) = command.handler else {
+            return None;
+        };
+        let (now, mut planned) = (store.date(), None);
+        let keep = |key, operation| planned = Some((key, operation));
+        command.plan(arguments, database, now, keep).ok()?;
+        let (key, operation) = planned?;
+        operation.query_in_place(store, &key)
+    }
+
+    fn start(&mut self, tasks: Vec<KeyTask>, purpose: Purpose) {
+        let commands = iter::repeat_n(1, tasks.len());
+        let batch = Batch::new(&self.client, tasks, commands);
+        self.running = Some(Box::new((batch, purpose)));
+    }
+
+    /// Runs or queues a command that does not belong in a pipeline. Returns None if its reply comes another way.
+    fn execute(
+        &mut self,
+        command: &'static Command,
+        arguments: &[&[u8]],
+        effort: Effort,
+    ) -> Result<Option<Reply>, Reply> {
+        let has_begun = self.transaction.has_begun();
+        if !has_begun && let Some(outcome) = command.run(&mut self.client, arguments) {
+            return outcome.map(Some);
+        }
+        let outcome = match command.handler {
+            Handler::Control(Verb::Quit) => {
+                self.end = Some(Ok(()));
+                self.client.subscriber = None;
+                Ok(OK)
+            }
+            Handler::Control(Verb::Reset) => {
+                self.transaction = Transaction::default();
+                self.client.reset();
+                Ok(Reply::status("RESET"))
+            }
+            Handler::Control(Verb::Exec | Verb::Discard) if !has_begun => {
+                let name = command.name.to_ascii_uppercase();
+                Err(Reply::failure(format!("{name} without MULTI")))
+            }
+            Handler::Control(Verb::Exec) => {
+                let (exec, tasks) =
+                    mem::take(&mut self.transaction).begin_exec(&self.client, effort)?;
+                let purpose = Purpose::Exec(exec, tasks.len());
+                self.start(tasks, purpose);
+                return Ok(None);
+            }
+            Handler::Control(Verb::Multi | Verb::Watch)
+            | Handler::Subscribe(_)
+            | Handler::Unsubscribe(_)
+                if has_begun =>
+            {
+                self.transaction.fail();
+                let name = command.name;
+                let message = format!("Command '{name}' not allowed inside a transaction");
+                Err(Reply::failure(message))
+            }
+            Handler::Control(Verb::Multi) => {
+                self.transaction.begin(self.client.database);
+                Ok(OK)
+            }
+            Handler::Control(Verb::Watch) => {
+                if let Some(key) = self
+                    .transaction
+                    .begin_watch(self.client.database, arguments)?
+                {
+                    self.start(
+                        vec![(key.clone(), Task::Plain(Operation::Version))],
+                        Purpose::Watch(key),
+                    );
+                    return Ok(None);
+                }
+                Ok(OK)
+            }
+            Handler::Control(verb) if verb == Verb::Discard || !has_begun => {
+                self.transaction = Transaction::default();
+                Ok(OK)
+            }
+            Handler::Subscribe(kind) => {
+                pubsub::subscribe(
+                    &mut self.client,
+                    &mut self.output,
+                    (command.name, kind),
+                    arguments,
+                )?;
+                return Ok(None);
+            }
+            Handler::Unsubscribe(kind) => {
+                pubsub::unsubscribe(
+                    &mut self.client,
+                    &mut self.output,
+                    (command.name, kind),
+                    arguments,
+                );
+                return Ok(None);
+            }
+            _ => {
+                let queued =
+                    self.transaction
+                        .queue(&self.client, command, arguments, self.max_message);
+                queued.inspect_err(|_| self.transaction.fail())
+            }
+        };
+        outcome.map(Some)
+    }
+}
