@@ -7,7 +7,7 @@ use std::time::Duration;
 pub(crate) use super::replica_reads::Purpose;
 use super::replica_reads::{Answer, ForwardedRead};
 use super::store::Store;
-pub(crate) use super::table::Count;
+pub(crate) use super::table::{Count, OVERHEAD as ROW_OVERHEAD};
 pub(crate) use super::writing::turns::Turn;
 use super::writing::writer::{OpenWrite, Writer, Written};
 use crate::base::batches::fitting;

@@ -1,12 +1,14 @@
 //! The commands about a connection. Those that end it or make a transaction change its session, which runs them.
 
+use super::clients;
 use super::definition::Handler::{Connection, Control, Login, Select, Server};
 use super::definition::{Caller, Command, Context, ServerCommand, Verb, command};
 use super::rights::NO_RIGHT;
 use crate::auth::Guess;
 use crate::protocol::databases::Database;
 use crate::protocol::updates::parse_number;
-use crate::redis::state::client::{Client, DEFAULT_USER};
+use crate::redis::profile::DEFAULT_USER;
+use crate::redis::state::client::Client;
 use crate::redis::state::service::Service;
 use crate::redis::wire::arguments::{integer, is};
 use crate::redis::wire::reply::{OK, Outcome, Reply, Resp, SYNTAX_ERROR, quoted};
@@ -33,9 +35,9 @@ pub(super) const COMMANDS: &[Command] = &[
     )),
     command("auth", -2, "[user],password", Login(|arguments| guess_of(arguments).ok(), auth)),
     command("select", 2, "database", Select(select)),
-    command("client", -2, "ID|INFO|GETNAME|SETNAME|SETINFO,[argument ...]", Connection(
+    command("client", -2, "ID|INFO|GETNAME|SETNAME|SETINFO|LIST|KILL,[argument ...]", Connection(
         &[("id", 0, 0), ("info", 0, 0), ("getname", 0, 0), ("setname", 1, 1), ("setinfo", 2, 2)], client,
-    )),
+    )).with_children(clients::SUBCOMMANDS),
     command("readonly", 1, "", Connection(&[], |_, _| Ok(OK))),
     command("readwrite", 1, "", Connection(&[], |_, _| Ok(OK))),
 ];

@@ -12,6 +12,7 @@ use crate::redis::pubsub::names::Kind;
 use crate::redis::state::client::Client;
 use crate::redis::state::service::Service;
 use crate::redis::wire::arguments::{integer, is, stored_key};
+use crate::redis::wire::excerpt::REDACTED;
 use crate::redis::wire::reply::{OK, Outcome, Reply, quoted};
 use crate::redis::workers::Effort;
 
@@ -23,6 +24,9 @@ pub(crate) struct Command {
     /// The number of words in a request, including the name. A negative number is a minimum.
     pub arity: i8,
     pub handler: Handler,
+    /// The subcommands that need another handler. Their names have the form `parent|child`, and their arguments begin
+    /// with the subcommand.
+    children: &'static [Command],
 }
 
 /// How a command is run. The functions get the arguments after the command's name.
@@ -38,6 +42,8 @@ pub(crate) enum Handler {
     Unsubscribe(Kind),
     Server(ServerCommand),
     Connection(&'static [Subcommand], ChangeClient),
+    /// Inspects or changes what all clients of this node share. It may block.
+    Operator(&'static [Subcommand], Requirement, ChangeClient),
     /// Runs before authentication too. The first function finds the password in the arguments.
     Login(for<'a> fn(&[&'a [u8]]) -> Option<Guess<'a>>, ChangeClient),
     /// Returns the database for the later commands of a connection, a transaction or a script.
@@ -144,6 +150,7 @@ pub(super) const fn command(
         syntax,
         arity,
         handler,
+        children: &[],
     }
 }
 
@@ -178,6 +185,41 @@ pub(super) const fn writes_counted(
 }
 
 impl Command {
+    pub(super) const fn with_children(self, children: &'static [Command]) -> Command {
+        Command { children, ..self }
+    }
+
+    /// Returns the child that the first argument names, or else this command.
+    pub(super) fn resolve(&self, first_argument: &[u8]) -> &Command {
+        let mut children = self.children.iter();
+        children
+            .find(|child| is(first_argument, child.last_name()))
+            .unwrap_or(self)
+    }
+
+    pub fn first_name(&self) -> &'static str {
+        self.name
+            .split_once('|')
+            .map_or(self.name, |(parent, _)| parent)
+    }
+
+    fn last_name(&self) -> &'static str {
+        self.name
+            .split_once('|')
+            .map_or(self.name, |(_, child)| child)
+    }
+
+    /// Returns the words of a request without any that may be a password.
+    pub fn redact<'a>(&self, words: &[&'a [u8]]) -> Vec<&'a [u8]> {
+        let mut shown = words.to_vec();
+        match self.handler {
+            Handler::Login(..) => shown[1..].fill(REDACTED),
+            _ if self.name == "config|set" => shown[3..].fill(REDACTED),
+            _ => (),
+        }
+        shown
+    }
+
     /// Returns true if the command can have this many arguments after its name.
     pub fn accepts(&self, arguments: usize) -> bool {
         let (words, arity) = (arguments + 1, usize::from(self.arity.unsigned_abs()));
@@ -190,7 +232,8 @@ impl Command {
             return Err(Reply::wrong_arity(self.name));
         }
         let (Handler::Server(ServerCommand { subcommands, .. })
-        | Handler::Connection(subcommands, _)) = self.handler
+        | Handler::Connection(subcommands, _)
+        | Handler::Operator(subcommands, ..)) = self.handler
         else {
             return Ok(());
         };
@@ -201,7 +244,10 @@ impl Command {
             Some((_, least, most)) if (*least..=*most).contains(&rest.len()) => Ok(()),
             Some((name, ..)) => Err(Reply::wrong_arity(&format!("{}|{name}", self.name))),
             None => {
-                let names = Vec::from_iter(subcommands.iter().map(|(name, ..)| *name)).join(", ");
+                let names = subcommands.iter().map(|(name, ..)| *name);
+                let names =
+                    Vec::from_iter(names.chain(self.children.iter().map(Command::last_name)))
+                        .join(", ");
                 let (given, supported) = (
                     quoted(given),
                     format!("{} {names}", self.name).to_uppercase(),
@@ -223,7 +269,7 @@ impl Command {
     /// Returns true if the handler may block or compute for long, even for a short request.
     pub fn is_slow(&self) -> bool {
         match self.handler {
-            Handler::AllKeys(..) => true,
+            Handler::AllKeys(..) | Handler::Operator(..) => true,
             Handler::Server(server) => server.effort == Effort::Unlimited,
             _ => false,
         }
@@ -278,9 +324,9 @@ impl Command {
                 .iter()
                 .find_map(|pattern| rights.need(Right::To(Action::Subscribe, matching(pattern)))),
             Handler::Subscribe(_) => rights.need_each(Action::Subscribe, arguments),
-            Handler::AllKeys(_, requires, _) | Handler::Server(ServerCommand { requires, .. }) => {
-                requires(&rights, arguments)
-            }
+            Handler::AllKeys(_, requires, _)
+            | Handler::Operator(_, requires, _)
+            | Handler::Server(ServerCommand { requires, .. }) => requires(&rights, arguments),
             // Some clients ignore a failure of `SELECT`, and would then write to the wrong database.
             Handler::Select(_)
             | Handler::Unsubscribe(_)
@@ -363,7 +409,9 @@ impl Command {
             Handler::Server(server) => {
                 Context::of(client).and_then(|context| (server.run)(&context, arguments))
             }
-            Handler::Connection(_, run) | Handler::Login(_, run) => run(client, arguments),
+            Handler::Connection(_, run) | Handler::Login(_, run) | Handler::Operator(.., run) => {
+                run(client, arguments)
+            }
             Handler::Select(select) => select(&client.service, arguments).map(|database| {
                 client.database = database;
                 OK

@@ -5,14 +5,17 @@
 //! | `table` | Finds a command by its name. |
 //! | `strings`, `hashes`, `sets`, `sorted_sets`, `lists` | Hold the commands of each type. |
 //! | `keys`, `expiry`, `sort`, `keyspace` | Hold the commands on keys of several types. |
+//! | `clients`, `diagnostics` | Hold the commands that show what the clients do. |
 //! | `connection`, `server`, `scripts`, `pubsub` | Hold the other commands. |
 //! | `collections` | Holds what the four types of collection share. |
 //! | `definition`, `rights` | Say what a command must declare. |
 //! | `operation`, `key_state`, `meter` | Say what a command can do to a key, and what that may cost. |
 
+pub(super) mod clients;
 pub(super) mod collections;
 pub(super) mod connection;
 pub(super) mod definition;
+pub(super) mod diagnostics;
 pub(super) mod expiry;
 pub(super) mod hashes;
 pub(super) mod key_state;

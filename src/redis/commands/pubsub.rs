@@ -90,7 +90,7 @@ pub(crate) fn unsubscribe(
         }
         // After the last confirmation, a client would take a message for the reply to its next command.
         for message in subscriber.inbox.take(usize::MAX) {
-            output.push(&message.items, resp);
+            message.add_to(output, resp);
         }
         for confirmation in confirmations {
             output.push(&confirmation, resp);

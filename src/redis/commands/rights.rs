@@ -7,6 +7,7 @@ use crate::redis::wire::glob;
 pub(super) type Requirement = for<'a> fn(&Rights<'_>, &[&'a [u8]]) -> Option<Right<'a>>;
 
 pub(super) const NO_RIGHT: Requirement = |_, _| None;
+pub(super) const MONITOR: Requirement = |rights, _| rights.need(Right::Monitor);
 pub(super) const ADMIN: Requirement = |rights, _| rights.need(Right::Admin);
 
 /// Each method returns the first right that the user lacks.

@@ -85,6 +85,7 @@ impl Eval {
             principal: client.principal()?.clone(),
             client: client.profile.clone(),
             reported: 0.into(),
+            nanos: 0.into(),
             resp: client.resp,
             seed: service.next_seed.fetch_add(1, Relaxed),
             effects: Default::default(),

@@ -7,8 +7,8 @@ use std::time::Duration;
 use super::connection::{REDIS_VERSION, SERVER_NAME};
 use super::definition::Handler::Server;
 use super::definition::{ANY, Caller, Command, Context, ServerCommand, command};
-use super::keyspace;
 use super::rights::NO_RIGHT;
+use super::{diagnostics, keyspace};
 use crate::auth::{Action, Databases, Names, Principal, Right};
 use crate::protocol::databases::DATABASES;
 use crate::protocol::updates::parse_number;
@@ -27,15 +27,11 @@ pub(super) const COMMANDS: &[Command] = &[
     command("info", -1, "[section ...]", Server(ServerCommand {
         subcommands: &[], requires: NO_RIGHT, effort: Effort::Unlimited, also_for: &[Caller::Script], run: info,
     })),
-    command("config", -2, "GET,pattern,[pattern ...]", Server(ServerCommand {
+    command("config", -2, "GET|SET,name,[argument ...]", Server(ServerCommand {
         subcommands: &[("get", 1, ANY)], requires: NO_RIGHT, effort: Effort::Unlimited, also_for: &[], run: config,
-    })),
-    command("slowlog", -2, "GET|LEN,[count]", Server(ServerCommand {
-        subcommands: &[("get", 0, 1), ("len", 0, 0)],
-        requires: NO_RIGHT, effort: Effort::Brief, also_for: &[], run: empty_log,
-    })),
+    })).with_children(&[diagnostics::CONFIG_SET]),
     command("latency", -2, "LATEST", Server(ServerCommand {
-        subcommands: &[("latest", 0, 0)], requires: NO_RIGHT, effort: Effort::Brief, also_for: &[], run: empty_log,
+        subcommands: &[("latest", 0, 0)], requires: NO_RIGHT, effort: Effort::Brief, also_for: &[], run: latency,
     })),
     command("time", 1, "", Server(ServerCommand {
         subcommands: &[], requires: NO_RIGHT, effort: Effort::Brief, also_for: &[Caller::Script], run: time,
@@ -234,11 +230,8 @@ fn describe_keys(service: &Service, principal: &Principal, counts: [Count; DATAB
     text
 }
 
-/// Runs `SLOWLOG` or `LATENCY` as Redis does while they are turned off, which `CONFIG GET` also reports.
-fn empty_log(_: &Context<'_>, arguments: &[&[u8]]) -> Outcome {
-    if is(arguments[0], "len") {
-        return Ok(Reply::Integer(0));
-    }
+/// Runs `LATENCY` as Redis does while it is turned off, which `CONFIG GET` also reports.
+fn latency(_: &Context<'_>, _: &[&[u8]]) -> Outcome {
     Ok(Reply::Array(Vec::new()))
 }
 
@@ -258,7 +251,14 @@ fn config(Context { service, .. }: &Context<'_>, arguments: &[&[u8]]) -> Outcome
         ("port", service.port.to_string()),
         ("proto-max-bulk-len", store.max_value().to_string()),
         ("save", String::new()),
-        ("slowlog-log-slower-than", "-1".into()),
+        (
+            diagnostics::THRESHOLD,
+            service.slow_log.threshold_micros.load(Relaxed).to_string(),
+        ),
+        (
+            diagnostics::CAPACITY,
+            service.slow_log.capacity().to_string(),
+        ),
     ];
     let mut patterns = Vec::new();
     for pattern in &arguments[1..] {

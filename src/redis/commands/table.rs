@@ -6,8 +6,8 @@ use super::connection::{self, SERVER_NAME};
 use super::definition::{ANY, Access, Command, Context, Handler, ServerCommand, command};
 use super::rights::NO_RIGHT;
 use super::{
-    expiry, hashes, keys, keyspace, lists, pubsub, scripts, server, sets, sort, sorted_sets,
-    strings,
+    diagnostics, expiry, hashes, keys, keyspace, lists, pubsub, scripts, server, sets, sort,
+    sorted_sets, strings,
 };
 use crate::node::redis_errors::Refusal;
 use crate::redis::wire::arguments::is;
@@ -23,7 +23,7 @@ const DESCRIBE: &[Command] = &[
 ];
 
 /// The commands of each file. The most frequent ones come first, and are found fastest.
-static FILES: [&[Command]; 14] = [
+static FILES: [&[Command]; 15] = [
     strings::COMMANDS,
     keys::COMMANDS,
     expiry::COMMANDS,
@@ -37,6 +37,7 @@ static FILES: [&[Command]; 14] = [
     connection::COMMANDS,
     keyspace::COMMANDS,
     server::COMMANDS,
+    diagnostics::COMMANDS,
     DESCRIBE,
 ];
 
@@ -68,7 +69,7 @@ const UNSUPPORTED: [(&str, &str); 7] = [
     (
         "this command is not supported",
         "acl bgrewriteaof bgsave bitcount bitfield bitpos debug dump failover geoadd geodist geohash geopos \
-         geosearch lastsave memory migrate module monitor object pfadd pfcount pfmerge psync \
+         geosearch lastsave migrate module object pfadd pfcount pfmerge psync \
          replicaof restore role save shutdown slaveof sync waitaof",
     ),
 ];
@@ -77,8 +78,14 @@ fn all() -> impl Iterator<Item = &'static Command> {
     FILES.iter().copied().flatten()
 }
 
+/// Returns the command that runs a request with these words, of which only the first two matter.
+pub(crate) fn resolve(words: &[&[u8]]) -> Option<&'static Command> {
+    let command = find(words.first()?)?;
+    Some(words.get(1).map_or(command, |word| command.resolve(word)))
+}
+
 /// Returns the command with this name, in any case.
-pub(crate) fn find(name: &[u8]) -> Option<&'static Command> {
+fn find(name: &[u8]) -> Option<&'static Command> {
     static BY_INITIAL: LazyLock<[Vec<&Command>; 26]> = LazyLock::new(|| {
         let mut lists: [Vec<&Command>; 26] = Default::default();
         for command in all() {

@@ -74,8 +74,6 @@ pub(crate) struct Connection {
     has_all_input: bool,
     /// True if the last attempt to receive has lacked memory.
     input_lacks_memory: bool,
-    /// When bytes last arrived.
-    received: Instant,
     /// What the server is waiting for, and until when. None if the client has just delivered it.
     awaited: Option<(Awaited, Instant)>,
     /// The bytes that have been received and sent since that wait began.
@@ -105,7 +103,6 @@ impl Connection {
             stream,
             input_lacks_memory: false,
             has_all_input: false,
-            received: now,
             moved: 0,
         })
     }
@@ -170,7 +167,7 @@ impl Connection {
             && !self.is_suspended()
             && self.session.client.is_authenticated()
             && self.session.client.subscriber.is_none()
-            && self.received.elapsed() < EXPECTED_WITHIN
+            && self.time_since_input() < EXPECTED_WITHIN
     }
 
     /// Serves the connection on this thread for as long as it [expects requests](Connection::expects_requests) and
@@ -237,7 +234,7 @@ impl Connection {
         // The replies to requests that have arrived together are sent together.
         if !self.can_handle_request()
             || self.session.output.is_full()
-            || self.received.elapsed() > MAX_SILENCE
+            || self.time_since_input() > MAX_SILENCE
         {
             self.send()?;
         }
@@ -287,13 +284,17 @@ impl Connection {
         Ok(Next::Slice)
     }
 
+    fn time_since_input(&self) -> Duration {
+        self.session.client.traffic.last_received.elapsed()
+    }
+
     fn is_suspended(&self) -> bool {
         self.input_lacks_memory || self.session.is_suspended()
     }
 
     /// Drops an idle transaction if others wait for memory. Nothing else would end it, as a client may idle for ever.
     fn evict_stalled_transaction(&mut self) {
-        if self.received.elapsed() > self.accepted.server.limits.message_timeout
+        if self.time_since_input() > self.accepted.server.limits.message_timeout
             && self.session.client.memory.budget().has_waiters()
         {
             self.session.transaction.evict();
@@ -376,7 +377,9 @@ impl Connection {
         } else if let Some(count) = self.stream.read(scratch)? {
             self.has_all_input = count == 0;
             self.input.append(&scratch[..count]);
-            self.received = Instant::now();
+            let traffic = &mut self.session.client.traffic;
+            traffic.last_received = Instant::now();
+            traffic.bytes_received += count as u64;
             self.session
                 .client
                 .service
@@ -390,7 +393,10 @@ impl Connection {
 
     fn send(&mut self) -> Result<(), Closing> {
         let Session { output, client, .. } = &mut self.session;
-        output.record(&self.accepted.server.methods, self.received.elapsed());
+        output.record(
+            &self.accepted.server.methods,
+            client.traffic.last_received.elapsed(),
+        );
         let waiting = client
             .subscriber
             .as_ref()
@@ -406,7 +412,7 @@ impl Connection {
                     .inbox
                     .take(BUFFER)
                     .iter()
-                    .for_each(|message| output.push(&message.items, client.resp));
+                    .for_each(|message| message.add_to(output, client.resp));
                 output.mark_prepaid();
             }
             if output.is_empty() || sent >= limit {
@@ -432,6 +438,8 @@ impl Connection {
             self.on_progress(sent);
         }
         if sent > 0 {
+            self.session.client.traffic.bytes_sent += sent as u64;
+            self.session.report();
             self.session.settle();
         }
         Ok(())

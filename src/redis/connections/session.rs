@@ -8,6 +8,7 @@ mod dispatch;
 use std::mem;
 use std::sync::Arc;
 use std::task::Poll;
+use std::time::Duration;
 
 use crate::base::budget::{Shortage, UNIT, Use};
 use crate::protocol::placement::KeyBytes;
@@ -57,6 +58,8 @@ pub(crate) struct Session {
     updater: Arc<Updater>,
     pipeline: Pipeline,
     running: Option<Box<(Batch, Purpose)>>,
+    /// When the work for the next replies began. A wait for the client to read earlier replies is not included.
+    began: Option<Instant>,
     max_message: usize,
     /// The memory of the commands in the pipeline, the transaction or the batch.
     command_bytes: usize,
@@ -65,7 +68,7 @@ pub(crate) struct Session {
 }
 
 fn next_command(input: &Input) -> Option<&'static Command> {
-    table::find(input.first_word()?)
+    table::resolve(&[input.word(0), input.word(1)])
 }
 
 impl Session {
@@ -79,6 +82,7 @@ impl Session {
             transaction: Transaction::default(),
             pipeline: Pipeline::default(),
             running: None,
+            began: None,
             max_message,
             command_bytes: 0,
             is_suspended: false,
@@ -145,12 +149,26 @@ impl Session {
             need = self.run_commands(input, effort);
         }
         self.is_suspended = matches!(need, Some(Need::Memory | Need::Login));
+        self.report();
         need
+    }
+
+    /// Updates what `CLIENT LIST` shows about this connection.
+    pub fn report(&self) {
+        self.client
+            .report(self.transaction.has_begun(), self.output.len());
+    }
+
+    fn take_time(&mut self) -> Duration {
+        self.began
+            .take()
+            .map_or(Duration::ZERO, |began| began.elapsed())
     }
 
     fn run_commands(&mut self, input: &Input, effort: Effort) -> Option<Need> {
         // A publication keeps the memory for its second copy, which the hub makes.
         if !self.pipeline.publications.is_empty() {
+            self.began = Some(Instant::now());
             return Some(Need::Store(StoreCall::Publish(mem::take(
                 &mut self.pipeline.publications,
             ))));
@@ -172,6 +190,7 @@ impl Session {
             Purpose::Watch(_) => 1,
             Purpose::Exec(_, count) => *count,
         };
+        self.began.get_or_insert_with(Instant::now);
         let mut need = batch.advance(&self.client.service, effort, count);
         while matches!(need, Some(Need::Memory)) {
             match batch.poll_memory() {
@@ -196,9 +215,8 @@ impl Session {
     /// Takes the answer to the last need.
     pub fn accept(&mut self, answer: Answer, effort: Effort) {
         if let Answer::Published(answers) = answer {
-            return self
-                .pipeline
-                .answer_publications(answers, &self.client, &mut self.output);
+            let (pipeline, time) = (mem::take(&mut self.pipeline), self.take_time());
+            return pipeline.answer_publications(answers, &self.client, &mut self.output, time);
         }
         let (batch, _) = self
             .running
@@ -276,6 +294,7 @@ impl Session {
                 Handled::NeedsWorker => return Some(Need::Worker),
                 Handled::AfterLogin => return Some(Need::Login),
             }
+            self.client.traffic.commands += 1;
             self.command_bytes += kept;
             bytes += length;
         }
@@ -368,16 +387,20 @@ impl Session {
     fn answer(&mut self, name: &'static str, reply: &Reply) {
         self.client.record_error(name, reply);
         self.output.reply(name, reply, self.client.resp);
+        if self.client.is_closing {
+            (self.end, self.client.subscriber) = (Some(Ok(())), None);
+        }
     }
 
     /// Answers the commands for which the batch has replies. The first of them has `count` tasks.
     fn answer_batch(&mut self, count: usize) {
         let (mut batch, purpose) = *self.running.take().expect("a batch is running");
+        let time = self.take_time();
         let mut replies =
             || Vec::from_iter(batch.take(count).expect("the batch has these replies"));
         match purpose {
             Purpose::Pipeline(mut pipeline) => {
-                pipeline.answer(&mut batch, &self.client, &mut self.output);
+                pipeline.answer(&mut batch, &self.client, &mut self.output, time);
                 if !pipeline.is_empty() {
                     self.running = Some(Box::new((batch, Purpose::Pipeline(pipeline))));
                 }
@@ -387,6 +410,7 @@ impl Session {
                 self.answer("watch", &reply);
             }
             Purpose::Exec(exec, _) => {
+                exec.record_time(&self.client, time);
                 let reply = exec.end(replies(), &mut self.client);
                 self.answer("exec", &reply);
             }

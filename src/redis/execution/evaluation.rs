@@ -277,7 +277,9 @@ impl<'a> Evaluation<'a> {
         let result = self.service.interpreters.with(|interpreter| {
             let began = Instant::now();
             let result = interpreter.run(&invocation.cached.script, &arguments, *limits, &mut host);
-            limits.time = limits.time.saturating_sub(began.elapsed());
+            let time = began.elapsed();
+            limits.time = limits.time.saturating_sub(time);
+            invocation.nanos.fetch_add(time.as_nanos() as u64, Relaxed);
             result
         });
         (result.unwrap_or_else(Ok), host.trace)

@@ -4,6 +4,7 @@
 //! all its tasks. The commands about the server and the connection also run then.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 use std::vec;
 
 use super::order::position_of_part;
@@ -17,6 +18,7 @@ use crate::redis::commands::pubsub::publication;
 use crate::redis::pubsub::announcement::Announcement;
 use crate::redis::scripts::invocation::NO_KEY;
 use crate::redis::state::client::Client;
+use crate::redis::wire::excerpt;
 use crate::redis::wire::reply::{OK, Outcome, Reply, WRONG_TYPE};
 use crate::redis::workers::Effort;
 
@@ -32,6 +34,15 @@ pub(crate) struct Queued {
 impl Queued {
     fn arguments(&self) -> Vec<&[u8]> {
         self.arguments.iter().map(Vec::as_slice).collect()
+    }
+
+    fn logged(&self) -> Vec<Vec<u8>> {
+        let (name, mut words) = (
+            self.command.first_name().to_ascii_uppercase(),
+            self.arguments(),
+        );
+        words.insert(0, name.as_bytes());
+        excerpt::logged(&self.command.redact(&words))
     }
 }
 
@@ -118,6 +129,21 @@ impl Exec {
                 Ok(Plan::Publisher(task)) => task.published_bytes() > 0,
                 _ => queued.command.is_slow(),
             })
+    }
+
+    /// Offers the commands to the slow log. Together they have taken `time`.
+    pub fn record_time(&self, client: &Client, time: Duration) {
+        let commands = self.plans.iter().map(|(queued, plan)| {
+            let own = match plan {
+                Ok(Plan::Publisher(Task::Script(invocation))) => invocation.time(),
+                _ => Duration::ZERO,
+            };
+            (own, || queued.logged())
+        });
+        client
+            .service
+            .slow_log
+            .record_all(&client.profile, time, commands);
     }
 
     /// Returns the reply to `EXEC`, given the replies to its tasks.

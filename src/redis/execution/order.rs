@@ -139,7 +139,7 @@ mod tests {
         for request in pipeline.split(", ") {
             let words = Vec::from_iter(request.split(' ').map(str::as_bytes));
             let add = |key, operation| tasks.push((key, Task::Plain(operation)));
-            let command = table::find(words[0]).unwrap();
+            let command = table::resolve(&words).unwrap();
             counts.push(
                 command
                     .plan(&words[1..], Database::default(), 0, add)

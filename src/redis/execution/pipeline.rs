@@ -7,6 +7,7 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::mem;
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::batch::Batch;
 use super::memory::max_ahead;
@@ -20,7 +21,9 @@ use crate::redis::commands::operation::Operation;
 use crate::redis::commands::pubsub;
 use crate::redis::commands::scripts::NO_SCRIPT;
 use crate::redis::pubsub::broadcast::{self, UNDELIVERED};
+use crate::redis::scripts::invocation::Invocation;
 use crate::redis::state::client::Client;
+use crate::redis::wire::excerpt::Excerpts;
 use crate::redis::wire::output::Output;
 use crate::redis::wire::reply::Reply;
 use crate::redis::workers::Effort;
@@ -48,12 +51,16 @@ pub(crate) enum Handled {
 struct Planned {
     command: &'static Command,
     count: usize,
+    /// The position of its request among the excerpts.
+    excerpt: usize,
+    script: Option<Arc<Invocation>>,
 }
 
 /// Holds either commands on keys or publications. A subscriber may read a key as soon as it hears of it.
 #[derive(Default)]
 pub(crate) struct Pipeline {
     commands: VecDeque<Planned>,
+    excerpts: Excerpts,
     tasks: Vec<KeyTask>,
     pub publications: Vec<Arc<BusMessage>>,
     /// True if it holds a script whose key is uncertain, so that a later command could overtake the script.
@@ -110,10 +117,11 @@ impl Pipeline {
         &mut self,
         client: &Client,
         command: &'static Command,
-        arguments: &[&[u8]],
+        words: &[&[u8]],
         effort: Effort,
     ) -> Result<Handled, Reply> {
-        let (service, mut count) = (&client.service, 1);
+        let (service, arguments) = (&client.service, &words[1..]);
+        let (mut count, mut script) = (1, None);
         match command.handler {
             Handler::Publish(_) if !self.tasks.is_empty() => return Ok(Handled::AfterPipeline),
             Handler::Publish(kind) => self
@@ -132,6 +140,7 @@ impl Pipeline {
                 if self.is_closed && !self.is_empty() {
                     return Ok(Handled::AfterPipeline);
                 }
+                script = Some(invocation.clone());
                 self.tasks.push((key, Task::Script(invocation)));
             }
             _ => {
@@ -139,7 +148,12 @@ impl Pipeline {
                 count = command.plan(arguments, client.database, service.store.date(), add)?;
             }
         }
-        self.commands.push_back(Planned { command, count });
+        self.commands.push_back(Planned {
+            command,
+            count,
+            excerpt: self.excerpts.add(words),
+            script,
+        });
         Ok(Handled::Taken)
     }
 
@@ -154,24 +168,48 @@ impl Pipeline {
         self.commands.front().map_or(0, |planned| planned.count)
     }
 
-    /// Answers the first commands, as far as the batch of this pipeline has their replies.
-    pub fn answer(&mut self, batch: &mut Batch, client: &Client, output: &mut Output) {
-        while let Some(Planned { command, count }) = self.commands.front()
+    /// Answers the first commands, as far as the batch of this pipeline has their replies. They have taken `time`.
+    pub fn answer(
+        &mut self,
+        batch: &mut Batch,
+        client: &Client,
+        output: &mut Output,
+        time: Duration,
+    ) {
+        let mut answered = 0;
+        while let Some(Planned { command, count, .. }) = self.commands.get(answered)
             && let Some(mut replies) = batch.take(*count)
         {
             let reply = command.combine(&mut replies, *count);
             client.record_error(command.name, &reply);
             output.reply(command.name, &reply, client.resp);
-            self.commands.pop_front();
+            answered += 1;
         }
+        self.remove_answered(answered, client, time);
+    }
+
+    fn remove_answered(&mut self, count: usize, client: &Client, time: Duration) {
+        let commands = self.commands.range(..count).map(|planned| {
+            let own = planned
+                .script
+                .as_deref()
+                .map_or(Duration::ZERO, Invocation::time);
+            (own, || self.excerpts.get(planned.excerpt))
+        });
+        client
+            .service
+            .slow_log
+            .record_all(&client.profile, time, commands);
+        self.commands.drain(..count);
     }
 
     /// Answers all commands, which are publications.
     pub fn answer_publications(
-        &mut self,
+        mut self,
         answers: Result<Answers, StoreError>,
         client: &Client,
         output: &mut Output,
+        time: Duration,
     ) {
         let count = self.commands.len();
         let replies = match answers.map(|answers| broadcast::totals(answers, count)) {
@@ -179,9 +217,10 @@ impl Pipeline {
             Ok(None) => vec![UNDELIVERED; count],
             Err(error) => vec![error.into(); count],
         };
-        for (planned, reply) in mem::take(&mut self.commands).into_iter().zip(replies) {
+        for (planned, reply) in self.commands.iter().zip(replies) {
             client.record_error(planned.command.name, &reply);
             output.reply(planned.command.name, &reply, client.resp);
         }
+        self.remove_answered(count, client, time);
     }
 }

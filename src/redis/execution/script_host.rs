@@ -85,7 +85,7 @@ pub(crate) struct ScriptHost<'a> {
 
 impl Host for ScriptHost<'_> {
     fn call(&mut self, words: &[&[u8]]) -> Option<Reply> {
-        match self.execute(words[0], &words[1..]) {
+        match self.execute(words) {
             Ok(reply) | Err(Failure::Error(reply)) => {
                 if matches!(reply, Reply::Error(_, Some(_))) && self.trace.refused.len() < MAX_LINES
                 {
@@ -103,7 +103,7 @@ impl Host for ScriptHost<'_> {
     }
 
     fn may_call(&self, words: &[&[u8]]) -> Option<bool> {
-        let (command, arguments) = (table::find(words[0])?, &words[1..]);
+        let (command, arguments) = (table::resolve(words)?, &words[1..]);
         let Principal::Client(user) = self.principal else {
             return Some(true);
         };
@@ -156,8 +156,9 @@ impl<'a> ScriptHost<'a> {
         self.receivers.is_some()
     }
 
-    fn execute(&mut self, name: &[u8], arguments: &[&[u8]]) -> Result<Reply, Failure> {
-        let Some(command) = table::find(name) else {
+    fn execute(&mut self, words: &[&[u8]]) -> Result<Reply, Failure> {
+        let (name, arguments) = (words[0], &words[1..]);
+        let Some(command) = table::resolve(words) else {
             let unknown = Reply::refusal(
                 Refusal::Unsupported,
                 "ERR Unknown command called from script",

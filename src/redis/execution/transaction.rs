@@ -154,6 +154,12 @@ impl Transaction {
         let (service, database) = (&client.service, self.database);
         let is_slow = match command.handler {
             Handler::AllKeys(..) => return Err(ALL_KEYS),
+            // A queued `AUTH` could hand the subscription to a user who lacks the right to it.
+            _ if command.name == "monitor" => {
+                return Err(Reply::error(
+                    "ERR Command 'monitor' not allowed inside a transaction",
+                ));
+            }
             Handler::Publish(_) => true,
             Handler::Script(eval) => eval.may_publish(service, arguments),
             _ => command.is_slow(),

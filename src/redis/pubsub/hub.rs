@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -22,6 +22,8 @@ use crate::sys::Mutex;
 /// The bytes that a waiting message or a subscription counts for in addition to its text.
 pub(super) const OVERHEAD: usize = 64;
 
+const MONITOR: &[u8] = &[Kind::Monitor as u8];
+
 pub(crate) struct Hub {
     /// The account of all messages.
     pub(super) messages: Reservation,
@@ -29,6 +31,8 @@ pub(crate) struct Hub {
     pub(super) subscribed: AtomicUsize,
     /// Numbers the lists of messages and their elements.
     last_number: AtomicU64,
+    /// Spares every command the lock while nobody runs `MONITOR`.
+    has_monitors: AtomicBool,
     /// The lock is held while a message is put into the inboxes.
     subscriptions: Mutex<BTreeMap<Arc<[u8]>, Audience>>,
 }
@@ -67,6 +71,7 @@ impl Hub {
             messages: budget.open(Duration::ZERO),
             subscribed: AtomicUsize::new(0),
             last_number: AtomicU64::new(0),
+            has_monitors: AtomicBool::new(false),
             subscriptions: Mutex::default(),
         })
     }
@@ -83,7 +88,10 @@ impl Hub {
         if budget.used() <= budget.claim() {
             return;
         }
-        let mut inboxes = Vec::from_iter(self.inboxes().map(|inbox| (inbox.unsent_bytes(), inbox)));
+        let mut inboxes = Vec::from_iter(
+            self.inboxes(|_| true)
+                .map(|inbox| (inbox.unsent_bytes(), inbox)),
+        );
         inboxes.sort_by_key(|(bytes, _)| *bytes);
         while budget.used() > budget.claim()
             && let Some((1.., inbox)) = inboxes.pop()
@@ -121,14 +129,36 @@ impl Hub {
             let message = Message {
                 items,
                 size,
-                _memory: (self.reserve(own), payload_memory.clone()),
+                _memory: (self.reserve(own), Some(payload_memory.clone())),
             };
             audience.deliver(message, self.last_number.fetch_add(1, Relaxed));
         })
     }
 
+    pub fn has_monitors(&self) -> bool {
+        self.has_monitors.load(Relaxed)
+    }
+
+    pub fn tell_monitors(&self, line: &str) {
+        self.make_room();
+        let size = OVERHEAD + line.len();
+        self.visit_receivers(MONITOR, |_, audience| {
+            let message = Message {
+                items: vec![Reply::Status(line.to_owned().into())],
+                size,
+                _memory: (
+                    self.reserve(size_of::<(Message, Element, Reply)>() + size),
+                    None,
+                ),
+            };
+            audience.deliver(message, self.last_number.fetch_add(1, Relaxed));
+        });
+    }
+
+    /// Disconnects all subscribers that get messages from other nodes.
     pub fn disconnect_all(&self) {
-        self.inboxes().for_each(|inbox| inbox.close(MISSED));
+        self.inboxes(|name| name != MONITOR)
+            .for_each(|inbox| inbox.close(MISSED));
     }
 
     /// Disconnects the subscribers that get the messages of a channel.
@@ -188,17 +218,22 @@ impl Hub {
         count
     }
 
-    fn inboxes(&self) -> impl Iterator<Item = Arc<Inbox>> {
+    /// Returns the inboxes that subscribe to any wanted name.
+    fn inboxes(&self, is_wanted: fn(&[u8]) -> bool) -> impl Iterator<Item = Arc<Inbox>> {
         let subscriptions = self.subscriptions.lock();
         let all = subscriptions
-            .values()
-            .flat_map(|audience| &audience.inboxes);
+            .iter()
+            .filter(|(name, _)| is_wanted(name))
+            .flat_map(|(_, audience)| &audience.inboxes);
         BTreeMap::from_iter(all.map(|inbox| (inbox.client, inbox.clone()))).into_values()
     }
 
     /// Adds a subscription, and returns the copy of its name that all subscribers share.
     pub(super) fn add(&self, name: Arc<[u8]>, inbox: &Arc<Inbox>) -> Arc<[u8]> {
         let mut subscriptions = self.subscriptions.lock();
+        if *name == *MONITOR {
+            self.has_monitors.store(true, Relaxed);
+        }
         let entry = subscriptions.entry(name);
         let name = entry.key().clone();
         let audience = entry.or_insert_with(|| Audience {
@@ -217,6 +252,9 @@ impl Hub {
             audience.inboxes.remove(audience.position_of(client));
             if audience.inboxes.is_empty() {
                 subscriptions.remove(name);
+                if name == MONITOR {
+                    self.has_monitors.store(false, Relaxed);
+                }
             }
         }
     }

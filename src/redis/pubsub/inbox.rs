@@ -8,7 +8,8 @@ use std::mem;
 use std::sync::{Arc, OnceLock};
 
 use crate::base::budget::{Reservation, Waker};
-use crate::redis::wire::reply::Reply;
+use crate::redis::wire::output::Output;
+use crate::redis::wire::reply::{Reply, Resp};
 use crate::rpc::stats::CloseReason;
 use crate::sys::Mutex;
 
@@ -34,10 +35,20 @@ pub(crate) struct Loss {
 
 /// A message as its subscribers get it.
 pub(crate) struct Message {
-    pub items: Vec<Reply>,
+    pub(super) items: Vec<Reply>,
     pub(super) size: usize,
     /// The memory of the items, and of the payload, which the messages for several patterns share.
-    pub(super) _memory: (Reservation, Arc<Reservation>),
+    pub(super) _memory: (Reservation, Option<Arc<Reservation>>),
+}
+
+impl Message {
+    pub fn add_to(&self, output: &mut Output, resp: Resp) {
+        match &self.items[..] {
+            // A monitor gets bare lines in both versions of the protocol.
+            [line] => line.encode(resp, output),
+            items => output.push(items, resp),
+        }
+    }
 }
 
 /// An element of a list of messages.

@@ -7,6 +7,8 @@ pub(crate) enum Kind {
     Pattern = 1,
     /// A channel of `SSUBSCRIBE` and `SPUBLISH`. No pattern matches it.
     Shard = 2,
+    /// The requests of this node's clients, for `MONITOR`. The channel is empty.
+    Monitor = 3,
 }
 
 impl Kind {

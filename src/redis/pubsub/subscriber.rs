@@ -26,7 +26,7 @@ pub(crate) struct Subscriber {
     hub: Arc<Hub>,
     pub inbox: Arc<Inbox>,
     /// The names of each kind.
-    names: [BTreeSet<Arc<[u8]>>; 3],
+    names: [BTreeSet<Arc<[u8]>>; 4],
     bytes: usize,
     memory: Reservation,
 }
@@ -52,11 +52,20 @@ impl Subscriber {
 
     /// Returns the number of subscriptions that the replies about this kind report.
     pub fn count(&self, kind: Kind) -> usize {
-        let [channels, patterns, shards] = &self.names;
+        let [channels, patterns, ..] = self.counts();
         match kind {
-            Kind::Channel | Kind::Pattern => channels.len() + patterns.len(),
-            Kind::Shard => shards.len(),
+            Kind::Channel | Kind::Pattern => channels + patterns,
+            Kind::Shard | Kind::Monitor => self.names[kind as usize].len(),
         }
+    }
+
+    /// Returns the number of subscriptions of each kind.
+    pub fn counts(&self) -> [usize; 4] {
+        self.names.each_ref().map(BTreeSet::len)
+    }
+
+    pub fn only_monitors(&self) -> bool {
+        self.counts() == [0, 0, 0, 1]
     }
 
     /// Returns the channels or patterns of one kind.

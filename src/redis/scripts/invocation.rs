@@ -1,7 +1,8 @@
 //! `Invocation`: one call of a script, and what it does outside its key.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::time::Duration;
 
 use super::cache::Cached;
 use crate::auth::Principal;
@@ -30,6 +31,14 @@ pub(crate) struct Invocation {
     pub seed: u64,
     /// The effects of the last run. The lock is held only to replace or take them.
     pub effects: Mutex<Effects>,
+    /// The time that all runs have taken.
+    pub nanos: AtomicU64,
+}
+
+impl Invocation {
+    pub fn time(&self) -> Duration {
+        Duration::from_nanos(self.nanos.load(Relaxed))
+    }
 }
 
 /// What a script does outside its key. It waits until the script's write has committed.

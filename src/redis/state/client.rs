@@ -5,21 +5,21 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::task::Poll;
 use std::time::Duration;
 
+use super::clients::{Entry, Traffic};
 use super::logins::Attempt;
 use super::service::Service;
 use crate::auth::{Certificate, Guess, Login, Principal, Right};
-use crate::base::budget::{Reservation, Waker};
+use crate::base::budget::{Reservation, Use, Waker};
 use crate::protocol::databases::Database;
-use crate::redis::profile::Profile;
+use crate::redis::profile::{DEFAULT_USER, Profile};
 use crate::redis::pubsub::subscriber::Subscriber;
+use crate::redis::wire::excerpt;
 use crate::redis::wire::reply::{OK, Outcome, Reply, Resp};
 use crate::rpc::server_state::{Connection, Seat};
+use crate::sys::unix_time;
 
 /// How long a command waits for memory. By default, a client that stalls while it holds memory is disconnected sooner.
 const MEMORY_WAIT: Duration = Duration::from_secs(30);
-
-/// The name of a client that sends only a password, or needs none.
-pub(crate) const DEFAULT_USER: &str = "default";
 
 /// The settings of one connection.
 pub(crate) struct Client {
@@ -40,30 +40,78 @@ pub(crate) struct Client {
     login: Login,
     seat: Seat,
     pub profile: Arc<Profile>,
+    pub traffic: Traffic,
+    /// True if the connection must end after the reply to the present command.
+    pub is_closing: bool,
+    entry: Arc<Entry>,
+}
+
+impl Drop for Client {
+    fn drop(&mut self) {
+        self.service.clients.remove(self.id);
+    }
 }
 
 impl Client {
     pub fn new(service: &Arc<Service>, connection: &Connection) -> Client {
+        let id = service.last_client_id.fetch_add(1, Relaxed) + 1;
+        let profile = Arc::new(Profile::new(connection.peer));
+        let entry = service.clients.add(id, &connection.closer, &profile);
         Client {
             service: service.clone(),
             resp: Resp::Two,
             principal: service.is_open().then_some(Principal::Unrestricted),
             certificate: None,
             attempt: None,
-            id: service.last_client_id.fetch_add(1, Relaxed) + 1,
+            id,
             database: Database::default(),
             subscriber: None,
             memory: service.store.work_memory().requests.open(MEMORY_WAIT),
             waker: None,
             login: connection.login(),
             seat: connection.seat(),
-            profile: Arc::new(Profile {
-                peer: connection.peer,
-                name: String::new(),
-                library: String::new(),
-                library_version: String::new(),
-            }),
+            profile,
+            traffic: Traffic::new(entry.opened),
+            is_closing: false,
+            entry,
         }
+    }
+
+    /// Updates what `CLIENT LIST` shows about this connection.
+    pub fn report(&self, is_in_transaction: bool, unsent_bytes: usize) {
+        let mut activity = self.entry.activity.lock();
+        if !Arc::ptr_eq(&activity.profile, &self.profile) {
+            activity.profile = self.profile.clone();
+        }
+        activity.database = self.database;
+        activity.resp = self.resp;
+        activity.traffic = self.traffic;
+        activity.subscriptions = self
+            .subscriber
+            .as_deref()
+            .map(Subscriber::counts)
+            .unwrap_or_default();
+        activity.is_in_transaction = is_in_transaction;
+        activity.unsent_bytes = unsent_bytes;
+    }
+
+    /// Sends a request of this client to the connections that have run `MONITOR`.
+    pub fn show_to_monitors(&self, database: Database, words: &[&[u8]]) {
+        let (now, database, peer) = (unix_time(), database.number(), self.profile.peer);
+        let mut line = format!(
+            "{}.{:06} [{database} {peer}]",
+            now.as_secs(),
+            now.subsec_micros()
+        );
+        excerpt::append_monitored(words, &mut line);
+        self.service.hub.tell_monitors(&line);
+    }
+
+    /// Reserves memory for this many more bytes of a reply, and for their encoded copy. Blocks.
+    pub fn cover_reply(&mut self, bytes: usize) -> Result<(), Reply> {
+        Ok(self
+            .memory
+            .cover(self.memory.bytes() + 2 * bytes, Use::Buffer)?)
     }
 
     /// Sets what is called when a message or memory has arrived for the connection.
@@ -83,7 +131,14 @@ impl Client {
 
     /// Returns true if the client could not tell the replies to ordinary commands from its messages.
     pub fn only_listens(&self) -> bool {
-        self.subscriber.is_some() && self.resp == Resp::Two
+        self.is_subscribed() && self.resp == Resp::Two
+    }
+
+    /// Returns true if the client has subscribed to a channel or a pattern.
+    pub fn is_subscribed(&self) -> bool {
+        self.subscriber
+            .as_ref()
+            .is_some_and(|subscriber| !subscriber.only_monitors())
     }
 
     /// Protects the connection from eviction for as long as it has subscriptions. Must precede the first of them.
@@ -149,8 +204,13 @@ impl Client {
     /// Leaves the client with the rights that it has without a password.
     fn log_out(&mut self) {
         if !self.service.is_open() {
-            self.principal = self.holder().filter(|holder| holder.has(Right::User));
+            self.set_principal(self.holder().filter(|holder| holder.has(Right::User)));
         }
+    }
+
+    fn set_principal(&mut self, principal: Option<Principal>) {
+        self.profile_mut().user = principal.as_ref().and_then(Principal::user);
+        self.principal = principal;
     }
 
     /// Is ready once [`log_in`](Client::log_in) may give the answer to this guess.
@@ -180,7 +240,7 @@ impl Client {
                 "ERR a connection cannot change its user while it has subscriptions",
             ));
         }
-        self.principal = Some(principal);
+        self.set_principal(Some(principal));
         Ok(OK)
     }
 
@@ -201,14 +261,13 @@ impl Client {
     }
 
     pub fn describe(&self) -> String {
-        let user = self.principal.as_ref().and_then(Principal::user);
         format!(
             "id={} addr={} name={} db={} user={} resp={} lib-name={} lib-ver={}\n",
             self.id,
             self.login.peer,
             self.profile.name,
             self.database.number(),
-            user.as_deref().unwrap_or(DEFAULT_USER),
+            self.profile.user(),
             self.resp as u8,
             self.profile.library,
             self.profile.library_version

@@ -4,10 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
 
+use super::clients::Clients;
 use super::cursors::Cursors;
 use super::logins::Logins;
 use super::password::Password;
 use super::slow_keys::SlowKeys;
+use super::slow_log::SlowLog;
 use crate::auth::Gate;
 use crate::diststore::{BusAnswer, BusMessage, BusTopic};
 use crate::node::redis_errors::RedisErrors;
@@ -67,6 +69,8 @@ pub(crate) struct Service {
     pub cursors: Cursors,
     pub logins: Logins,
     pub slow_keys: SlowKeys,
+    pub slow_log: SlowLog,
+    pub clients: Clients,
 }
 
 /// The figures that only `INFO` reports.
@@ -118,6 +122,8 @@ impl Service {
             scripts: ScriptCache::default(),
             interpreters: Interpreters::default(),
             slow_keys: SlowKeys::default(),
+            slow_log: SlowLog::default(),
+            clients: Clients::default(),
             cursors: Cursors::default(),
         });
         let listener = Arc::downgrade(&service);

@@ -99,9 +99,10 @@ impl Input {
         self.parser.arguments().len()
     }
 
-    pub fn first_word(&self) -> Option<&[u8]> {
-        let word = self.parser.arguments().first()?;
-        Some(&self.buffer[self.start..][word.clone()])
+    /// Returns a word of the request, or an empty word if the request is shorter.
+    pub fn word(&self, index: usize) -> &[u8] {
+        let word = self.parser.arguments().get(index).cloned();
+        &self.buffer[self.start..][word.unwrap_or_default()]
     }
 
     pub fn words(&self) -> SmallVec<[&[u8]; FEW_ARGUMENTS]> {

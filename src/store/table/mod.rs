@@ -34,7 +34,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64};
 use std::time::Duration;
 
 use self::recency::Stamp;
-use self::row::OVERHEAD;
+pub(crate) use self::row::OVERHEAD;
 use self::rows::Slot;
 use self::stripe::Stripe;
 use crate::protocol::databases::DATABASES;

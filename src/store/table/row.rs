@@ -16,7 +16,7 @@ use crate::protocol::placement::Key;
 use crate::protocol::versions::{Entry, Value};
 
 /// The estimated memory for a row in addition to its key and value, in bytes.
-pub(super) const OVERHEAD: usize = 50;
+pub(crate) const OVERHEAD: usize = 50;
 
 /// The maximum size of the content of a small row, in bytes.
 const MAX_SMALL: usize = u8::MAX as usize;

@@ -7,6 +7,7 @@ use super::{Purpose, Session, UNKNOWN};
 use crate::auth::Principal;
 use crate::base::budget::Use;
 use crate::protocol::collections::has_header;
+use crate::protocol::databases::Database;
 use crate::redis::commands::definition::{Access, Command, Handler, Verb};
 use crate::redis::commands::operation::Operation;
 use crate::redis::commands::{pubsub, table};
@@ -16,17 +17,19 @@ use crate::redis::execution::task::{KeyTask, Task};
 use crate::redis::execution::transaction::Transaction;
 use crate::redis::pubsub::inbox::Loss;
 use crate::redis::wire::arguments::is;
+use crate::redis::wire::excerpt;
 use crate::redis::wire::reply::{OK, Reply, quoted};
 use crate::redis::workers::Effort;
 use crate::rpc::server_state::Closing;
 use crate::rpc::stats::CloseReason;
+use crate::sys::Instant;
 
 impl Session {
     pub(super) fn handle(&mut self, words: &[&[u8]], effort: Effort) -> Handled {
         let [name, arguments @ ..] = words else {
             return Handled::Taken;
         };
-        let command = table::find(name);
+        let command = table::resolve(words);
         // A web page can make a browser post to localhost, and the lines of the body would be commands.
         if command.is_none() && (is(name, "post") || is(name, "host:")) {
             let why = "expected the Redis protocol, but got HTTP, which a web page may have sent";
@@ -35,6 +38,7 @@ impl Session {
             return Handled::Taken;
         }
         let counted_as = command.map_or(UNKNOWN, |command| command.name);
+        self.client.traffic.last_command = counted_as;
         if !self.client.is_authenticated()
             && !command.is_some_and(Command::runs_before_login)
             && let Err(error) = self.client.principal()
@@ -53,9 +57,8 @@ impl Session {
                 &refusal,
             );
         }
-        let database = self.transaction.database().unwrap_or(self.client.database);
         if let Some(Principal::Client(user)) = &self.client.principal
-            && let Some(right) = command.missing_right(user, database, arguments)
+            && let Some(right) = command.missing_right(user, self.database(), arguments)
         {
             // The request is handled again after the pipeline, and its denial must be counted only once.
             if !self.pipeline.is_empty() {
@@ -67,12 +70,58 @@ impl Session {
             let denial = user.deny(command.name, right);
             return self.refuse(command.name, &denial.into());
         }
+        let service = &self.client.service;
+        if command.is_slow()
+            || service.hub.has_monitors()
+            || service.slow_log.wants_brief_commands()
+        {
+            return self.route_observed(command, words, effort);
+        }
+        self.route(command, words, effort)
+    }
+
+    /// Works like [`route`](Session::route), and passes the request on to the monitors and the slow log.
+    fn route_observed(
+        &mut self,
+        command: &'static Command,
+        words: &[&[u8]],
+        effort: Effort,
+    ) -> Handled {
+        // `CLIENT LIST` must show its own connection as it is now.
+        self.report();
+        let began = Instant::now();
+        let handled = self.route(command, words, effort);
+        if !matches!(handled, Handled::Taken) {
+            return handled;
+        }
+        let (client, shown) = (&self.client, command.redact(words));
+        // A command that has yet to run is timed with its pipeline or its transaction.
+        if self.pipeline.is_empty() && !self.is_busy() && !self.transaction.has_begun() {
+            client
+                .service
+                .slow_log
+                .record(&client.profile, began.elapsed(), || excerpt::logged(&shown));
+        }
+        if client.service.hub.has_monitors() && !matches!(command.handler, Handler::Operator(..)) {
+            client.show_to_monitors(self.database(), &shown);
+        }
+        handled
+    }
+
+    /// Returns the database in which the next command will run.
+    fn database(&self) -> Database {
+        self.transaction.database().unwrap_or(self.client.database)
+    }
+
+    /// Handles a valid request that the client is allowed to make.
+    fn route(&mut self, command: &'static Command, words: &[&[u8]], effort: Effort) -> Handled {
+        let arguments = &words[1..];
         let is_pipelined = matches!(
             command.handler,
             Handler::Key(..) | Handler::Keys(_) | Handler::Script(_) | Handler::Publish(_)
         );
         if is_pipelined && !self.transaction.has_begun() {
-            return self.add(command, arguments, effort);
+            return self.add(command, words, effort);
         }
         if !self.pipeline.is_empty() {
             return Handled::AfterPipeline;
@@ -114,7 +163,7 @@ impl Session {
         match command.handler {
             _ if self.transaction.has_begun() => false,
             Handler::Subscribe(_) => true,
-            Handler::Server(_) => self.client.subscriber.is_some() && command.is_for_listeners(),
+            Handler::Server(_) => self.client.is_subscribed() && command.is_for_listeners(),
             _ => false,
         }
     }
@@ -123,7 +172,7 @@ impl Session {
     fn flush_messages(&mut self) -> Result<(), Loss> {
         if let Some(subscriber) = &self.client.subscriber {
             for message in subscriber.inbox.take(usize::MAX) {
-                self.output.push(&message.items, self.client.resp);
+                message.add_to(&mut self.output, self.client.resp);
                 self.output.mark_prepaid();
             }
             subscriber.inbox.waiting_bytes()?;
@@ -151,9 +200,9 @@ impl Session {
     }
 
     /// Adds a command to the pipeline, unless it can be answered at once.
-    fn add(&mut self, command: &'static Command, arguments: &[&[u8]], effort: Effort) -> Handled {
+    fn add(&mut self, command: &'static Command, words: &[&[u8]], effort: Effort) -> Handled {
         if self.pipeline.is_empty()
-            && let Some((reply, is_hit)) = self.read_at_once(command, arguments)
+            && let Some((reply, is_hit)) = self.read_at_once(command, &words[1..])
             && self
                 .client
                 .memory
@@ -163,7 +212,7 @@ impl Session {
             self.answer(command.name, &reply);
             return Handled::Taken;
         }
-        let added = self.pipeline.add(&self.client, command, arguments, effort);
+        let added = self.pipeline.add(&self.client, command, words, effort);
         added.unwrap_or_else(|error| self.refuse(command.name, &error))
     }
 
@@ -207,8 +256,7 @@ impl Session {
         }
         let outcome = match command.handler {
             Handler::Control(Verb::Quit) => {
-                self.end = Some(Ok(()));
-                self.client.subscriber = None;
+                self.client.is_closing = true;
                 Ok(OK)
             }
             Handler::Control(Verb::Reset) => {

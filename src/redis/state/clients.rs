@@ -1,0 +1,97 @@
+//! `Clients`: the open connections of the port, as other threads see them.
+//!
+//! A connection moves between threads and has no lock. It copies its [`Activity`] here once for each slice, so a
+//! pipeline pays for one copy however many commands it has.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use crate::base::closer::Closer;
+use crate::protocol::databases::Database;
+use crate::redis::profile::Profile;
+use crate::redis::wire::reply::Resp;
+use crate::sys::{Instant, Mutex};
+
+#[derive(Default)]
+pub(crate) struct Clients {
+    /// The lock is held only to add, remove or copy entries.
+    by_id: Mutex<BTreeMap<i64, Arc<Entry>>>,
+}
+
+pub(crate) struct Entry {
+    pub id: i64,
+    pub opened: Instant,
+    pub closer: Arc<Closer>,
+    /// The lock is held only to update or copy it.
+    pub activity: Mutex<Activity>,
+}
+
+#[derive(Clone)]
+pub(crate) struct Activity {
+    pub profile: Arc<Profile>,
+    pub database: Database,
+    pub resp: Resp,
+    pub traffic: Traffic,
+    /// The number of subscriptions of each kind.
+    pub subscriptions: [usize; 4],
+    pub is_in_transaction: bool,
+    pub unsent_bytes: usize,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) struct Traffic {
+    pub commands: u64,
+    pub last_command: &'static str,
+    pub last_received: Instant,
+    pub bytes_received: u64,
+    pub bytes_sent: u64,
+}
+
+impl Traffic {
+    pub fn new(now: Instant) -> Traffic {
+        Traffic {
+            commands: 0,
+            last_command: "NULL",
+            last_received: now,
+            bytes_received: 0,
+            bytes_sent: 0,
+        }
+    }
+}
+
+impl Clients {
+    pub fn add(&self, id: i64, closer: &Arc<Closer>, profile: &Arc<Profile>) -> Arc<Entry> {
+        let opened = Instant::now();
+        let activity = Activity {
+            profile: profile.clone(),
+            database: Database::default(),
+            resp: Resp::default(),
+            traffic: Traffic::new(opened),
+            subscriptions: Default::default(),
+            is_in_transaction: false,
+            unsent_bytes: 0,
+        };
+        let entry = Arc::new(Entry {
+            id,
+            opened,
+            closer: closer.clone(),
+            activity: Mutex::new(activity),
+        });
+        self.by_id.lock().insert(id, entry.clone());
+        entry
+    }
+
+    pub fn remove(&self, id: i64) {
+        self.by_id.lock().remove(&id);
+    }
+
+    /// Returns the connections that are not being closed, with the oldest first.
+    pub fn open(&self) -> Vec<Arc<Entry>> {
+        let by_id = self.by_id.lock();
+        by_id
+            .values()
+            .filter(|entry| !entry.closer.is_requested())
+            .cloned()
+            .collect()
+    }
+}
