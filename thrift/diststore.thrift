@@ -327,6 +327,8 @@ enum BusTopic {
     END_ANNOUNCEMENT = 11,
     /** Ends an announcement, and disconnects the subscribers of its channels. */
     ABANDON_ANNOUNCEMENT = 12,
+    /** Returns the `host:port` of the Redis port, if the node serves and answers as a Sentinel for `name`. */
+    FIND_SENTINEL = 13,
 }
 
 struct BusMessage {

@@ -214,6 +214,8 @@ impl BusTopic {
   pub const END_ANNOUNCEMENT: BusTopic = BusTopic(11);
   /// Ends an announcement, and disconnects the subscribers of its channels.
   pub const ABANDON_ANNOUNCEMENT: BusTopic = BusTopic(12);
+  /// Returns the `host:port` of the Redis port, if the node serves and answers as a Sentinel for `name`.
+  pub const FIND_SENTINEL: BusTopic = BusTopic(13);
   pub const ENUM_VALUES: &'static [Self] = &[
     Self::PUBLISH,
     Self::COUNT_RECEIVERS,
@@ -227,6 +229,7 @@ impl BusTopic {
     Self::CHECK_ANNOUNCEMENT,
     Self::END_ANNOUNCEMENT,
     Self::ABANDON_ANNOUNCEMENT,
+    Self::FIND_SENTINEL,
   ];
 }
 
@@ -256,6 +259,7 @@ impl From<i32> for BusTopic {
       10 => BusTopic::CHECK_ANNOUNCEMENT,
       11 => BusTopic::END_ANNOUNCEMENT,
       12 => BusTopic::ABANDON_ANNOUNCEMENT,
+      13 => BusTopic::FIND_SENTINEL,
       _ => BusTopic(i)
     }
   }

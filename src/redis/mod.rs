@@ -26,6 +26,7 @@ mod state;
 mod wire;
 mod workers;
 
+use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -37,9 +38,11 @@ use self::connections::connection::{Connection, NO_TIMEOUT};
 use self::connections::event_loop::{self, Message};
 use self::connections::mailbox::Mailbox;
 use self::execution::updater::Updater;
+use self::state::sentinel::SURVEY_INTERVAL;
 use self::state::service::Service;
 use self::wire::reply;
 use crate::base::error::Error;
+use crate::base::shutdown::Shutdown;
 use crate::rpc::limits::ServerLimits;
 use crate::rpc::server::Server;
 use crate::rpc::tls::identity::Identity;
@@ -56,7 +59,7 @@ const MAX_LOOPS: usize = 8;
 /// A port has fewer event loops if each would get fewer workers than this.
 const WORKERS_PER_LOOP: usize = 16;
 
-/// How often the port checks whether its subscribers may have missed messages.
+/// How often the port checks whether any clients must be disconnected.
 const REVIEW_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Adapts the limits of a node's Thrift port to what Redis clients expect. `idle_timeout` is the operator's, if any.
@@ -113,7 +116,7 @@ impl RedisServer {
     /// progress get their real results instead of an unknown outcome.
     ///
     /// These are the port's threads, and the queues between them. Answers come back through the same queues. A
-    /// watchdog disconnects the subscribers that may have missed messages, and stops the acceptor.
+    /// watchdog disconnects the clients that must reconnect, and stops the acceptor. A Sentinel has one more thread.
     ///
     /// ```text
     /// acceptor --mailbox--> event loops --arrivals, steps--> updater
@@ -129,7 +132,7 @@ impl RedisServer {
         let (server, endpoint) = (self.server, store.local_node().endpoint());
         let (handle, shutdown) = (server.handle(), endpoint.shutdown().clone());
         endpoint.redis_server.get_or_init(|| handle.clone());
-        let service = Service::new(store, self.settings, self.address.port(), handle.clone());
+        let service = Service::new(store, self.settings, self.address, handle.clone());
         let updater = Updater::start(&service).map_err(Error::Io)?;
         // The other half of the processors is left to the store.
         let max_workers = workers::max_for_loops();
@@ -138,10 +141,11 @@ impl RedisServer {
             .clamp(1, MAX_LOOPS);
         let loops = (0..count).map(|_| event_loop::start(&updater, max_workers / count));
         let loops = loops.collect::<Result<_, _>>().map_err(Error::Io)?;
+        start_surveys(service.clone(), shutdown.clone()).map_err(Error::Io)?;
         let leaving = shutdown.clone();
         let watch = move || {
             while !leaving.wait_for(REVIEW_INTERVAL) {
-                service.review_subscribers();
+                service.review_clients();
             }
             handle.stop();
         };
@@ -156,6 +160,22 @@ impl RedisServer {
         let _ = serving.join();
         result
     }
+}
+
+/// Starts the thread with which a Sentinel watches the other members, if this node is a Sentinel.
+fn start_surveys(service: Arc<Service>, leaving: Shutdown) -> io::Result<()> {
+    if service.sentinel.is_some() {
+        thread::Builder::new()
+            .name("redis sentinel".into())
+            .spawn(move || {
+                while let Some(sentinel) = &service.sentinel
+                    && !leaving.wait_for(SURVEY_INTERVAL)
+                {
+                    sentinel.survey(&service.store, &service.hub);
+                }
+            })?;
+    }
+    Ok(())
 }
 
 /// Deals the server's connections out to the event loops until the server has stopped, and then stops the loops.

@@ -166,6 +166,18 @@ impl Store {
         &self.view.node
     }
 
+    /// Returns true if clients should come to this node. Blocks only briefly.
+    pub(crate) fn serves_clients(&self) -> bool {
+        let (view, node) = (&self.view, &self.view.node);
+        let is_in_service = node.has_joined()
+            && !node.is_out_of_service()
+            && !node.endpoint().shutdown().is_requested();
+        is_in_service
+            && view.routing().is_serving()
+            && view.has_quorum()
+            && view.rebalance().is_store_held()
+    }
+
     /// Returns the present date on the clock by which values expire.
     pub(crate) fn date(&self) -> i64 {
         self.view.node.date_of(self.view.node.time())

@@ -13,6 +13,7 @@ use super::options::listen_address;
 use super::password;
 use crate::auth::Users;
 use crate::base::error::Error;
+use crate::base::location::Location;
 use crate::node::endpoint::BindOptions;
 use crate::redis::{Password, Pipelines, RedisServer, Settings, Transactions, port_limits};
 use crate::rpc::tls::identity::ClientCertificates;
@@ -30,6 +31,21 @@ pub(crate) struct RedisOptions {
     /// the node uses TLS, this port uses it too.
     #[arg(long, value_name = "[ADDRESS:]PORT", value_parser = listen_address)]
     redis: Option<SocketAddr>,
+
+    /// Also answer as a Redis Sentinel for a master with this name
+    ///
+    /// Give a client the Redis ports of all nodes as its Sentinels, with the same credentials and TLS settings as for
+    /// the master. It then fails over without a load balancer. A node that serves names itself as the master. A node
+    /// that cannot serve names none, and closes its Redis connections. Use the same name on all nodes.
+    #[arg(long, value_name = "NAME", value_parser = master_name, requires = "redis")]
+    redis_sentinel: Option<String>,
+
+    /// The address to which this node sends the clients of Sentinel
+    ///
+    /// The default is the address of --redis, with the node's own address in place of 0.0.0.0. Set this if the port is
+    /// mapped, or if the node's certificate names a host.
+    #[arg(long, value_name = "HOST:PORT", requires = "redis_sentinel")]
+    redis_advertise: Option<Location>,
 
     /// Require Redis clients to send the password in this file
     ///
@@ -79,6 +95,15 @@ pub(crate) struct RedisOptions {
     redis_pipelines: Pipelines,
 }
 
+fn master_name(text: &str) -> Result<String, &'static str> {
+    if !(1..=128).contains(&text.len()) || !text.bytes().all(|byte| byte.is_ascii_graphic()) {
+        return Err(
+            "expected a name such as mymaster, with up to 128 ASCII characters and no spaces",
+        );
+    }
+    Ok(text.into())
+}
+
 impl RedisOptions {
     /// Binds the Redis port, if there is one, with the limits and the TLS identity in `node`. Lowers the
     /// connection limit in `node` if the process cannot have that many connections on both ports.
@@ -106,6 +131,8 @@ impl RedisOptions {
             password,
             transactions: self.redis_transactions,
             pipelines: self.redis_pipelines,
+            sentinel_name: self.redis_sentinel.clone(),
+            advertised: self.redis_advertise.clone(),
             client_certificates: self.redis_client_certs,
         };
         RedisServer::bind(address, limits, identity, settings).map(Some)

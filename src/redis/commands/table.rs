@@ -6,8 +6,8 @@ use super::connection::{self, SERVER_NAME};
 use super::definition::{ANY, Access, Command, Context, Handler, ServerCommand, command};
 use super::rights::NO_RIGHT;
 use super::{
-    diagnostics, expiry, hashes, keys, keyspace, lists, pubsub, scripts, server, sets, sort,
-    sorted_sets, strings,
+    diagnostics, expiry, hashes, keys, keyspace, lists, pubsub, scripts, sentinel, server, sets,
+    sort, sorted_sets, strings,
 };
 use crate::node::redis_errors::Refusal;
 use crate::redis::wire::arguments::is;
@@ -23,7 +23,7 @@ const DESCRIBE: &[Command] = &[
 ];
 
 /// The commands of each file. The most frequent ones come first, and are found fastest.
-static FILES: [&[Command]; 15] = [
+static FILES: [&[Command]; 16] = [
     strings::COMMANDS,
     keys::COMMANDS,
     expiry::COMMANDS,
@@ -38,6 +38,7 @@ static FILES: [&[Command]; 15] = [
     keyspace::COMMANDS,
     server::COMMANDS,
     diagnostics::COMMANDS,
+    sentinel::COMMANDS,
     DESCRIBE,
 ];
 
@@ -70,7 +71,7 @@ const UNSUPPORTED: [(&str, &str); 7] = [
         "this command is not supported",
         "acl bgrewriteaof bgsave bitcount bitfield bitpos debug dump failover geoadd geodist geohash geopos \
          geosearch lastsave migrate module object pfadd pfcount pfmerge psync \
-         replicaof restore role save shutdown slaveof sync waitaof",
+         replicaof restore save shutdown slaveof sync waitaof",
     ),
 ];
 

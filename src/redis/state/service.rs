@@ -1,6 +1,7 @@
 //! `Service`: what all connections of the port share.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
 
@@ -8,9 +9,11 @@ use super::clients::Clients;
 use super::cursors::Cursors;
 use super::logins::Logins;
 use super::password::Password;
+use super::sentinel::{self, Sentinel};
 use super::slow_keys::SlowKeys;
 use super::slow_log::SlowLog;
 use crate::auth::Gate;
+use crate::base::location::Location;
 use crate::diststore::{BusAnswer, BusMessage, BusTopic};
 use crate::node::redis_errors::RedisErrors;
 use crate::protocol::databases::DATABASES;
@@ -50,6 +53,8 @@ pub(crate) struct Settings {
     pub transactions: Transactions,
     pub pipelines: Pipelines,
     pub client_certificates: ClientCertificates,
+    pub sentinel_name: Option<String>,
+    pub advertised: Option<Location>,
 }
 
 pub(crate) struct Service {
@@ -71,6 +76,7 @@ pub(crate) struct Service {
     pub slow_keys: SlowKeys,
     pub slow_log: SlowLog,
     pub clients: Clients,
+    pub sentinel: Option<Sentinel>,
 }
 
 /// The figures that only `INFO` reports.
@@ -103,17 +109,25 @@ impl Service {
     pub fn new(
         store: StoreHandler,
         settings: Settings,
-        port: u16,
+        bound: SocketAddr,
         server: ServerHandle,
     ) -> Arc<Service> {
         let hub = Hub::new(&store.work_memory().subscribers);
+        let address = settings
+            .advertised
+            .clone()
+            .unwrap_or_else(|| sentinel::default_address(&store, bound));
         let service = Arc::new(Service {
+            sentinel: settings
+                .sentinel_name
+                .clone()
+                .map(|name| Sentinel::new(name, address)),
             logins: Logins::new(&store.local_node().endpoint().gate),
             board: Board::new(&hub),
             hub,
             store,
             settings,
-            port,
+            port: bound.port(),
             server,
             started: Instant::now(),
             last_client_id: AtomicI64::new(0),
@@ -169,8 +183,16 @@ impl Service {
             .find_map(|(_, answer)| answer.data)
     }
 
-    /// Disconnects the subscribers that may have missed messages.
-    pub fn review_subscribers(&self) {
+    /// Returns true if this channel or pattern is reserved for the events of Sentinel.
+    pub fn is_sentinel_event(&self, text: &[u8]) -> bool {
+        self.sentinel.is_some() && sentinel::is_event(text)
+    }
+
+    /// Disconnects the subscribers that may have missed messages, and the clients that should fail over.
+    pub fn review_clients(&self) {
+        if let Some(sentinel) = &self.sentinel {
+            sentinel.review(&self.store, &self.clients);
+        }
         self.store.bus.receiver.review();
         self.board.expire(&self.store.bus);
     }
@@ -186,6 +208,8 @@ impl Listener for Service {
         let count = |count: usize| Some(BusAnswer::new(count as i64, None));
         let data = |data: Vec<u8>| Some(BusAnswer::new(None, data));
         match *topic {
+            // A forged event could send other users' clients, and their passwords, to any address.
+            BusTopic::PUBLISH if self.is_sentinel_event(name.get(1..)?) => count(0),
             BusTopic::PUBLISH if is_new => count(self.hub.publish(name, body)),
             BusTopic::PUBLISH | BusTopic::COUNT_RECEIVERS => count(self.hub.count_receivers(name)),
             BusTopic::COUNT_SUBSCRIBERS => count(self.hub.count_subscribers(name)),
@@ -202,6 +226,9 @@ impl Listener for Service {
                 self.cursors
                     .key_of(u64::from_be_bytes(*name.first_chunk()?))?,
             ),
+            BusTopic::FIND_SENTINEL => {
+                data(self.sentinel.as_ref()?.address_for(name)?.name().into())
+            }
             BusTopic::ANNOUNCE if is_new => count(self.board.add(name, body)),
             BusTopic::CHECK_ANNOUNCEMENT if is_new => count(self.board.check(name, body)),
             BusTopic::ANNOUNCE | BusTopic::CHECK_ANNOUNCEMENT => {

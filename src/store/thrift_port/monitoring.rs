@@ -42,8 +42,7 @@ impl Source for VisibleStore {
     }
 
     fn is_serving(&self) -> bool {
-        let view = &self.store.view;
-        view.routing().is_serving() && view.has_quorum() && view.rebalance().is_store_held()
+        self.store.serves_clients()
     }
 
     fn alarm(&self) -> Option<String> {

@@ -44,6 +44,7 @@ mod redis_crowds;
 mod redis_order;
 mod redis_pubsub;
 mod redis_scripts;
+mod redis_sentinel;
 mod refusals;
 mod relays;
 mod replays;

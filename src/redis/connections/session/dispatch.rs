@@ -59,6 +59,7 @@ impl Session {
         }
         if let Some(Principal::Client(user)) = &self.client.principal
             && let Some(right) = command.missing_right(user, self.database(), arguments)
+            && !self.subscribes_to_sentinel(command, arguments)
         {
             // The request is handled again after the pipeline, and its denial must be counted only once.
             if !self.pipeline.is_empty() {
@@ -106,6 +107,13 @@ impl Session {
             client.show_to_monitors(self.database(), &shown);
         }
         handled
+    }
+
+    fn subscribes_to_sentinel(&self, command: &Command, arguments: &[&[u8]]) -> bool {
+        matches!(command.handler, Handler::Subscribe(_))
+            && arguments
+                .iter()
+                .all(|text| self.client.service.is_sentinel_event(text))
     }
 
     /// Returns the database in which the next command will run.

@@ -108,6 +108,7 @@ class BusTopic(TBase):
     CHECK_ANNOUNCEMENT = 10
     END_ANNOUNCEMENT = 11
     ABANDON_ANNOUNCEMENT = 12
+    FIND_SENTINEL = 13
 
     _VALUES_TO_NAMES = {
         1: "PUBLISH",
@@ -122,6 +123,7 @@ class BusTopic(TBase):
         10: "CHECK_ANNOUNCEMENT",
         11: "END_ANNOUNCEMENT",
         12: "ABANDON_ANNOUNCEMENT",
+        13: "FIND_SENTINEL",
     }
 
     _NAMES_TO_VALUES = {
@@ -137,6 +139,7 @@ class BusTopic(TBase):
         "CHECK_ANNOUNCEMENT": 10,
         "END_ANNOUNCEMENT": 11,
         "ABANDON_ANNOUNCEMENT": 12,
+        "FIND_SENTINEL": 13,
     }
 
 
