@@ -17,6 +17,7 @@ mod authorities;
 mod changes;
 mod clients;
 mod closing;
+mod diagnostics;
 mod logins;
 mod setup;
 mod site;

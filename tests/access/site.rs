@@ -53,7 +53,12 @@ impl Site {
 
     /// Starts a node with TLS and all ports, but without users unless `options` names them.
     pub fn start_with(&self, options: &[&str]) -> NodeProcess {
-        let ports = ["--advertise=127.0.0.1", "--redis=0", "--http=0"];
+        let ports = [
+            "--advertise=127.0.0.1",
+            "--redis=0",
+            "--redis-sentinel=store",
+            "--http=0",
+        ];
         NodeProcess::start(
             "storeserver",
             &with(

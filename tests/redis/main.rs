@@ -12,6 +12,7 @@ mod clients;
 mod collections;
 mod commands;
 mod crowds;
+mod diagnostics;
 mod differential;
 mod failover;
 mod keyspace;

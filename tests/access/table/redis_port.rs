@@ -43,7 +43,11 @@ const REDIS: Table = &[
     ("owner admin", "flushdb"),
     ("publisher", "publish a:k 1, spublish a:k 1, multi; publish a:k 1, eval redis.call('publish','a:k',1) 0"),
     ("subscriber", "subscribe a:k, ssubscribe a:k, psubscribe a:*, pubsub channels a:*, pubsub numsub a:k"),
-    (MONITORS, "pubsub numpat"),
+    (ANY_USER, "role, sentinel masters, subscribe +switch-master, psubscribe switch-master, slowlog get, memory help"),
+    (READERS, "memory usage a:k, eval redis.call('memory','usage','a:k') 0"),
+    (MONITORS, "pubsub numpat, client list, multi; client list"),
+    ("admin", "client kill user nobody-else, slowlog reset, config set slowlog-max-len 9"),
+    (NODES, "monitor, subscribe +switch-master c:k, psubscribe +*"),
     ("admin", "flushall, script flush, script kill, script show SHA, function flush"),
     (NODES, "psubscribe a*, subscribe a:k c:k, pubsub channels, pubsub shardchannels *"),
 ];
