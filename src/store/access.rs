@@ -4,6 +4,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+pub(crate) use super::client_reads::walk::Walk;
 pub(crate) use super::replica_reads::Purpose;
 use super::replica_reads::{Answer, ForwardedRead};
 use super::store::Store;
@@ -22,6 +23,7 @@ use crate::protocol::limits::MAX_VALUE;
 use crate::protocol::placement::{Key, KeyBytes};
 use crate::protocol::request::{Terms, WriteId, WriteRequest};
 use crate::protocol::scan::network_scan::NetworkScan;
+use crate::protocol::scan::pages::Priority;
 use crate::protocol::stripes::STRIPES;
 use crate::protocol::types::call_deadline;
 use crate::protocol::versions::{Entry, Value};
@@ -335,6 +337,15 @@ impl Store {
             }
         }
         results
+    }
+
+    pub(crate) fn walk<'a>(
+        &'a self,
+        prefix: &'a [u8],
+        priority: Priority,
+    ) -> Result<Walk<'a>, StoreError> {
+        self.guard.admit_call()?;
+        Ok(Walk::new(&self.lister, prefix, priority))
     }
 
     /// Lists a part of the keys that start with `prefix`, and returns the position of the next part, if there

@@ -21,7 +21,7 @@ use crate::base::location::Location;
 use crate::base::parallel::parallel_map_for_client;
 use crate::diststore::{KeyRange, ListedKey, TStoreSyncClient};
 use crate::protocol::placement::{Key, Placement};
-use crate::protocol::scan::pages::yield_to_clients;
+use crate::protocol::scan::pages::{Priority, yield_to_clients};
 use crate::protocol::stripes::{Cursor, STRIPES, stripe_of};
 use crate::protocol::types::Client;
 use crate::sys::{Instant, processor_time, thread};
@@ -137,6 +137,7 @@ pub struct NetworkScan<'a, N> {
     /// The range of keys to read. The caller may narrow it between two chunks.
     pub range: KeyRange,
     with_values: bool,
+    pub(crate) priority: Priority,
     /// The first stripe that has not been read yet.
     next: usize,
 }
@@ -166,6 +167,7 @@ impl<'a, N: Network> NetworkScan<'a, N> {
             members: Members::new(network),
             range,
             with_values,
+            priority: Priority::Low,
             next: 0,
         }
     }
@@ -212,7 +214,7 @@ impl<'a, N: Network> NetworkScan<'a, N> {
     /// `processor_time_before` is the processor time that this thread had used when it started on the chunk.
     fn merge_parts(&mut self, parts: Vec<Part>, processor_time_before: Duration) -> Chunk {
         let first = self.next;
-        let is_busy = parts.iter().any(|part| part.is_busy);
+        let must_yield = self.priority == Priority::Low && parts.iter().any(|part| part.is_busy);
         // Only the stripes that every member has completed count. Keys of later stripes are discarded and read
         // again, because they could be returned twice if they moved to another member before the next chunk.
         self.next = parts.iter().map(|part| part.end).min().unwrap_or(first);
@@ -223,7 +225,7 @@ impl<'a, N: Network> NetworkScan<'a, N> {
             let count = part.keys.partition_point(is_in_chunk);
             keys.extend(part.keys.drain(..count));
         }
-        if is_busy && self.next < STRIPES {
+        if must_yield && self.next < STRIPES {
             yield_to_clients(processor_time_before);
         }
         let stripes = self.next - first;

@@ -18,6 +18,13 @@ pub(crate) const OVERHEAD: usize = 40;
 /// that it spent on the page. The sending node works about as long, so a transfer uses a sixteenth of a core.
 const PAUSE_PER_WORK: u32 = 30;
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Priority {
+    /// The scan [yields](yield_to_clients) while the members are busy.
+    Low,
+    Normal,
+}
+
 /// Returns the number of bytes that a listed key takes in a page.
 pub(crate) fn size(listed: &ListedKey) -> usize {
     listed.key.len() + listed.value.as_ref().map_or(0, Vec::len) + OVERHEAD

@@ -10,9 +10,7 @@ use super::network_scan::{Members, Network};
 use crate::base::error::Error;
 use crate::diststore::{KeyRange, ListedKey, SortedKeys, TStoreSyncClient};
 use crate::protocol::databases::is_listed;
-use crate::protocol::scan::pages::SMALL_PAGE;
-use crate::protocol::scan::pages::size;
-use crate::protocol::scan::pages::yield_to_clients;
+use crate::protocol::scan::pages::{Priority, SMALL_PAGE, size, yield_to_clients};
 use crate::protocol::types::Client;
 use crate::sys::{Instant, processor_time};
 
@@ -28,6 +26,7 @@ pub(crate) struct SortedScan<'a, N> {
     members: Members<'a, N>,
     prefix: &'a [u8],
     with_values: bool,
+    pub priority: Priority,
     /// The smallest key that has not been covered yet, or `None` at the end.
     pub next: Option<Vec<u8>>,
 }
@@ -40,6 +39,7 @@ impl<'a, N: Network> SortedScan<'a, N> {
             members: Members::new(network),
             prefix,
             with_values,
+            priority: Priority::Low,
             next: Some(first.to_vec()),
         }
     }
@@ -75,12 +75,12 @@ impl<'a, N: Network> SortedScan<'a, N> {
                 Ok(page)
             })
         })?;
-        let is_busy = pages.iter().any(|page| page.busy);
+        let must_yield = self.priority == Priority::Low && pages.iter().any(|page| page.busy);
         let (mut keys, next) = merge(pages);
         // An older member does not tell the databases apart.
         keys.retain(|listed| is_listed(&listed.key, self.prefix));
         self.next = next;
-        if is_busy && self.next.is_some() && keys.iter().map(size).sum::<usize>() >= LARGE_STEP {
+        if must_yield && self.next.is_some() && keys.iter().map(size).sum::<usize>() >= LARGE_STEP {
             yield_to_clients(processor_time_before);
         }
         Ok(Some(keys))

@@ -1,4 +1,4 @@
-//! The commands about all keys of the cluster. None of them is a snapshot: a key that is written or deleted
+//! The commands that read all keys of the cluster. None of them is a snapshot: a key that is written or deleted
 //! meanwhile may or may not be included.
 
 use std::collections::VecDeque;
@@ -7,31 +7,29 @@ use std::slice;
 use super::definition::Handler::AllKeys;
 use super::definition::{Access, Command, command};
 use super::key_state::KeyState;
-use super::rights::{ADMIN, Requirement, matching};
-use crate::auth::{Names, Right};
+use super::rights::{Requirement, matching};
+use crate::auth::Names;
 use crate::base::budget::{Reservation, Use};
 use crate::diststore::{BusTopic, ListedKey};
 use crate::protocol::databases::{DATABASES, Database};
 use crate::protocol::placement::{Key, KeyBytes};
-use crate::protocol::request::{Terms, WriteId};
+use crate::protocol::scan::pages::Priority;
 use crate::protocol::stripes::stripe_at;
 use crate::redis::state::client::Client;
 use crate::redis::state::cursors;
 use crate::redis::state::service::Service;
-use crate::redis::wire::arguments::{cursor, integer, is, is_flush_mode};
+use crate::redis::wire::arguments::{cursor, integer, is};
 use crate::redis::wire::glob;
 use crate::redis::wire::reply::{
-    MAX_WORKING_BYTES, OK, Outcome, Reply, SYNTAX_ERROR, TOO_MUCH_DATA, quoted,
+    MAX_WORKING_BYTES, Outcome, Reply, SYNTAX_ERROR, TOO_MUCH_DATA, quoted,
 };
-use crate::store::access::{ClientWrite, Count, Found, OPERATION_TIMEOUT, Purpose};
+use crate::store::access::{Count, Found, OPERATION_TIMEOUT, Purpose};
 use crate::store::store::Store;
 use crate::sys::{Instant, random_bits};
 
 const ALL: Requirement = |rights, _| rights.need_keys(Names::ALL);
 const SCANNED: Requirement = |rights, arguments| rights.need_keys(scanned(&arguments[1..]));
 const MATCHING: Requirement = |rights, arguments| rights.need_keys(matching(arguments[0]));
-const ADMIN_OR_ALL: Requirement =
-    |rights, _| rights.need(Right::Admin).and(rights.need_keys(Names::ALL));
 
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[Command] = &[
@@ -39,8 +37,6 @@ pub(super) const COMMANDS: &[Command] = &[
     command("scan", -2, "cursor,[MATCH pattern],[COUNT count],[TYPE type]", AllKeys(Access::Read, SCANNED, scan)),
     command("keys", 2, "pattern", AllKeys(Access::Read, MATCHING, keys)),
     command("dbsize", 1, "", AllKeys(Access::Read, ALL, size)),
-    command("flushdb", -1, "[ASYNC|SYNC]", AllKeys(Access::Write, ADMIN_OR_ALL, flush_database)),
-    command("flushall", -1, "[ASYNC|SYNC]", AllKeys(Access::Write, ADMIN, flush_all)),
 ];
 
 /// The number of keys in a page of `SCAN` without `COUNT`. Each page takes a call to every member.
@@ -197,7 +193,8 @@ fn keys(client: &Client, arguments: &[&[u8]]) -> Outcome {
         return Ok(Reply::Array(names));
     };
     let mut memory = reserve_page(client, usize::MAX)?;
-    walk(&client.service.store, &prefix, &mut |part| {
+    let mut walk = client.service.store.walk(&prefix, Priority::Low)?;
+    while let Some(part) = walk.next_part()? {
         for name in part
             .iter()
             .filter_map(|listed| matching_name(client.database, pattern, &listed.key))
@@ -209,8 +206,8 @@ fn keys(client: &Client, arguments: &[&[u8]]) -> Outcome {
             return Err(TOO_MUCH_DATA);
         }
         // The names are copied once more when the reply is encoded.
-        Ok(memory.cover(PAGE_BYTES + 2 * bytes, Use::Buffer)?)
-    })?;
+        memory.cover(PAGE_BYTES + 2 * bytes, Use::Buffer)?;
+    }
     Ok(Reply::Array(names))
 }
 
@@ -248,80 +245,15 @@ pub(crate) fn count(store: &Store) -> Result<[Count; DATABASES], Reply> {
         return Ok(store.count_keys(Instant::now() + OPERATION_TIMEOUT)?);
     }
     let mut counts = [Count::default(); DATABASES];
-    walk(store, b"", &mut |part| {
+    let mut walk = store.walk(b"", Priority::Low)?;
+    while let Some(part) = walk.next_part()? {
         for listed in part {
             if let Some(database) = Database::of(&listed.key) {
                 counts[database.number()].add(Count::of_value(listed.expires_at, 1));
             }
         }
-        Ok(())
-    })?;
+    }
     Ok(counts)
-}
-
-fn flush_database(client: &Client, arguments: &[&[u8]]) -> Outcome {
-    flush(&client.service.store, Some(client.database), arguments)
-}
-
-fn flush_all(client: &Client, arguments: &[&[u8]]) -> Outcome {
-    flush(&client.service.store, None, arguments)
-}
-
-/// Empties one database, or all. The keys are gone when the reply arrives, even with `ASYNC`.
-fn flush(store: &Store, database: Option<Database>, arguments: &[&[u8]]) -> Outcome {
-    if !is_flush_mode(arguments) {
-        return Err(SYNTAX_ERROR);
-    }
-    let deletion = |listed: ListedKey| ClientWrite {
-        key: listed.key,
-        value: None,
-        terms: Terms::write(None),
-        id: WriteId::UNASSIGNED,
-    };
-    let mut has_begun = false;
-    let flushed = walk(
-        store,
-        &database.unwrap_or_default().prefix(),
-        &mut |mut part| {
-            part.retain(|listed| database.is_none() || Database::of(&listed.key) == database);
-            has_begun |= !part.is_empty();
-            for result in store.write_all(part.into_iter().map(deletion).collect()) {
-                result?;
-            }
-            Ok(())
-        },
-    );
-    match flushed {
-        Err(Reply::Error(why, refusal)) if has_begun => Err(Reply::Error(
-            format!("PARTIAL some keys may not have been deleted: {why}").into(),
-            refusal,
-        )),
-        flushed => flushed.map(|()| OK),
-    }
-}
-
-/// Passes all keys that start with `prefix` to `visit`, a part at a time. An empty prefix covers all databases.
-fn walk(
-    store: &Store,
-    prefix: &[u8],
-    visit: &mut dyn FnMut(Vec<ListedKey>) -> Result<(), Reply>,
-) -> Result<(), Reply> {
-    if store.has_index_for(prefix) {
-        let mut next = Some(Vec::new());
-        while let Some(cursor) = next {
-            let page = store.list_sorted(prefix, &cursor, SORTED_PAGE as i32)?;
-            next = page.cursor;
-            visit(page.keys)?;
-        }
-        return Ok(());
-    }
-    let mut next = Some(0);
-    while let Some(position) = next {
-        let part;
-        (part, next) = store.list_part(prefix, position)?;
-        visit(part)?;
-    }
-    Ok(())
 }
 
 /// Returns the names that `SCAN` visits with these options, of which the last `MATCH` counts.

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `table` | Finds a command by its name. |
 //! | `strings`, `hashes`, `sets`, `sorted_sets`, `lists` | Hold the commands of each type. |
-//! | `keys`, `expiry`, `sort`, `keyspace` | Hold the commands on keys of several types. |
+//! | `keys`, `expiry`, `sort`, `keyspace`, `flush` | Hold the commands on keys of several types. |
 //! | `clients`, `diagnostics` | Hold the commands that show what the clients do. |
 //! | `connection`, `server`, `sentinel`, `scripts`, `pubsub` | Hold the other commands. |
 //! | `collections` | Holds what the four types of collection share. |
@@ -17,6 +17,7 @@ pub(super) mod connection;
 pub(super) mod definition;
 pub(super) mod diagnostics;
 pub(super) mod expiry;
+pub(super) mod flush;
 pub(super) mod hashes;
 pub(super) mod key_state;
 pub(super) mod keys;

@@ -6,8 +6,8 @@ use super::connection::{self, SERVER_NAME};
 use super::definition::{ANY, Access, Command, Context, Handler, ServerCommand, command};
 use super::rights::NO_RIGHT;
 use super::{
-    diagnostics, expiry, hashes, keys, keyspace, lists, pubsub, scripts, sentinel, server, sets,
-    sort, sorted_sets, strings,
+    diagnostics, expiry, flush, hashes, keys, keyspace, lists, pubsub, scripts, sentinel, server,
+    sets, sort, sorted_sets, strings,
 };
 use crate::node::redis_errors::Refusal;
 use crate::redis::wire::arguments::is;
@@ -23,7 +23,7 @@ const DESCRIBE: &[Command] = &[
 ];
 
 /// The commands of each file. The most frequent ones come first, and are found fastest.
-static FILES: [&[Command]; 16] = [
+static FILES: [&[Command]; 17] = [
     strings::COMMANDS,
     keys::COMMANDS,
     expiry::COMMANDS,
@@ -36,6 +36,7 @@ static FILES: [&[Command]; 16] = [
     pubsub::COMMANDS,
     connection::COMMANDS,
     keyspace::COMMANDS,
+    flush::COMMANDS,
     server::COMMANDS,
     diagnostics::COMMANDS,
     sentinel::COMMANDS,

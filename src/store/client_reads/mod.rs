@@ -3,6 +3,7 @@
 //! - `fetch` reads one key or several keys.
 //! - `scan` returns this node's share of all keys, page by page.
 //! - `lister` combines the shares of all members, for a client that calls only this node.
+//! - `walk` goes through all keys with a prefix, for the Redis port.
 //! - `turn_taker` reads a busy key in a turn that its primary grants.
 //!
 //! These modules add two guarantees to `replica_reads`. A client never gets a value that has expired, and it is
@@ -12,3 +13,4 @@ pub(super) mod fetch;
 pub(super) mod lister;
 pub(super) mod scan;
 pub(super) mod turn_taker;
+pub(super) mod walk;
