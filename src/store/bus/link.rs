@@ -179,7 +179,13 @@ impl Link {
             let copies = messages.iter().map(|message| BusMessage::clone(message));
             member.deliver(self.member.generation, id, first, copies.collect())
         });
-        let result = result.inspect_err(|e| debug!("could not pass on messages: {e}"));
+        if let Err(error) = &result {
+            debug!("could not pass on messages: {error}");
+            // Senders wait for the member's removal, which comes sooner if a service needs the member.
+            if error.is_unreachable() {
+                view.node.report_unreachable(&self.member.location, error);
+            }
+        }
         Some(result.unwrap_or_default())
     }
 

@@ -40,20 +40,18 @@ fn a_sentinel_invites_the_clients_of_a_failed_node_and_keeps_its_own() {
         let (old, new) = (address_of(failed), address_of(asked));
         assert!(ask(asked, "SENTINELS shop").contains(&format!("\"ip, \"{old},")));
         let streams = [asked, asked].map(connect);
-        let mut listener = subscribe_to_switches(&streams[0]);
+        let (mut listener, began) = (subscribe_to_switches(&streams[0]), now());
         match seed / 2 % 4 {
             0 => cluster.kill(failed),
             1 => cluster.stop(failed),
             2 => cluster.cut_power(failed),
             _ => cluster.interrupt(failed),
         }
-        // A write waits for the store's own failover.
-        let mut client = Resp::new(&streams[1]);
-        assert_eq!(client.call("SET k v"), "+OK");
-        let resumed = now();
         let event = format!("[\"message, \"+switch-master, \"shop {old} 6379 {new} 6379]");
         assert_eq!(listener.receive().unwrap(), event);
-        assert!(now() - resumed < ms(1_500), "{:?}", now() - resumed);
+        let mut client = Resp::new(&streams[1]);
+        assert_eq!(client.call("SET k v"), "+OK");
+        assert!(now() - began < ms(5_000), "{:?}", now() - began);
         assert_names_itself(asked);
         sleep(ms(2_000));
         assert_eq!(client.call("GET k"), "\"v");
