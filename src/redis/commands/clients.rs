@@ -82,7 +82,7 @@ impl Row {
             self.idle(),
             self.flag(),
             self.activity.database.number(),
-            self.activity.unsent_bytes,
+            self.activity.unsent_bytes(),
             traffic.last_command,
             profile.user(),
             self.activity.resp as u8,

@@ -117,7 +117,7 @@ fn describe(entry: &SlowCommand, words: Vec<Vec<u8>>) -> Reply {
     ])
 }
 
-/// No right would help with any other setting, so its error should say that it is not supported.
+/// Other settings are refused as unsupported, whatever the user's rights are.
 fn configure_right<'a>(rights: &Rights<'_>, arguments: &[&'a [u8]]) -> Option<Right<'a>> {
     if is(arguments[1], THRESHOLD) || is(arguments[1], CAPACITY) {
         rights.need(Right::Admin)

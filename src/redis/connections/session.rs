@@ -130,6 +130,7 @@ impl Session {
         (self.output, self.transaction, self.pipeline) = Default::default();
         (self.running, self.client.subscriber) = (None, None);
         self.settle();
+        self.report();
     }
 
     fn held_bytes(&mut self) -> usize {
@@ -395,23 +396,25 @@ impl Session {
     /// Answers the commands for which the batch has replies. The first of them has `count` tasks.
     fn answer_batch(&mut self, count: usize) {
         let (mut batch, purpose) = *self.running.take().expect("a batch is running");
-        let time = self.take_time();
         let mut replies =
             || Vec::from_iter(batch.take(count).expect("the batch has these replies"));
         match purpose {
             Purpose::Pipeline(mut pipeline) => {
+                let time = self.take_time();
                 pipeline.answer(&mut batch, &self.client, &mut self.output, time);
                 if !pipeline.is_empty() {
                     self.running = Some(Box::new((batch, Purpose::Pipeline(pipeline))));
                 }
             }
             Purpose::Watch(key) => {
+                self.began = None;
                 let reply = self.transaction.end_watch(key, replies().swap_remove(0));
                 self.answer("watch", &reply);
             }
-            Purpose::Exec(exec, _) => {
-                exec.record_time(&self.client, time);
+            Purpose::Exec(mut exec, _) => {
                 let reply = exec.end(replies(), &mut self.client);
+                let time = self.take_time();
+                exec.record_time(&self.client, time);
                 self.answer("exec", &reply);
             }
         }

@@ -147,7 +147,7 @@ impl Exec {
     }
 
     /// Returns the reply to `EXEC`, given the replies to its tasks.
-    pub fn end(self, replies: Vec<Reply>, client: &mut Client) -> Reply {
+    pub fn end(&mut self, replies: Vec<Reply>, client: &mut Client) -> Reply {
         let mut parts = Vec::from_iter(replies.into_iter().map(|reply| match reply {
             Reply::Array(replies) => Part::Done(replies.into_iter()),
             Reply::Error(..) | Reply::NilArray if reply != WRONG_TYPE => Part::Failed(reply),
@@ -160,7 +160,7 @@ impl Exec {
         let has_several = parts.len() > 1;
         let mut of_tasks =
             self.part_of
-                .into_iter()
+                .iter()
                 .map(|number| match number.map(|number| &mut parts[number]) {
                     Some(Part::Done(replies)) => {
                         Ok(replies.next().expect("every task has a reply"))
@@ -197,7 +197,11 @@ impl Exec {
             }
         }
         // Some keys may have been written without their messages, so the announcement is then abandoned.
-        let announcement = if has_failed { None } else { self.announcement };
+        let announcement = if has_failed {
+            None
+        } else {
+            self.announcement.take()
+        };
         outbox.send(&client.service.store.bus, announcement);
         for ((queued, _), reply) in self.plans.iter().zip(&replies) {
             client.record_error(queued.command.name, reply);

@@ -78,7 +78,7 @@ impl Client {
     }
 
     /// Updates what `CLIENT LIST` shows about this connection.
-    pub fn report(&self, is_in_transaction: bool, unsent_bytes: usize) {
+    pub fn report(&self, is_in_transaction: bool, output_bytes: usize) {
         let mut activity = self.entry.activity.lock();
         if !Arc::ptr_eq(&activity.profile, &self.profile) {
             activity.profile = self.profile.clone();
@@ -92,7 +92,11 @@ impl Client {
             .map(Subscriber::counts)
             .unwrap_or_default();
         activity.is_in_transaction = is_in_transaction;
-        activity.unsent_bytes = unsent_bytes;
+        activity.output_bytes = output_bytes;
+        activity.inbox = self
+            .subscriber
+            .as_ref()
+            .map(|subscriber| subscriber.inbox.clone());
     }
 
     /// Sends a request of this client to the connections that have run `MONITOR`.

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use crate::base::closer::Closer;
 use crate::protocol::databases::Database;
 use crate::redis::profile::Profile;
+use crate::redis::pubsub::inbox::Inbox;
 use crate::redis::wire::reply::Resp;
 use crate::sys::{Instant, Mutex};
 
@@ -35,7 +36,19 @@ pub(crate) struct Activity {
     /// The number of subscriptions of each kind.
     pub subscriptions: [usize; 4],
     pub is_in_transaction: bool,
-    pub unsent_bytes: usize,
+    pub output_bytes: usize,
+    /// Messages keep arriving while the connection has no slice.
+    pub inbox: Option<Arc<Inbox>>,
+}
+
+impl Activity {
+    pub fn unsent_bytes(&self) -> usize {
+        let waiting = self
+            .inbox
+            .as_ref()
+            .and_then(|inbox| inbox.waiting_bytes().ok());
+        self.output_bytes + waiting.unwrap_or(0)
+    }
 }
 
 #[derive(Clone, Copy)]
@@ -69,7 +82,8 @@ impl Clients {
             traffic: Traffic::new(opened),
             subscriptions: Default::default(),
             is_in_transaction: false,
-            unsent_bytes: 0,
+            output_bytes: 0,
+            inbox: None,
         };
         let entry = Arc::new(Entry {
             id,

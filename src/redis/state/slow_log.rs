@@ -20,6 +20,9 @@ pub(crate) const MAX_CAPACITY: usize = 1024;
 /// A command that an event loop answers at once does less work than this.
 const BRIEF: Duration = Duration::from_millis(1);
 
+/// If commands take this many times the threshold together, they get one entry even if no share is slow.
+const SLOW_GROUP: u32 = 10;
+
 pub(crate) struct SlowLog {
     /// A negative threshold turns the log off.
     pub threshold_micros: AtomicI64,
@@ -94,15 +97,23 @@ impl SlowLog {
         &self,
         client: &Arc<Profile>,
         total: Duration,
-        commands: impl ExactSizeIterator<Item = (Duration, W)> + Clone,
+        mut commands: impl ExactSizeIterator<Item = (Duration, W)> + Clone,
     ) {
         if !self.is_slow(total) {
             return;
         }
         let in_scripts = commands.clone().map(|(own, _)| own).sum();
         let share = total.saturating_sub(in_scripts) / commands.len().max(1) as u32;
-        for (own, words) in commands {
-            self.record(client, own + share, words);
+        if commands.clone().any(|(own, _)| self.is_slow(own + share)) {
+            for (own, words) in commands {
+                self.record(client, own + share, words);
+            }
+        } else if self.is_slow(total / SLOW_GROUP)
+            && let Some((_, first)) = commands.next()
+        {
+            let mut words = first();
+            words.push(format!("... ({} more commands)", commands.len()).into());
+            self.record(client, total, || words);
         }
     }
 
@@ -123,5 +134,39 @@ impl SlowLog {
         let mut log = self.log.lock();
         log.capacity = capacity;
         log.entries.truncate(capacity);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the entries for 100 commands that take `total` milliseconds, of which the last spends `own` in a script.
+    fn logged(total: u64, own: u64) -> Vec<String> {
+        let (log, client) = (
+            SlowLog::default(),
+            Arc::new(Profile::new(([127, 0, 0, 1], 1).into())),
+        );
+        let commands = (0..100).map(|number| {
+            let own = Duration::from_millis(if number == 99 { own } else { 0 });
+            (own, move || vec![format!("c{number}").into()])
+        });
+        log.record_all(&client, Duration::from_millis(total), commands);
+        let line = |entry: Arc<SlowCommand>| {
+            format!(
+                "{:?} {}",
+                entry.duration,
+                entry.words.join(&b' ').escape_ascii()
+            )
+        };
+        log.entries().into_iter().map(line).collect()
+    }
+
+    #[test]
+    fn a_pipeline_neither_floods_the_log_nor_hides_a_slow_script_or_a_long_wait() {
+        assert!(logged(50, 0).is_empty());
+        assert_eq!(logged(130, 30), ["31ms c99"]);
+        assert_eq!(logged(500, 0), ["500ms c0 ... (99 more commands)"]);
+        assert_eq!(logged(1_000, 0).len(), 100);
     }
 }
