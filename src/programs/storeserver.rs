@@ -91,15 +91,15 @@ struct Options {
     #[arg(long, requires = "restore_as")]
     restore_in_place: bool,
 
-    /// Maximum size of a key
-    #[arg(long, value_name = "BYTES", default_value_t = MAX_KEY as u32, help_heading = "Limits",
-        value_parser = clap::value_parser!(u32).range(1..=MAX_KEY as i64))]
-    max_key: u32,
+    /// Maximum size of a key, in bytes or with a unit as in 1kb
+    #[arg(long, value_name = "SIZE", default_value_t = MAX_KEY, help_heading = "Limits",
+        value_parser = cli::size_in(1..=MAX_KEY))]
+    max_key: usize,
 
     /// Maximum size of a value
     ///
     /// A value must also be at least 128 KiB smaller than --max-message-size.
-    #[arg(long, value_name = "BYTES", default_value_t = MAX_VALUE, help_heading = "Limits")]
+    #[arg(long, value_name = "SIZE", default_value_t = MAX_VALUE, help_heading = "Limits", value_parser = cli::size)]
     max_value: usize,
 
     /// Maximum memory for the keys and values on this node [default: no limit]
@@ -107,7 +107,10 @@ struct Options {
     /// At the limit, the node evicts the keys that --evict-prefix and --evict-db name. If there are none, it refuses
     /// writes until keys are deleted or expire. The whole process can take 1.6 times this limit, plus
     /// --max-work-memory, 350 MiB, 8 MiB for each processor and 128 KiB for each connection.
-    #[arg(long, value_name = "BYTES", help_heading = "Limits")]
+    ///
+    /// Every size can have a unit, as in 2gb. As in Redis, kb, mb and gb are powers of 1024, and k, m and g are
+    /// powers of 1000. You can also write 2GiB or 2Gi.
+    #[arg(long, value_name = "SIZE", help_heading = "Limits", value_parser = memory_limit)]
     max_memory: Option<usize>,
 
     /// Treat the keys that start with this prefix as a cache, and evict the least recently used ones
@@ -136,7 +139,7 @@ struct Options {
     ///
     /// Large requests wait while this memory is in use, and a request that could never fit is refused. The limit
     /// must be at least 20 times --max-value, and at least 64 MiB.
-    #[arg(long, value_name = "BYTES", help_heading = "Limits")]
+    #[arg(long, value_name = "SIZE", help_heading = "Limits", value_parser = cli::size)]
     max_work_memory: Option<usize>,
 
     /// Delay before each page of keys is copied to another node (for tests)
@@ -173,6 +176,16 @@ impl Options {
             keys.exclude(prefix.as_bytes());
         }
         Ok(keys)
+    }
+}
+
+/// Refuses a limit of 0, which means "no limit" in Redis.
+fn memory_limit(text: &str) -> Result<usize, String> {
+    match cli::size(text)? {
+        0 => Err(
+            "a limit of 0 would refuse every write; for no limit, leave out --max-memory".into(),
+        ),
+        bytes => Ok(bytes),
     }
 }
 
@@ -274,7 +287,7 @@ fn run(
         node.endpoint().restrict_to(users, &bind)?;
     }
     let limits = StoreLimits {
-        key: options.max_key as usize,
+        key: options.max_key,
         value: options.max_value,
         memory: options.max_memory.unwrap_or(usize::MAX),
     };

@@ -52,6 +52,25 @@ fn a_wrong_time_to_live_gets_an_example() {
 }
 
 #[test]
+fn every_size_takes_a_unit_and_a_wrong_size_is_explained() {
+    let shell = Shell::new();
+    for (line, words) in [
+        ("storeserver --max-memory 0", "for no limit, leave out"),
+        ("storeserver --max-memory 0gb", "for no limit, leave out"),
+        ("storeserver --max-memory 2gigs", "such as 512mb"),
+        ("storeserver --max-key 1Mi", "but is 1048576"),
+        ("location --max-message-size 1m", "but is 1000000"),
+        ("storebench --value-size 2GiB", "but is 2147483648"),
+        (
+            "storeserver -p 0 --max-value 2kb --max-work-memory 64m",
+            "while --max-value is 2048",
+        ),
+    ] {
+        shell.says(2, line, words);
+    }
+}
+
+#[test]
 fn a_certificate_of_version_1_is_named_as_the_cause() {
     let shell = Shell::new();
     shell.write("key", rcgen::KeyPair::generate().unwrap().serialize_pem());

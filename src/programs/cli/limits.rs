@@ -7,10 +7,11 @@ use clap::Args;
 use log::warn;
 use nix::sys::resource::{Resource, getrlimit, rlim_t, setrlimit};
 
+use super::size_in;
 use crate::rpc::limits::ServerLimits;
 
 /// The smallest allowed `--max-message-size`. It leaves ample room for the gossip messages of a large cluster.
-const MIN_MESSAGE_SIZE: u64 = 1024 * 1024;
+const MIN_MESSAGE_SIZE: usize = 1024 * 1024;
 
 /// One in this many file descriptors is reserved for listeners, the log and the node's outgoing calls. If the
 /// node could not make calls, the other nodes would declare it down.
@@ -50,18 +51,18 @@ pub struct LimitOptions {
         value_parser = clap::value_parser!(u64).range(1..=3_600))]
     message_timeout: u64,
 
-    /// Maximum size of an incoming message
+    /// Maximum size of an incoming message, in bytes or with a unit as in 4mb
     ///
     /// The node closes a connection that sends a larger message. Use the same value on all nodes.
-    #[arg(long, value_name = "BYTES", default_value_t = ServerLimits::default().max_message as u64,
-        value_parser = clap::value_parser!(u64).range(MIN_MESSAGE_SIZE..=ServerLimits::default().max_message as u64))]
-    max_message_size: u64,
+    #[arg(long, value_name = "SIZE", default_value_t = ServerLimits::default().max_message,
+        value_parser = size_in(MIN_MESSAGE_SIZE..=ServerLimits::default().max_message))]
+    max_message_size: usize,
 }
 
 impl LimitOptions {
     /// Returns the maximum size of a message, in bytes.
     pub fn max_message(&self) -> usize {
-        self.max_message_size as usize
+        self.max_message_size
     }
 
     /// Returns the idle timeout, if the operator has set one.

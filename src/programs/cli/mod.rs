@@ -14,6 +14,7 @@ mod options;
 mod password;
 mod redis;
 mod signals;
+mod size;
 mod streams;
 mod users;
 mod watch;
@@ -51,6 +52,7 @@ pub(crate) use signals::{
     own_signals,
 };
 pub use signals::{end_on_signals, end_with_success, finish_early_on_signals};
+pub(crate) use size::{size, size_in};
 pub(crate) use streams::{keep_streams_closed, open_file};
 pub use streams::{open, stdout};
 pub(crate) use users::UserOptions;

@@ -6,6 +6,7 @@ use clap::Args;
 
 use super::keys::{KeyBytes, MAX_KEYS, key};
 use crate::membership::Rng;
+use crate::programs::cli::size_in;
 
 /// The calls that the benchmark makes. Every server gets the same workload.
 #[derive(Args)]
@@ -26,8 +27,8 @@ pub struct Workload {
     #[arg(long)]
     pub zipf: bool,
 
-    /// Size of each value
-    #[arg(long, value_name = "BYTES", default_value_t = 100)]
+    /// Size of each value, in bytes or with a unit as in 4kb
+    #[arg(long, value_name = "SIZE", default_value_t = 100, value_parser = size_in(0..=1 << 30))]
     pub value_size: usize,
 
     /// Fraction of calls that are reads, from 0 (only writes) to 1 (only reads)
