@@ -10,6 +10,7 @@ use super::policy::{Certificate, Credential, Purpose};
 use super::principal::{Audit, Principal};
 use super::right::{Right, shown};
 use super::users::Users;
+use crate::base::refusal::StoreError;
 
 #[derive(Default)]
 pub(crate) struct Gate {
@@ -48,6 +49,12 @@ impl Gate {
         let principal = Principal::new(guess.user, Some(account), login, &self.audit);
         // The file may have changed since the password was judged.
         Some(principal).filter(|principal| principal.has(Right::User))
+    }
+
+    /// Logs and counts that `operation` was denied to a caller without a certificate, and returns the refusal.
+    pub fn deny_anonymous(&self, operation: &str, login: &Login) -> StoreError {
+        let why = format_args!("{operation} needs a client certificate");
+        self.audit.deny(why, login)
     }
 
     /// Logs and counts a failed login.

@@ -1,5 +1,6 @@
 //! `Principal`: the node or user at the other end of one connection.
 
+use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
@@ -36,6 +37,17 @@ pub(crate) struct Audit {
     pub denials: AtomicU64,
     pub failed_logins: AtomicU64,
     pub(super) log: LogLimiter,
+}
+
+impl Audit {
+    /// Logs and counts a denial, and returns the refusal.
+    pub(super) fn deny(&self, why: fmt::Arguments<'_>, login: &Login) -> StoreError {
+        let denial = StoreError::denied(why);
+        self.denials.fetch_add(1, Relaxed);
+        self.log
+            .warn(format_args!("request from {}: {denial}", login.peer));
+        denial
+    }
 }
 
 impl Principal {
@@ -109,11 +121,7 @@ impl Restricted {
             Some(_) if self.has(Right::User) => format!("the user \"{name}\""),
             Some(_) => format!("\"{name}\" is not in the file of users, and so"),
         };
-        let denial = StoreError::denied(format_args!("{who} lacks {right} (for {operation})"));
-        self.audit.denials.fetch_add(1, Relaxed);
-        self.audit
-            .log
-            .warn(format_args!("request from {}: {denial}", self.login.peer));
-        denial
+        let why = format_args!("{who} lacks {right} (for {operation})");
+        self.audit.deny(why, &self.login)
     }
 }

@@ -38,6 +38,7 @@ use crate::rpc::responder::{DeferredReplies, Responder};
 use crate::rpc::server_state::{Closing, Connection};
 use crate::rpc::stats::CloseReason;
 use crate::rpc::stream::Stream;
+use crate::rpc::tls::identity::ClientCertificates;
 use crate::rpc::tunnel::take_target;
 
 /// Answers selected calls without the generated code. All other calls go to the generated processor.
@@ -78,6 +79,9 @@ pub struct Methods {
 
 /// The protocol that a server speaks on its connections.
 pub(crate) trait Protocol: Send + Sync + 'static {
+    /// Whether the handshake demands a certificate, if the server uses TLS.
+    const CLIENT_CERTIFICATES: ClientCertificates;
+
     /// Serves one connection. Returns `Ok` when the peer closes it or the server stops, and an error if
     /// the server must close it. Called on the connection's thread, and may block.
     fn serve(&self, connection: &Connection, stream: Stream) -> Result<(), Closing>;
@@ -112,8 +116,12 @@ impl Rules {
 }
 
 impl Protocol for Thrift {
+    const CLIENT_CERTIFICATES: ClientCertificates = ClientCertificates::Required;
+
     fn serve(&self, connection: &Connection, stream: Stream) -> Result<(), Closing> {
-        caller::set_connection(&stream.tcp, connection.principal(&stream, &self.rules.gate));
+        let principal = connection.principal(&stream, &self.rules.gate);
+        let principal = principal.expect("the handshake requires a certificate");
+        caller::set_connection(&stream.tcp, principal);
         let mut fast_path = None;
         let state = &connection.server;
         let is_trusted = state.identity.is_some() || stream.is_local();

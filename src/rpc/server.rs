@@ -249,8 +249,8 @@ fn start_connection(connection: Connection, protocol: Arc<impl Protocol>, share:
     }
 }
 
-fn serve_connection(connection: &Connection, protocol: &impl Protocol) -> Result<(), Closing> {
-    match connection.open()? {
+fn serve_connection<P: Protocol>(connection: &Connection, protocol: &P) -> Result<(), Closing> {
+    match connection.open(P::CLIENT_CERTIFICATES)? {
         Some(stream) => protocol.serve(connection, stream),
         None => Ok(()),
     }

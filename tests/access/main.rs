@@ -13,6 +13,7 @@ mod methods;
 #[allow(dead_code)] // The tables have their scripts inline.
 mod resp;
 
+mod anonymous;
 mod authorities;
 mod changes;
 mod clients;

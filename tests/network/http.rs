@@ -379,7 +379,7 @@ fn a_hundred_open_pages_ask_the_other_nodes_once_a_second() {
 }
 
 #[test]
-fn without_a_certificate_of_the_network_nothing_is_shown_under_tls() {
+fn without_a_certificate_of_the_network_no_metrics_are_shown_under_tls() {
     let certificates = Certificates::new();
     let options = certificates.options("node");
     let node = NodeProcess::start(
@@ -398,14 +398,20 @@ fn without_a_certificate_of_the_network_nothing_is_shown_under_tls() {
         "-CAfile",
         &certificates.path("ca.pem"),
     ]);
-    let request = b"GET /livez HTTP/1.1\r\nConnection: close\r\n\r\n";
+    let request = b"GET /metrics HTTP/1.1\r\nConnection: close\r\n\r\n";
     let refused = common::pipe(&mut client, request);
-    assert!(!String::from_utf8_lossy(&refused.stdout).contains("ok"));
+    assert!(refused.stdout.starts_with(b"HTTP/1.1 403"), "{refused:?}");
+    let foreign = Certificates::new();
+    let mut stranger = Command::new("openssl");
+    stranger.args(client.get_args());
+    stranger.args(["-cert", &foreign.path("client.pem")]);
+    stranger.args(["-key", &foreign.path("client.key")]);
+    assert_eq!(common::pipe(&mut stranger, request).stdout, b"");
     client.args(["-cert", &certificates.path("client.pem")]);
     client.args(["-key", &certificates.path("client.key")]);
     let answered = common::pipe(&mut client, request);
     let stdout = String::from_utf8_lossy(&answered.stdout);
-    assert!(stdout.ends_with("ok\n"), "{answered:?}");
+    assert!(stdout.contains("thrifty_members"), "{answered:?}");
 }
 
 #[test]

@@ -126,7 +126,8 @@ pub struct NodeOptions {
     ///
     /// If you give only a port, the address is 127.0.0.1. The paths are / (a page for browsers), /metrics
     /// (for Prometheus), /servingz (for load balancers), /livez, /readyz and /status.json. All paths are
-    /// read-only. Without TLS, anyone who can connect can read these pages.
+    /// read-only. Without TLS, anyone who can connect can read these pages. With TLS, only the three
+    /// health checks work without a client certificate.
     #[arg(long, value_name = "ADDRESS:PORT", value_parser = listen_address)]
     http: Option<SocketAddr>,
 

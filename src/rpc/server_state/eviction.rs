@@ -62,6 +62,8 @@ pub(crate) struct Usage {
     pub is_busy: AtomicBool,
     /// The handler has left the reply to another thread, which has not sent it yet.
     pub awaits_reply: AtomicBool,
+    /// The connection is spared like a member's. The HTTP port sets this for callers with a certificate.
+    pub is_preferred: AtomicBool,
     /// The time of the first call that members and clients make alike.
     pub greeted: OnceLock<Instant>,
     /// Set by the first other call, on the Thrift port only.
@@ -94,6 +96,7 @@ impl Usage {
             {
                 Claim::Member
             }
+            _ if self.is_preferred.load(Relaxed) => Claim::Member,
             _ if self.is_in_call() => Claim::Busy,
             _ => Claim::None,
         }

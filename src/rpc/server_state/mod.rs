@@ -22,7 +22,7 @@ use crate::rpc::limits::ServerLimits;
 use crate::rpc::method_times::{MethodTimes, split_string};
 use crate::rpc::stats::{CloseReason, Counters};
 use crate::rpc::stream::Stream;
-use crate::rpc::tls::identity::Identity;
+use crate::rpc::tls::identity::{ClientCertificates, Identity};
 use crate::rpc::tunnel::Tunnels;
 use crate::sys::{Condvar, Instant, Mutex, Share, TcpStream, ThreadPermit, shares, thread};
 
@@ -121,7 +121,7 @@ impl Connection {
     }
 
     /// Prepares the stream for calls. None if the peer closed it without sending anything.
-    pub fn open(&self) -> io::Result<Option<Stream>> {
+    pub fn open(&self, clients: ClientCertificates) -> io::Result<Option<Stream>> {
         let (limits, tcp) = (&self.server.limits, &self.tcp);
         tcp.set_nodelay(true)?;
         let mut tls = None;
@@ -129,7 +129,7 @@ impl Connection {
             let (handshake, record) = (limits.handshake_timeout, limits.message_timeout);
             tcp.set_read_timeout(Some(handshake))?;
             tcp.set_write_timeout(Some(handshake))?;
-            tls = identity.accept(tcp.clone(), handshake, record)?;
+            tls = identity.accept(tcp.clone(), handshake, record, clients)?;
             if tls.is_none() {
                 return Ok(None);
             }
@@ -162,16 +162,19 @@ impl Connection {
         }
     }
 
-    /// Identifies the peer of the stream that [`open`](Connection::open) has returned.
-    pub fn principal(&self, stream: &Stream, gate: &Gate) -> Principal {
+    /// Identifies the peer of the stream that [`open`](Connection::open) has returned. Returns None if the
+    /// server uses TLS and the peer has presented no certificate.
+    pub fn principal(&self, stream: &Stream, gate: &Gate) -> Option<Principal> {
         let (Some(identity), Some(tls)) = (&self.server.identity, &stream.tls) else {
-            return Principal::Unrestricted;
+            return Some(Principal::Unrestricted);
         };
-        let certificate = tls.inspect(|tls| identity.certificate_of(tls));
-        gate.admit(
-            &certificate.expect("the handshake requires a certificate"),
-            &self.login(),
-        )
+        let certificate = tls.inspect(|tls| identity.certificate_of(tls))?;
+        Some(gate.admit(&certificate, &self.login()))
+    }
+
+    /// Makes the server evict other connections before this one.
+    pub fn prefer(&self) {
+        self.usage.is_preferred.store(true, Relaxed);
     }
 
     /// Returns a permit from `share` for this connection's thread. Blocks for a moment if the share is used up.

@@ -253,11 +253,12 @@ impl Identity {
         tcp: Arc<TcpStream>,
         timeout: Duration,
         record_timeout: Duration,
+        clients: ClientCertificates,
     ) -> io::Result<Option<Arc<TlsStream>>> {
         if Timed::new(&tcp, timeout).is_closed()? {
             return Ok(None);
         }
-        let tls = self.server_side(ClientCertificates::Required)?;
+        let tls = self.server_side(clients)?;
         TlsStream::handshake(tcp, tls.into(), timeout, record_timeout, None).map(Some)
     }
 

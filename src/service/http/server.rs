@@ -7,13 +7,14 @@ use serde_json::{Value, json};
 use super::cache::Cache;
 use super::request::{Next, Request, Requests};
 use super::{Source, metrics};
-use crate::auth::{Action, Principal, Right};
+use crate::auth::{Action, Login, Principal, Right};
 use crate::base::error::Error;
 use crate::protocol::rights::to_key;
 use crate::rpc::dispatch::Protocol;
 use crate::rpc::server_state::{Closing, Connection};
 use crate::rpc::stats::CloseReason;
 use crate::rpc::stream::Stream;
+use crate::rpc::tls::identity::ClientCertificates;
 use crate::status::network::member_json;
 use crate::sys::random_bits;
 
@@ -22,6 +23,7 @@ use crate::sys::random_bits;
 const PAGE: &str = include_str!("page.html");
 
 const OK: &str = "200 OK";
+const FORBIDDEN: &str = "403 Forbidden";
 const UNAVAILABLE: &str = "503 Service Unavailable";
 
 /// The maximum length in bytes of a key that `/key.json` looks up.
@@ -82,6 +84,8 @@ impl Answer {
 }
 
 impl Protocol for HttpService {
+    const CLIENT_CERTIFICATES: ClientCertificates = ClientCertificates::Optional;
+
     fn serve(&self, connection: &Connection, stream: Stream) -> Result<(), Closing> {
         let (server, limits) = (&connection.server, &connection.server.limits);
         let mut requests = Requests {
@@ -91,6 +95,9 @@ impl Protocol for HttpService {
             buffer: Vec::new(),
         };
         let principal = connection.principal(&stream, &self.source.node().endpoint().gate);
+        if principal.is_some() && stream.tls.is_some() {
+            connection.prefer();
+        }
         let send = |bytes: Vec<u8>| stream.write_all(&bytes, limits.message_timeout);
         while !server.stopping.is_requested() {
             let next = connection.wait_for_request(|| requests.next());
@@ -103,7 +110,12 @@ impl Protocol for HttpService {
                     return Err(Closing::new(CloseReason::Malformed, reason));
                 }
             };
-            let answer = self.answer(&request, &principal);
+            let Some(principal) = &principal else {
+                let answer = self.answer_anonymous(&request, &connection.login());
+                send(answer.encode(request.is_head, false))?;
+                break;
+            };
+            let answer = self.answer(&request, principal);
             send(answer.encode(request.is_head, request.keeps_alive))?;
             connection.record_use();
             if !request.keeps_alive {
@@ -123,21 +135,48 @@ impl HttpService {
         }
     }
 
+    /// Returns the result of a health check, or None if `path` is not a health check.
+    fn check_health(&self, path: &str) -> Option<Answer> {
+        match path {
+            "/livez" => Some(Answer::new(OK, TEXT, "ok\n")),
+            "/servingz" => Some(health(refusal(&*self.source), "serving\n")),
+            "/readyz" => Some(health(problem(&*self.source), "ready\n")),
+            _ => None,
+        }
+    }
+
+    /// Answers a caller that has presented no certificate, although the node uses TLS.
+    fn answer_anonymous(&self, request: &Request, login: &Login) -> Answer {
+        match self.check_health(&request.path) {
+            Some(answer) if answer.status == OK => answer,
+            // The reason can reveal addresses and sizes.
+            Some(_) => Answer::new(
+                UNAVAILABLE,
+                TEXT,
+                "unavailable; use a client certificate to see why\n",
+            ),
+            None => {
+                let gate = &self.source.node().endpoint().gate;
+                let denial = gate.deny_anonymous("this HTTP request", login);
+                Answer::new(FORBIDDEN, TEXT, format!("{denial}\n"))
+            }
+        }
+    }
+
     fn answer(&self, request: &Request, principal: &Principal) -> Answer {
+        if let Some(answer) = self.check_health(&request.path) {
+            return answer;
+        }
         let right = match request.path.as_str() {
-            "/livez" | "/servingz" | "/readyz" => Right::Anyone,
             "/key.json" => to_key(Action::Read, &request.query),
             _ => Right::Monitor,
         };
         if let Err(denial) = principal.check("an HTTP request", right) {
-            return Answer::new("403 Forbidden", TEXT, format!("{denial}\n"));
+            return Answer::new(FORBIDDEN, TEXT, format!("{denial}\n"));
         }
         let source = &*self.source;
         match request.path.as_str() {
             "/" => page(),
-            "/livez" => Answer::new(OK, TEXT, "ok\n"),
-            "/servingz" => health(refusal(source), "serving\n"),
-            "/readyz" => health(problem(source), "ready\n"),
             "/metrics" => {
                 let format = metrics::Format::accepted(&request.accept);
                 Answer::new(OK, format.content_type(), metrics::encode(source, format))

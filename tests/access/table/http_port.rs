@@ -30,6 +30,7 @@ fn every_request_works_for_the_callers_in_its_row_and_is_denied_to_all_others() 
             let response = site.get(&node, Some(caller), path);
             assert_eq!(&response[..12], expected, "{path} by {caller}");
         }
-        assert_eq!(site.get(&node, None, path), "");
+        let expected = if who == ANYONE { "200" } else { "403" };
+        assert_eq!(&site.get(&node, None, path)[9..12], expected, "{path}");
     }
 }
