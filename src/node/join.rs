@@ -28,7 +28,7 @@ use crate::membership::config::PING_REQ_FANOUT;
 use crate::membership::{Event, Gossip, Status};
 use crate::node::endpoint::is_own_address;
 use crate::rpc::discover::find_peer;
-use crate::sys::{Instant, random_bits, thread};
+use crate::sys::{Instant, random_bits};
 
 /// How long to retry a peer that refuses connections, since it may still be starting.
 const START_TIMEOUT: Duration = Duration::from_secs(3);
@@ -421,37 +421,6 @@ impl Node {
             gossip.sender.clone(),
             io::Error::other(cause),
         ))
-    }
-
-    /// Adds seeds, which the node keeps calling until they are members. Call this before the node
-    /// joins. May block while host names are resolved. A background thread retries names that do not
-    /// resolve yet, until the node shuts down.
-    ///
-    /// # Errors
-    /// Fails if the background thread cannot be started.
-    pub(crate) fn add_seeds(&self, mut peers: Vec<Location>) -> io::Result<()> {
-        // The time since the node was created went into loading and checking its data. It was no pause.
-        self.decide(|membership, now| membership.begin(now));
-        let node = self.clone();
-        let mut add_resolved = move || {
-            peers.retain(|peer| {
-                let (resolved, failure) = node.resolve_peers(slice::from_ref(peer));
-                for peer in resolved {
-                    node.decide(|membership, now| membership.seed(now, peer));
-                }
-                failure.is_some()
-            });
-            peers.first().cloned()
-        };
-        let Some(unresolved) = add_resolved() else {
-            return Ok(());
-        };
-        let address = unresolved.address();
-        info!("looking for {unresolved}: {address} does not resolve to an address yet");
-        let shutdown = self.endpoint().shutdown().clone();
-        let look_up = move || while !shutdown.wait_for(SLOW_RETRY) && add_resolved().is_some() {};
-        let thread = thread::Builder::new().name("names".into());
-        thread.spawn(look_up).map(drop)
     }
 
     /// Waits until another member is on the ring.

@@ -37,6 +37,7 @@ mod local_peers;
 mod log;
 pub(crate) mod redis_errors;
 mod reports;
+mod seeds;
 mod shared;
 mod time;
 mod timekeeper;
