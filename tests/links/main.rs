@@ -8,6 +8,7 @@ mod long;
 mod common;
 
 mod consensus;
+mod containers;
 mod firewalls;
 mod half_alive;
 mod hosts;
