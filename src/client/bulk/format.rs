@@ -43,8 +43,16 @@ pub(crate) struct ReadOptions {
 pub(crate) struct Pair {
     pub key: Vec<u8>,
     pub value: Vec<u8>,
-    /// When the value expires, in milliseconds since 1970.
-    pub expires_at: Option<i64>,
+    pub expiry: Option<Expiry>,
+}
+
+/// When a value expires.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Expiry {
+    /// At this date of the cluster's clocks, in milliseconds since 1970.
+    At(i64),
+    /// This many milliseconds after its row is read.
+    After(i64),
 }
 
 /// The reason why a row could not be parsed.
@@ -76,11 +84,11 @@ impl From<&str> for BadRow {
 /// The result of parsing one row. `Ok(None)` means that the row is valid but contains no pair.
 pub(super) type Parsed = Result<Option<Pair>, BadRow>;
 
-/// Parses the time in an `expires_at` column or JSON field. Returns `None` if the text is empty.
-pub(super) fn expiry(text: &[u8]) -> Result<Option<i64>, String> {
-    let time = (!text.is_empty()).then(|| String::from_utf8_lossy(text).parse());
-    time.transpose()
-        .map_err(|_| "expires_at must be a whole number of milliseconds since 1970".into())
+pub(super) fn from_hex(digits: &[u8]) -> Result<Vec<u8>, String> {
+    let digit = |digit: &u8| Some(char::from(*digit).to_digit(16)? as u8);
+    let byte = |two: &[u8]| Some(digit(&two[0])? << 4 | digit(two.get(1)?)?);
+    let bytes: Option<Vec<u8>> = digits.chunks(2).map(byte).collect();
+    bytes.ok_or_else(|| "a hex field must consist of two hexadecimal digits per byte".into())
 }
 
 /// Creates an error that blames the content of the file, as opposed to a failure to read it.

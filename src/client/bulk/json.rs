@@ -8,9 +8,13 @@ use std::collections::BTreeMap;
 
 use serde_json::value::RawValue;
 
-use super::format::{Pair, Parsed, ReadOptions, expiry};
+use super::attributes::OtherFields;
+use super::format::{Pair, Parsed, ReadOptions, from_hex};
 use super::lines::{NOT_UTF8, Sample};
 use super::tsv::decode_key;
+
+/// The fields that `storeget --json` adds for information. Nothing is lost without them.
+const INFORMATIVE: [&str; 5] = ["found", "version", "hex", "type", "items"];
 
 /// The fields of one JSON object. Their values stay unparsed, so that a number keeps its exact digits.
 pub(super) struct Object<'a>(BTreeMap<String, &'a RawValue>);
@@ -52,7 +56,7 @@ impl<'a> Object<'a> {
     }
 
     /// Returns the pair in the object, or `None` if the object reports a key that `storeget` did not find.
-    pub fn pair(&self, options: &ReadOptions) -> Parsed {
+    pub fn pair(&self, options: &ReadOptions, others: &mut OtherFields) -> Parsed {
         let column = |at| options.columns.get(at).map(String::as_str);
         let key_name = column(0).unwrap_or("key");
         let key = if key_name == "key" {
@@ -60,7 +64,7 @@ impl<'a> Object<'a> {
         } else {
             self.required(key_name)?
         };
-        let mut expires_at = None;
+        let mut value_name = column(1).unwrap_or("value");
         let value = match column(1) {
             Some(name) => self.required(name)?,
             None if options.rest_as_json => {
@@ -75,20 +79,32 @@ impl<'a> Object<'a> {
                 );
             }
             None if self.is_printed() && self.required("found")? == b"false" => return Ok(None),
-            None => {
-                expires_at = expiry(&self.member("expires_at")?.unwrap_or_default())?;
-                match self.member("value")? {
-                    Some(value) => value,
-                    None if self.has(&["hex"]) => from_hex(&self.required("hex")?)?,
-                    None => self.required("value")?,
+            None => match self.member("value")? {
+                Some(value) => value,
+                None if self.has(&["hex"]) => {
+                    value_name = "hex";
+                    from_hex(&self.required("hex")?)?
                 }
-            }
+                None => self.required("value")?,
+            },
         };
-        Ok(Some(Pair {
+        let is_used = |name: &str| {
+            [key_name, "key_hex", value_name].contains(&name)
+                || INFORMATIVE.contains(&name) && self.is_printed()
+        };
+        let rest = self
+            .0
+            .iter()
+            .filter(|(name, json)| !is_used(name) && json.get() != "null");
+        let mut pair = Pair {
             key,
             value,
-            expires_at,
-        }))
+            expiry: None,
+        };
+        for (attribute, name) in others.attributes(rest.map(|(name, _)| (name.as_str(), name))) {
+            attribute.apply(&self.required(name)?, &mut pair)?;
+        }
+        Ok(Some(pair))
     }
 
     /// Returns the content of a field: the text if it is a string, and its JSON source otherwise. Returns
@@ -173,11 +189,4 @@ pub(crate) fn hex(bytes: &[u8]) -> String {
     digits
         .map(|digit| char::from(b"0123456789abcdef"[usize::from(digit)]))
         .collect()
-}
-
-pub(super) fn from_hex(digits: &[u8]) -> Result<Vec<u8>, String> {
-    let digit = |digit: &u8| Some(char::from(*digit).to_digit(16)? as u8);
-    let byte = |two: &[u8]| Some(digit(&two[0])? << 4 | digit(two.get(1)?)?);
-    let bytes: Option<Vec<u8>> = digits.chunks(2).map(byte).collect();
-    bytes.ok_or_else(|| "a hex field must consist of two hexadecimal digits per byte".into())
 }

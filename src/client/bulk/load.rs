@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use log::warn;
 
-use super::format::Pair;
+use super::format::{Expiry, Pair};
 use super::pairs::Pairs;
 use super::progress::Progress;
 use crate::base::error::Error;
@@ -214,12 +214,11 @@ impl<'a> Writes<'a> {
         while let Some(row) = self.pairs.next()? {
             let number = self.pairs.line;
             match row {
-                Ok(Pair {
-                    key,
-                    value,
-                    expires_at,
-                }) => {
-                    let expires_at = expires_at.map(|date| date.saturating_add(self.clock_error));
+                Ok(Pair { key, value, expiry }) => {
+                    let expires_at = expiry.map(|expiry| match expiry {
+                        Expiry::At(date) => date.saturating_add(self.clock_error),
+                        Expiry::After(millis) => unix_millis() + millis,
+                    });
                     let is_live = expires_at.is_none_or(|time| time > unix_millis());
                     if is_live || self.deletes_expired {
                         let value = is_live.then(|| Value::from(value).until(expires_at));
@@ -266,6 +265,9 @@ impl<'a> Writes<'a> {
             );
         }
         if let Some(warning) = self.pairs.escape_warning() {
+            warn!("{warning}");
+        }
+        if let Some(warning) = self.pairs.field_warning() {
             warn!("{warning}");
         }
         self.loaded().warn();

@@ -2,12 +2,13 @@
 //!
 //! A file is read as a stream that passes through several layers. `text` decompresses gzip and converts the
 //! encoding to UTF-8, `lines` splits the text into lines, and `table` or `json` parses the lines into pairs.
-//! `pairs` combines these layers. [`load`] writes the pairs into a store, and [`keys`] uses the first two
-//! layers to read a list of keys.
+//! `attributes` applies fields such as `ttl`, and `pairs` combines these layers. [`load`] writes the pairs into a
+//! store, and [`keys`] uses the first two layers to read a list of keys.
 //!
 //! [`dump`] exports a store to a file, by default in the format that [`tsv`] defines. [`progress`] shows how
 //! far an import or an export has got.
 
+mod attributes;
 pub mod dump;
 pub(crate) mod format;
 mod gzip;

@@ -2,6 +2,7 @@
 
 use std::io::{BufRead, Read};
 
+use super::attributes::OtherFields;
 use super::format::{BadRow, Format, Pair, ReadOptions};
 use super::json::{self, Object};
 use super::lines::{Lines, Sample, unreadable};
@@ -14,7 +15,7 @@ use crate::protocol::limits::{MAX_KEY, MAX_VALUE};
 
 enum Parser {
     TableReader(Box<TableReader>),
-    Json(ReadOptions),
+    Json(ReadOptions, OtherFields),
 }
 
 /// Reads the pairs of a file.
@@ -76,7 +77,7 @@ impl<'a> Pairs<'a> {
         let parser = parser_of(&sample, options, &mut warnings).map_err(Error::Usage)?;
         let description = match &parser {
             Parser::TableReader(table) => table.describe() + &packing,
-            Parser::Json(_) => format!("JSON Lines{packing}"),
+            Parser::Json(..) => format!("JSON Lines{packing}"),
         };
         Ok(Pairs {
             description,
@@ -95,7 +96,15 @@ impl<'a> Pairs<'a> {
     pub fn escape_warning(&self) -> Option<String> {
         match &self.parser {
             Parser::TableReader(table) => table.escape_warning(),
-            Parser::Json(_) => None,
+            Parser::Json(..) => None,
+        }
+    }
+
+    /// Returns a warning that names the ignored fields of the rows so far, if there are any.
+    pub fn field_warning(&self) -> Option<String> {
+        match &self.parser {
+            Parser::TableReader(table) => table.field_warning(),
+            Parser::Json(_, others) => others.warning(),
         }
     }
 
@@ -126,9 +135,9 @@ impl<'a> Pairs<'a> {
     fn read_row(&mut self) -> Result<Result<Option<Pair>, String>, Error> {
         let mut may_be_cut = false;
         let parsed = match &mut self.parser {
-            Parser::Json(options) => Object::parse(&self.lines.text)
+            Parser::Json(options, others) => Object::parse(&self.lines.text)
                 .map_err(BadRow::from)
-                .and_then(|object| object.pair(options)),
+                .and_then(|object| object.pair(options, others)),
             Parser::TableReader(table) => {
                 let parsed = table.read(&mut self.lines).map_err(unreadable)?;
                 if self.line <= table.top {
@@ -200,7 +209,7 @@ fn parser_of(
     let is_json = options.format == Some(Format::Json);
     let looks_like_json = (may_be_json || is_json) && json::begins(sample)?;
     if is_json || looks_like_json {
-        return Ok(Parser::Json(options.clone()));
+        return Ok(Parser::Json(options.clone(), OtherFields::new(options)));
     }
     Ok(Parser::TableReader(
         TableReader::of(sample, origin, options, warnings)?.into(),

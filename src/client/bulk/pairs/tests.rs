@@ -7,6 +7,7 @@ use proptest::sample::select;
 
 use super::*;
 use crate::client::bulk::dump::DumpFormat;
+use crate::client::bulk::format::Expiry;
 use crate::hashing::hash_ring::point;
 
 /// Returns the pairs of a file, or its first error.
@@ -207,6 +208,103 @@ fn a_first_row_that_may_be_data_is_stored_with_any_line_endings() {
     }
 }
 
+#[test]
+fn attributes_take_effect_in_any_format_order_and_case() {
+    let (date, minute) = (Some(Expiry::At(7)), Some(Expiry::After(60_000)));
+    let in_db_3 = "@db-k7q2x9vw4m/3/a";
+    for (file, key, expiry) in [
+        ("encoding,expires_at,value,key\nhex,7,62,61\n", "a", date),
+        (
+            "Key;Value;Expires At;Encoding;Note\n61;62;7.0;HEX;x\n",
+            "a",
+            date,
+        ),
+        (
+            "db\tkey\tvalue\tTTL\tencoding\n3\t61\t62\t60\thex\n",
+            in_db_3,
+            minute,
+        ),
+        ("key,value,expires_at,ttl\na,b,7,60\n", "a", date),
+        ("key,ttl\na,b\n", "a", None),
+        (
+            r#"{"key":"a","value":"b","ttl":60,"db":3}"#,
+            in_db_3,
+            minute,
+        ),
+        (r#"{"key":"a","value":"b","ttl":-1,"db":0}"#, "a", None),
+        (
+            r#"{"key":"61","value":"62","encoding":"hex","expiresAt":"7"}"#,
+            "a",
+            date,
+        ),
+    ] {
+        let options = ReadOptions {
+            has_header: Some(true),
+            ..ReadOptions::default()
+        };
+        let (key, value) = (key.into(), "b".into());
+        assert_eq!(
+            read(file.as_bytes(), &options),
+            Ok(vec![Pair { key, value, expiry }]),
+            "{file}"
+        );
+    }
+    for (name, field) in [
+        ("ttl", "0"),
+        ("ttl", "1800000000"),
+        ("db", "16"),
+        ("encoding", "base64"),
+        ("expires_at", "1.8E+12"),
+    ] {
+        let error = shown(format!("key,value,{name}\na,b,{field}\n").as_bytes());
+        assert!(
+            error.starts_with(&format!("line 2: {name} must")),
+            "{error}"
+        );
+    }
+}
+
+#[test]
+fn a_field_without_an_effect_is_named() {
+    let late = "{\"key\":1,\"value\":2}\n".repeat(200) + r#"{"key":1,"value":2,"type":"set"}"#;
+    for (file, columns, named) in [
+        (
+            "key,value,pttl,ttl,TTL\na,b,1,2,3\n",
+            "",
+            Some(r#"ignored "TTL", "pttl""#),
+        ),
+        (&late, "", Some(r#"ignored "type""#)),
+        (
+            "id,name,city,ttl\na,b,c,1\n",
+            "id name",
+            Some(r#"ignored "ttl""#),
+        ),
+        (
+            r#"{"k":1,"v":2,"w":3,"db":4}"#,
+            "k v",
+            Some(r#"ignored "db""#),
+        ),
+        (
+            r#"{"key":"a","value":"b","hex":"62","found":true,"version":"1"}"#,
+            "",
+            None,
+        ),
+    ] {
+        let columns = columns.split_whitespace().map(String::from).collect();
+        let options = ReadOptions {
+            columns,
+            ..ReadOptions::default()
+        };
+        let mut pairs = Pairs::open(file.as_bytes(), &options, 100).unwrap();
+        while pairs.next().unwrap().is_some() {}
+        let warning = pairs.field_warning();
+        assert_eq!(
+            warning.as_ref().and_then(|text| text.split(':').next()),
+            named
+        );
+    }
+}
+
 fn escape_warning(file: &[u8], format: Option<Format>) -> Option<String> {
     let options = ReadOptions {
         format,
@@ -243,7 +341,7 @@ fn escapes_get_a_warning_unless_the_file_is_a_dump_or_its_format_is_given() {
     let mut pairs = Vec::from_iter((0..8).map(|key| Pair {
         key: vec![key],
         value: "1\n2".into(),
-        expires_at: None,
+        expiry: None,
     }));
     pairs.sort_by_key(|pair| point(&pair.key));
     for file in [
@@ -263,7 +361,11 @@ fn dumped(format: DumpFormat, pairs: &[Pair], is_marked: bool) -> Vec<u8> {
     };
     let mut file = Vec::from(line(Mark::Begin) + &format.header());
     for pair in pairs {
-        format.encode(&pair.key, &pair.value, pair.expires_at, &mut file);
+        let date = match pair.expiry {
+            Some(Expiry::At(date)) => Some(date),
+            _ => None,
+        };
+        format.encode(&pair.key, &pair.value, date, &mut file);
     }
     [file, line(Mark::End(pairs.len() as u64)).into()].concat()
 }
@@ -275,7 +377,7 @@ fn a_marked_dump_is_refused_wherever_it_is_cut_off_and_if_a_line_is_missing() {
     let pairs = ["a", "b"].map(|key| Pair {
         key: key.into(),
         value: "12".into(),
-        expires_at: None,
+        expiry: None,
     });
     for format in FORMATS {
         let file = dumped(format, &pairs, true);
@@ -309,7 +411,7 @@ proptest! {
         pairs in btree_map(tricky(3), (tricky(4), any::<Option<i64>>()), 0..5),
         is_marked in any::<bool>(),
     ) {
-        let pairs = pairs.into_iter().map(|(key, (value, expires_at))| Pair { key, value, expires_at });
+        let pairs = pairs.into_iter().map(|(key, (value, date))| Pair { key, value, expiry: date.map(Expiry::At) });
         let mut pairs = Vec::from_iter(pairs);
         pairs.sort_by_key(|pair| point(&pair.key));
         for format in FORMATS {

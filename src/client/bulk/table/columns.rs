@@ -1,8 +1,11 @@
-//! Decides which columns of a table hold the key and the value.
+//! Decides which columns of a table hold the key, the value and their attributes.
+
+use std::collections::BTreeMap;
 
 use super::header::{CHOOSE_COLUMNS, Preamble, name_at, named};
 use super::rows::Row;
 use crate::base::plural::counted;
+use crate::client::bulk::attributes::{Attribute, OtherFields};
 use crate::client::bulk::format::ReadOptions;
 
 /// The column names of a CSV dump.
@@ -10,12 +13,11 @@ pub(in crate::client::bulk) const DUMP_HEADER: [&str; 4] =
     ["key", "value", "expires_at", "encoding"];
 
 /// Where the value of a row comes from.
+#[derive(PartialEq, Eq)]
 pub(super) enum Values {
     Column(usize),
     /// The value is a JSON object built from all columns except the key column.
     Rest,
-    /// The table is a CSV dump, with the columns in [`DUMP_HEADER`].
-    Dumped,
 }
 
 pub(super) struct Columns {
@@ -24,6 +26,8 @@ pub(super) struct Columns {
     pub names: Vec<String>,
     pub key: usize,
     pub values: Values,
+    pub attributes: BTreeMap<Attribute, usize>,
+    pub others: OtherFields,
 }
 
 impl Columns {
@@ -33,6 +37,8 @@ impl Columns {
             names: vec!["1".into(), "2".into()],
             key: 0,
             values: Values::Column(1),
+            attributes: BTreeMap::new(),
+            others: OtherFields::default(),
         }
     }
 
@@ -64,7 +70,6 @@ impl Columns {
             ([key, value], ..) => (find(key)?, Values::Column(find(value)?)),
             ([key], ..) => (find(key)?, Values::Rest),
             (_, key, _) if options.rest_as_json => (key.unwrap_or(0), Values::Rest),
-            _ if names == DUMP_HEADER => (0, Values::Dumped),
             (_, Some(key), Some(value)) => (key, Values::Column(value)),
             _ if names.len() > 2 => {
                 return Err(format!("the table has {all}: {CHOOSE_COLUMNS}"));
@@ -72,14 +77,23 @@ impl Columns {
             (_, Some(1), _) | (_, _, Some(0)) => (1, Values::Column(0)),
             _ => (0, Values::Column(1)),
         };
-        Ok(Columns { names, key, values })
+        let rest = (0..names.len()).filter(|at| *at != key && values != Values::Column(*at));
+        let mut others = OtherFields::new(options);
+        let attributes = others.attributes(rest.map(|at| (names[at].as_str(), at)));
+        Ok(Columns {
+            names,
+            key,
+            values,
+            attributes,
+            others,
+        })
     }
 
     /// Returns the minimum number of fields that a row needs in order to contain its key and its value.
     pub fn needed(&self) -> usize {
         match self.values {
             Values::Column(at) => self.key.max(at) + 1,
-            Values::Rest | Values::Dumped => self.key + 1,
+            Values::Rest => self.key + 1,
         }
     }
 
@@ -87,13 +101,22 @@ impl Columns {
         let name = |at: usize| self.names[at].escape_debug();
         let values = match self.values {
             Values::Column(at) => format!("column \"{}\"", name(at)),
-            Values::Dumped => format!("column \"{}\"", name(1)),
             Values::Rest => "all other columns, as JSON".into(),
         };
-        format!(
+        let mut text = format!(
             "keys from column \"{}\", values from {values}",
             name(self.key)
-        )
+        );
+        for (attribute, at) in &self.attributes {
+            let what = match attribute {
+                Attribute::Encoding => "encodings",
+                Attribute::Database => "databases",
+                Attribute::Ttl => "seconds to live",
+                Attribute::ExpiresAt => "expiry times",
+            };
+            text += &format!(", {what} from \"{}\"", name(*at));
+        }
+        text
     }
 }
 

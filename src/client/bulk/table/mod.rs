@@ -14,8 +14,8 @@ mod rows;
 
 use std::io;
 
-use super::format::{BadRow, Pair, Parsed, ReadOptions, expiry};
-use super::json::{from_hex, object_of, quoted};
+use super::format::{BadRow, Expiry, Pair, Parsed, ReadOptions};
+use super::json::{object_of, quoted};
 use super::lines::{Lines, NOT_UTF8, Sample};
 use super::tsv::{BYTE_ORDER_MARK, BadLine, unescape};
 use columns::{Columns, Values};
@@ -131,6 +131,10 @@ impl TableReader {
         self.escaped.as_ref().map(Escaped::warning)
     }
 
+    pub fn field_warning(&self) -> Option<String> {
+        self.columns.others.warning()
+    }
+
     pub fn describe(&self) -> String {
         let top = match (&self.header, self.top) {
             (Some(_), line) => format!("header in line {line}"),
@@ -165,7 +169,7 @@ impl TableReader {
     fn field_with_backslash<'a>(&self, row: &'a Row) -> Option<&'a [u8]> {
         let is_stored = |at: &usize| match self.columns.values {
             Values::Column(value) => *at == self.columns.key || *at == value,
-            Values::Rest | Values::Dumped => true,
+            Values::Rest => true,
         };
         let mut stored = (0..row.len()).filter(is_stored).map(|at| row.field(at));
         stored.find(|field| field.contains(&b'\\'))
@@ -176,28 +180,17 @@ impl TableReader {
             return Ok(None);
         }
         self.check(row)?;
-        let mut key = self.decode(row.field(self.columns.key))?;
-        let mut expires_at = row.expires_at;
+        let key = self.decode(row.field(self.columns.key))?;
         let value = match self.columns.values {
             Values::Column(at) => self.decode(row.field(at))?,
             Values::Rest => self.rest(row)?,
-            Values::Dumped => {
-                expires_at = expiry(row.field(2))?;
-                match row.field(3) {
-                    b"" => self.decode(row.field(1))?,
-                    b"hex" => {
-                        key = from_hex(&key)?;
-                        from_hex(row.field(1))?
-                    }
-                    _ => return Err("the encoding column must be empty or \"hex\"".into()),
-                }
-            }
         };
-        Ok(Some(Pair {
-            key,
-            value,
-            expires_at,
-        }))
+        let expiry = row.expires_at.map(Expiry::At);
+        let mut pair = Pair { key, value, expiry };
+        for (attribute, at) in &self.columns.attributes {
+            attribute.apply(row.field(*at), &mut pair)?;
+        }
+        Ok(Some(pair))
     }
 
     /// Checks that the row is well formed, has the right number of fields, and does not repeat the header.
