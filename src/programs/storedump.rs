@@ -1,4 +1,4 @@
-//! `storedump`: exports all key-value pairs of a store, in a format that `storeload` reads.
+//! `storedump`: exports all key-value pairs of a store, in a format that `storeload` or Redis reads.
 
 use std::ffi::OsString;
 use std::fs::{self, File, OpenOptions};
@@ -11,6 +11,8 @@ use std::process::ExitCode;
 use crate::base::error::Error;
 use crate::client::bulk::dump::{DumpFormat, dump_as, has_keys, is_empty_dump};
 use crate::client::bulk::progress::Progress;
+use crate::client::bulk::redis_commands;
+use crate::client::ring::RingClient;
 use crate::programs::cli::{self, ClientOptions};
 use crate::protocol::placement::Key;
 use crate::protocol::stripes::STRIPES;
@@ -46,7 +48,7 @@ struct Options {
 
     /// Output format [default: tsv]
     ///
-    /// Every format preserves arbitrary bytes, and `storeload` reads all of them.
+    /// Every format preserves arbitrary bytes, and `storeload` reads all of them except redis.
     #[arg(long, value_enum, ignore_case = true)]
     format: Option<DumpFormat>,
 
@@ -73,9 +75,16 @@ pub fn main() -> ExitCode {
     super::run(|options: Options| {
         let file = options.file.filter(|file| file.as_os_str() != "-");
         if let Some(name) = file.as_deref().and_then(Path::to_str) {
+            if name.starts_with("redis://") || name.starts_with("rediss://") {
+                let advice = "to copy the store to Redis, run `storedump --format redis | redis-cli -u URL --pipe`";
+                return Err(Error::Usage(advice.into()));
+            }
             warn_if_not_meant_as_file(name, options.prefix.is_some());
         }
-        let client = options.client.ring()?;
+        let client = match (options.format, &file) {
+            (Some(DumpFormat::Redis), None) => connect_within_command(&options.client)?,
+            _ => options.client.ring()?,
+        };
         let prefix = options.prefix.unwrap_or_default().into_vec();
         // The check comes before the dump, because some files can only be overwritten in place.
         if let Some(path) = &file
@@ -89,10 +98,13 @@ pub fn main() -> ExitCode {
         let format = options
             .format
             .unwrap_or_else(|| default_format(file.as_deref()));
+        let is_marked = options.end && format != DumpFormat::Redis;
+        if options.end && !is_marked {
+            warn!("--end is ignored, because the redis format has no end marker");
+        }
         let progress = Progress::of(Some(STRIPES as u64));
         let dump = |output: &mut dyn Write| {
-            progress
-                .shown_while(|| dump_as(format, options.end, &prefix, &client, output, &progress))
+            progress.shown_while(|| dump_as(format, is_marked, &prefix, &client, output, &progress))
         };
         cli::until_closed(match file {
             None => dump(&mut BufWriter::new(cli::stdout()?)),
@@ -103,6 +115,14 @@ pub fn main() -> ExitCode {
         }
         Ok(())
     })
+}
+
+/// Connects to the store while a Redis command is unfinished on stdout, so that `redis-cli` notices a failure.
+fn connect_within_command(options: &ClientOptions) -> Result<RingClient, Error> {
+    cli::print(&[redis_commands::BEGIN.as_bytes()])?;
+    let client = options.ring()?;
+    cli::print(&[redis_commands::END.as_bytes()])?;
+    Ok(client)
 }
 
 /// Returns true if `path` is a regular file, unless the file is known to be empty or to be an empty dump.

@@ -6,15 +6,20 @@
 
 use std::io::Write;
 
+use log::warn;
+
 use super::json::{self, hex};
 use super::marks::Mark;
 use super::progress::Progress;
+use super::redis_commands::{self, Commands, Untranslatable};
 use super::table::DUMP_HEADER;
 use super::tsv;
 use crate::base::error::Error;
+use crate::base::plural::counted;
 use crate::client::ring::RingClient;
 use crate::client::scan::Scan;
 use crate::hashing::hash_ring::point;
+use crate::protocol::placement::Key;
 use crate::protocol::scan::network_scan::Chunk;
 use crate::protocol::scan::pages::size;
 use crate::protocol::stripes::STRIPES;
@@ -34,29 +39,71 @@ pub(crate) enum DumpFormat {
     /// written in hexadecimal, in the field key_hex or hex
     #[value(alias = "jsonl")]
     Json,
+    /// Commands for `redis-cli --pipe`, which replace the same keys in a Redis server
+    Redis,
 }
 
 impl DumpFormat {
-    /// Returns the text that precedes the first pair. Only CSV has a header.
+    /// Returns the text that precedes the first pair.
     pub(super) fn header(self) -> String {
         match self {
             DumpFormat::Csv => DUMP_HEADER.join(",") + "\n",
+            DumpFormat::Redis => redis_commands::BEGIN.into(),
             _ => String::new(),
         }
     }
+}
 
-    pub(super) fn encode(
-        self,
+/// Encodes the pairs of one dump.
+pub(super) struct Encoder {
+    format: DumpFormat,
+    commands: Commands,
+    /// The number of pairs that the format cannot represent.
+    omitted: u64,
+}
+
+impl Encoder {
+    pub fn new(format: DumpFormat) -> Encoder {
+        Encoder {
+            format,
+            commands: Commands::default(),
+            omitted: 0,
+        }
+    }
+
+    pub fn encode(
+        &mut self,
         key: &[u8],
         value: &[u8],
         expires_at: Option<i64>,
         lines: &mut Vec<u8>,
     ) {
-        match self {
+        match self.format {
             DumpFormat::Tsv => tsv::encode(key, value, expires_at, lines),
             DumpFormat::Csv => lines.extend(csv_row(key, value, expires_at).into_bytes()),
             DumpFormat::Json => json::encode(key, value, expires_at, lines),
+            DumpFormat::Redis => {
+                if let Err(Untranslatable) = self.commands.encode(key, value, expires_at, lines) {
+                    warn!("left out the key {}", Key::new(key));
+                    self.omitted += 1;
+                }
+            }
         }
+    }
+
+    /// Returns the text that follows the last pair, or an error if the dump is incomplete.
+    fn finish(self) -> Result<&'static str, Error> {
+        if self.omitted > 0 {
+            let keys = counted(self.omitted, "key");
+            return Err(Error::Data(format!(
+                "the dump lacks {keys}: Redis cannot hold a damaged collection, a value of a later release, or a \
+                 key with the prefix of an unknown database"
+            )));
+        }
+        Ok(match self.format {
+            DumpFormat::Redis => redis_commands::END,
+            _ => "",
+        })
     }
 }
 
@@ -88,7 +135,8 @@ pub(crate) fn dump_as(
         false => String::new(),
     };
     write!(output, "{}{}", line(Mark::Begin), format.header()).map_err(Error::Output)?;
-    let mut count = 0;
+    output.flush().map_err(Error::Output)?;
+    let (mut encoder, mut count) = (Encoder::new(format), 0);
     let mut write_chunk = |chunk: Chunk| {
         let mut pairs = chunk.keys;
         pairs.sort_unstable();
@@ -96,9 +144,10 @@ pub(crate) fn dump_as(
         let mut lines = Vec::new();
         for pair in &pairs {
             let value = pair.value.as_deref().unwrap_or_default();
-            format.encode(&pair.key, value, pair.expires_at, &mut lines);
+            encoder.encode(&pair.key, value, pair.expires_at, &mut lines);
         }
         output.write_all(&lines).map_err(Error::Output)?;
+        output.flush().map_err(Error::Output)?;
         progress.add(pairs.len(), chunk.stripes);
         count += pairs.len() as u64;
         Ok::<(), Error>(())
@@ -111,7 +160,7 @@ pub(crate) fn dump_as(
             write_chunk(chunk)?;
         }
     }
-    write!(output, "{}", line(Mark::End(count))).map_err(Error::Output)?;
+    write!(output, "{}{}", encoder.finish()?, line(Mark::End(count))).map_err(Error::Output)?;
     output.flush().map_err(Error::Output)
 }
 
@@ -128,6 +177,13 @@ pub(crate) fn has_keys(client: &RingClient, prefix: &[u8]) -> Result<bool, Error
 
 /// Returns true if `text` has no lines other than those that a dump without pairs can have.
 pub(crate) fn is_empty_dump(text: &[u8]) -> bool {
+    if text
+        == [redis_commands::BEGIN, redis_commands::END]
+            .concat()
+            .as_bytes()
+    {
+        return true;
+    }
     let header = DumpFormat::Csv.header();
     text.split_inclusive(|byte| *byte == b'\n')
         .all(|line| line == header.as_bytes() || Mark::of(line.trim_ascii_end()).is_some())

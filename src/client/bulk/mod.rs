@@ -19,6 +19,7 @@ pub mod load;
 mod marks;
 pub(crate) mod pairs;
 pub mod progress;
+pub(crate) mod redis_commands;
 mod table;
 mod text;
 pub mod tsv;

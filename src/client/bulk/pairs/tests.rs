@@ -6,7 +6,7 @@ use proptest::prelude::*;
 use proptest::sample::select;
 
 use super::*;
-use crate::client::bulk::dump::DumpFormat;
+use crate::client::bulk::dump::{DumpFormat, Encoder};
 use crate::client::bulk::format::Expiry;
 use crate::hashing::hash_ring::point;
 
@@ -365,7 +365,7 @@ fn dumped(format: DumpFormat, pairs: &[Pair], is_marked: bool) -> Vec<u8> {
             Some(Expiry::At(date)) => Some(date),
             _ => None,
         };
-        format.encode(&pair.key, &pair.value, date, &mut file);
+        Encoder::new(format).encode(&pair.key, &pair.value, date, &mut file);
     }
     [file, line(Mark::End(pairs.len() as u64)).into()].concat()
 }

@@ -1,0 +1,103 @@
+//! Writes pairs as Redis commands, for `redis-cli --pipe`.
+//!
+//! A shell reports only the status of the last command of a pipe, so a failed dump must make `redis-cli` fail too.
+//! The output therefore always ends with the first byte of the next command, until [`END`] completes it. If the dump
+//! stops early, the server answers with a protocol error.
+
+use std::borrow::Cow;
+use std::io::Write;
+
+use crate::protocol::collections::{Collection, Contents, Kind};
+use crate::protocol::databases::Database;
+
+/// The first byte of a command.
+pub(crate) const BEGIN: &str = "*";
+
+/// The rest of a command that has no effect.
+pub(crate) const END: &str = "1\r\n$4\r\nPING\r\n";
+
+/// The most items that one command adds to a collection. Servers limit the number of arguments.
+const MAX_ITEMS: usize = 10_000;
+
+/// A pair that Redis cannot hold: a damaged collection, a value of a later release, or a key in no database.
+pub(super) struct Untranslatable;
+
+/// Turns pairs into commands, and remembers the database that the commands have selected.
+#[derive(Default)]
+pub(super) struct Commands {
+    selected: Option<Database>,
+}
+
+impl Commands {
+    /// Appends the commands that replace a key with this value.
+    pub fn encode(
+        &mut self,
+        key: &[u8],
+        value: &[u8],
+        expires_at: Option<i64>,
+        output: &mut Vec<u8>,
+    ) -> Result<(), Untranslatable> {
+        let database = Database::of(key).ok_or(Untranslatable)?;
+        if self.selected.replace(database) != Some(database) {
+            append(
+                &[b"SELECT", database.number().to_string().as_bytes()],
+                output,
+            );
+        }
+        let key = database.name(key);
+        match Contents::of(value.into()) {
+            Contents::String(string) => append(&[b"SET", key, &string], output),
+            Contents::Collection(mut collection) => {
+                collection.unpack().or(Err(Untranslatable))?;
+                append(&[b"DEL", key], output);
+                append_items(key, &collection, output);
+            }
+            Contents::Unreadable(_) => return Err(Untranslatable),
+        }
+        // `SET` takes a date only from Redis 6.2 on.
+        if let Some(date) = expires_at {
+            append(&[b"PEXPIREAT", key, date.to_string().as_bytes()], output);
+        }
+        Ok(())
+    }
+}
+
+fn append_items(key: &[u8], collection: &Collection<'_>, output: &mut Vec<u8>) {
+    let kind = collection.kind();
+    let name = match kind {
+        Kind::Hash => "HSET",
+        Kind::Set => "SADD",
+        Kind::SortedSet => "ZADD",
+        Kind::List => "RPUSH",
+    };
+    for start in (0..collection.len()).step_by(MAX_ITEMS) {
+        let mut words: Vec<Cow<'_, [u8]>> = vec![name.as_bytes().into(), key.into()];
+        for item in collection.items(start..collection.len().min(start + MAX_ITEMS)) {
+            if kind == Kind::SortedSet {
+                words.push(format!("{:?}", item.score()).into_bytes().into());
+            }
+            words.push(item.name.into());
+            if kind == Kind::Hash {
+                words.push(item.value.into());
+            }
+        }
+        append(&Vec::from_iter(words.iter().map(AsRef::as_ref)), output);
+    }
+}
+
+/// Completes the command that has been begun, and begins the next.
+fn append(words: &[&[u8]], output: &mut Vec<u8>) {
+    complete(words, output);
+    output.extend(BEGIN.bytes());
+}
+
+/// Appends the part of a command that follows [`BEGIN`].
+pub(crate) fn complete(words: &[&[u8]], output: &mut Vec<u8>) {
+    // Writing to a vector cannot fail.
+    let _ = write!(output, "{}\r\n", words.len());
+    for word in words {
+        let _ = write!(output, "${}\r\n", word.len());
+        output.extend_from_slice(word);
+        output.extend_from_slice(b"\r\n");
+    }
+}
