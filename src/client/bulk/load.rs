@@ -76,12 +76,12 @@ impl Loaded {
     }
 }
 
-/// The write that one line of the file requests.
+/// The write that one line of a file, or one key of another server, requests.
 pub(crate) struct Line {
-    number: u64,
-    key: Vec<u8>,
+    pub number: u64,
+    pub key: Vec<u8>,
     /// The value to store, or `None` to delete the key.
-    value: Option<Value>,
+    pub value: Option<Value>,
 }
 
 impl Line {
@@ -117,19 +117,41 @@ pub fn load_quietly(
     store(client, &mut writes, progress).map(|()| writes.loaded())
 }
 
-/// Sends all the writes to the store, one batch after another.
+/// Why [`store_lines`] has stopped.
+pub(crate) enum Failure {
+    /// The input has failed. All lines that it returned have been stored.
+    Input(Error),
+    /// The write of this line has failed. All earlier lines have been stored.
+    Write(Box<Line>, Error),
+}
+
+/// Sends all the writes of a file to the store.
 pub(crate) fn store(
     client: &RingClient,
     writes: &mut Writes<'_>,
     progress: &Progress,
 ) -> Result<(), Stopped> {
     writes.clock_error = client.clock_error();
+    store_lines(client, || writes.next(), progress).map_err(|failure| {
+        let (line, reason) = match failure {
+            Failure::Input(reason) => (writes.pairs.line, reason),
+            Failure::Write(line, reason) => (line.number, reason),
+        };
+        Stopped { line, reason }
+    })
+}
+
+/// Sends the lines that `next` returns to the store, one batch after another.
+pub(crate) fn store_lines(
+    client: &RingClient,
+    mut next: impl FnMut() -> Result<Option<Line>, Error>,
+    progress: &Progress,
+) -> Result<(), Failure> {
     let (mut ahead, mut limit) = (ReadAhead::default(), FIRST_LINES);
     loop {
-        ahead.fill(writes, limit);
+        ahead.fill(&mut next, limit);
         if let Some(end) = ahead.end.take_if(|_| ahead.lines.is_empty()) {
-            let line = writes.pairs.line;
-            return end.map_err(|reason| Stopped { line, reason });
+            return end.map_err(Failure::Input);
         }
         let rest = ahead.lines.split_off(limit.min(ahead.lines.len()));
         let batch = mem::replace(&mut ahead.lines, rest);
@@ -145,7 +167,7 @@ pub(crate) fn store(
         // Reading ahead only pays if the store is so fast that it takes the largest batches.
         let ahead_limit = if limit < BATCH_LINES { 0 } else { limit };
         let late;
-        (limit, late) = alongside(write_batch, || ahead.fill(writes, ahead_limit))?;
+        (limit, late) = alongside(write_batch, || ahead.fill(&mut next, ahead_limit))?;
         ahead.lines.splice(..0, late);
     }
 }
@@ -160,10 +182,10 @@ struct ReadAhead {
 
 impl ReadAhead {
     /// Reads until there is a full batch of at most `limit` lines, or the input ends.
-    fn fill(&mut self, writes: &mut Writes<'_>, limit: usize) {
+    fn fill(&mut self, mut next: impl FnMut() -> Result<Option<Line>, Error>, limit: usize) {
         let mut size = size_of(&self.lines);
         while self.end.is_none() && self.lines.len() < limit && size < BATCH_SIZE {
-            match writes.next() {
+            match next() {
                 Ok(Some(line)) => {
                     size += line.size();
                     self.lines.push(line);
@@ -285,7 +307,7 @@ fn write(
     client: &RingClient,
     mut lines: Vec<Line>,
     progress: &Progress,
-) -> Result<Vec<Line>, Stopped> {
+) -> Result<Vec<Line>, Failure> {
     let written = {
         let pairs = lines.iter().map(|line| (&line.key, &line.value));
         let mutations = pairs.map(|(key, value)| (Key::new(key), value.clone()));
@@ -310,8 +332,7 @@ fn write(
         Err(Unwritten::Refused(at, reason)) => (at, reason),
     };
     progress.add(at, size_of(&lines[..at]));
-    let line = lines[at].number;
-    Err(Stopped { line, reason })
+    Err(Failure::Write(lines.swap_remove(at).into(), reason))
 }
 
 #[cfg(test)]
