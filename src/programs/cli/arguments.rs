@@ -27,8 +27,20 @@ pub(super) fn parse(command: Command) -> ArgMatches {
                 ContextValue::StyledStrs(vec![tip.into()]),
             );
         }
+        hide_urls(&mut error);
         error.exit()
     })
+}
+
+/// Shortens a misplaced URL in an error to its scheme, because the rest may have a password.
+fn hide_urls(error: &mut clap::Error) {
+    for kind in [ContextKind::InvalidArg, ContextKind::InvalidValue] {
+        if let Some(ContextValue::String(text)) = error.get(kind)
+            && let Some((scheme, _)) = text.split_once("://")
+        {
+            error.insert(kind, ContextValue::String(format!("{scheme}://…")));
+        }
+    }
 }
 
 /// Returns true if the environment variable is set and not empty.

@@ -363,6 +363,11 @@ fn peer(text: &str) -> Result<Location, Error> {
                 .into(),
         ));
     }
+    if text.contains("://") {
+        return Err(Error::Usage(
+            "expected HOST:PORT of a node, not a URL".into(),
+        ));
+    }
     let bare = text
         .strip_prefix('[')
         .and_then(|rest| rest.strip_suffix(']'));
