@@ -4,6 +4,7 @@
 //! using 6 MiB.
 
 mod options;
+mod redis;
 
 use std::io::{Read, Seek, SeekFrom};
 use std::process::ExitCode;

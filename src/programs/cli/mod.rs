@@ -45,7 +45,7 @@ pub(crate) use host::{fit_to_threads, warn_about_memory};
 pub use limits::LimitOptions;
 pub(crate) use options::network_name;
 pub use options::{ClientOptions, NodeOptions, TlsOptions};
-pub(crate) use password::print_password_hash;
+pub(crate) use password::{decode as decode_password, print_password_hash};
 pub(crate) use redis::RedisOptions;
 pub(crate) use signals::{
     abort_or_end_with_success, end_as_first_process, end_node_on_signals, end_while_starting,

@@ -60,7 +60,7 @@ pub(super) fn read(input: impl Read) -> io::Result<Vec<u8>> {
 ///
 /// # Errors
 /// [`Error::Usage`] if the password is empty or too long.
-pub(super) fn decode(input: &[u8], source: &str) -> Result<Vec<u8>, Error> {
+pub(crate) fn decode(input: &[u8], source: &str) -> Result<Vec<u8>, Error> {
     let text = Encoding::for_bom(input).and_then(|(encoding, mark)| {
         encoding.decode_without_bom_handling_and_without_replacement(&input[mark..])
     });

@@ -36,7 +36,7 @@ impl Files {
 }
 
 /// Returns the certificates in the file, of which there is at least one.
-pub(super) fn certificates(file: &WatchedFile) -> Result<Vec<CertificateDer<'static>>, Error> {
+pub(crate) fn certificates(file: &WatchedFile) -> Result<Vec<CertificateDer<'static>>, Error> {
     let parsed: Result<Vec<_>, _> =
         CertificateDer::pem_slice_iter(text_of(file).as_bytes()).collect();
     let certificates = parsed.map_err(|e| malformed(file, e))?;
@@ -46,7 +46,7 @@ pub(super) fn certificates(file: &WatchedFile) -> Result<Vec<CertificateDer<'sta
     Ok(certificates)
 }
 
-pub(super) fn private_key(file: &WatchedFile) -> Result<PrivateKeyDer<'static>, Error> {
+pub(crate) fn private_key(file: &WatchedFile) -> Result<PrivateKeyDer<'static>, Error> {
     let text = text_of(file);
     PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|e| match e {
         _ if text.contains("ENCRYPTED") => unusable(

@@ -8,3 +8,6 @@ mod files;
 pub mod identity;
 pub(crate) mod stream;
 mod x509;
+
+pub(crate) use credentials::AnyNodeOfCa;
+pub(crate) use files::{certificates, private_key};

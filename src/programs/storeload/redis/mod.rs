@@ -1,0 +1,6 @@
+//! Talks to a running Redis server.
+
+mod connection;
+mod login;
+mod tls;
+mod url;

@@ -1,0 +1,105 @@
+//! TLS to a Redis server, which is independent of the store's own certificates.
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use clap::Args;
+use rustls::client::WebPkiServerVerifier;
+use rustls::client::danger::ServerCertVerifier;
+use rustls::pki_types::ServerName;
+use rustls::{CertificateError, ClientConfig, ClientConnection, RootCertStore};
+
+use super::url::Url;
+use crate::base::error::Error;
+use crate::base::watched_file::WatchedFile;
+use crate::rpc::tls::{AnyNodeOfCa, certificates, private_key};
+
+#[derive(Args, Default, PartialEq)]
+pub(super) struct SourceTls {
+    /// PEM file with the CA of a rediss:// server [default: the CAs that this system trusts]
+    #[arg(long, value_name = "FILE")]
+    source_ca: Option<PathBuf>,
+
+    /// Accept any certificate from --source-ca, even if it does not name the host in the URL
+    #[arg(long, requires = "source_ca")]
+    source_any_name: bool,
+
+    /// PEM file with a client certificate for a rediss:// server
+    #[arg(long, value_name = "FILE", requires = "source_key")]
+    source_cert: Option<PathBuf>,
+
+    /// PEM file with the private key of --source-cert
+    #[arg(long, value_name = "FILE", requires = "source_cert")]
+    source_key: Option<PathBuf>,
+}
+
+impl SourceTls {
+    /// Returns a new TLS session, if the URL asks for one.
+    pub fn session(&self, url: &Url) -> Result<Option<ClientConnection>, Error> {
+        if !url.has_tls {
+            if *self != SourceTls::default() {
+                return Err(unusable("the URL must start with rediss://"));
+            }
+            return Ok(None);
+        }
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let by_name =
+            WebPkiServerVerifier::builder_with_provider(self.roots()?.into(), provider.clone());
+        let by_name = by_name
+            .build()
+            .map_err(|_| unusable("no CA was found; give one with --source-ca"))?;
+        let verifier: Arc<dyn ServerCertVerifier> = if self.source_any_name {
+            Arc::new(AnyNodeOfCa(by_name))
+        } else {
+            by_name
+        };
+        let builder = ClientConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()
+            .map_err(unusable)?
+            .dangerous()
+            .with_custom_certificate_verifier(verifier);
+        let config = match (&self.source_cert, &self.source_key) {
+            (Some(chain), Some(key)) => {
+                let chain = certificates(&WatchedFile::read(chain)?)?;
+                let key = private_key(&WatchedFile::read(key)?)?;
+                builder
+                    .with_client_auth_cert(chain, key)
+                    .map_err(unusable)?
+            }
+            _ => builder.with_no_client_auth(),
+        };
+        let name = ServerName::try_from(url.location.address().to_owned()).map_err(unusable)?;
+        ClientConnection::new(config.into(), name)
+            .map(Some)
+            .map_err(unusable)
+    }
+
+    fn roots(&self) -> Result<RootCertStore, Error> {
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(match &self.source_ca {
+            Some(path) => certificates(&WatchedFile::read(path)?)?,
+            None => rustls_native_certs::load_native_certs().certs,
+        });
+        Ok(roots)
+    }
+}
+
+fn unusable(why: impl std::fmt::Display) -> Error {
+    Error::Usage(format!("cannot use TLS with the Redis server: {why}"))
+}
+
+/// Returns a message with advice if TLS has caused the error.
+pub(super) fn explain(error: &io::Error) -> Option<String> {
+    use CertificateError::{NotValidForName, NotValidForNameContext};
+    let failure = error.get_ref()?.downcast_ref()?;
+    let advice = match failure {
+        rustls::Error::InvalidCertificate(NotValidForName | NotValidForNameContext { .. }) => {
+            "put the certificate's name into the URL, or give --source-any-name"
+        }
+        rustls::Error::InvalidCertificate(_) => "give the server's CA with --source-ca",
+        rustls::Error::AlertReceived(_) => "check --source-cert and --source-key",
+        _ => "use redis:// for a server without TLS",
+    };
+    Some(format!("{failure}; {advice}"))
+}
