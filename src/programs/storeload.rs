@@ -1,4 +1,4 @@
-//! `storeload`: imports key-value pairs from a file into a store.
+//! `storeload`: imports key-value pairs from a file or a Redis server into a store.
 //!
 //! On a virtual AMD EPYC, `--check` reads a million lines of 50 bytes in 0.3 s as TSV and in 0.5 s as JSON Lines,
 //! using 6 MiB.
@@ -30,11 +30,10 @@ const PIPE_SAMPLE: u64 = 100;
 pub fn main() -> ExitCode {
     super::run(|options: Options| {
         let reading = options.reading()?;
-        // Start the `--timeout` timer here, so that it also applies to `--check`.
-        options.client.dialer()?;
-        let client = (!options.check)
-            .then(|| options.client.ring())
-            .transpose()?;
+        if let Some(url) = options.url() {
+            return redis::run(&url, &options.login, options.store()?, options.skip_bad);
+        }
+        let client = options.store()?;
         let mut file = cli::open_file(options.file.as_deref())?;
         let is_file = file.metadata().is_ok_and(|found| found.is_file());
         let sampled = if is_file { FILE_SAMPLE } else { PIPE_SAMPLE };

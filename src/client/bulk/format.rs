@@ -19,7 +19,7 @@ pub(crate) enum Format {
 }
 
 /// The user's options for reading a file. An option that is `None` is detected from the file's content.
-#[derive(Debug, Default, Clone)]
+#[derive(Debug, Default, Clone, PartialEq)]
 pub(crate) struct ReadOptions {
     pub format: Option<Format>,
     pub encoding: Option<&'static Encoding>,

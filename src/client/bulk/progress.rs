@@ -21,6 +21,8 @@ pub struct Progress {
     /// All lines of the input file up to this line number have been stored.
     line: AtomicU64,
     bar: ProgressBar,
+    /// True if the unit of work is the key, whatever amounts of work are reported.
+    counts_keys: bool,
 }
 
 impl Progress {
@@ -34,11 +36,31 @@ impl Progress {
             bar.set_style(style.progress_chars("##-"));
         }
         let (keys, line) = Default::default();
-        Progress { keys, line, bar }
+        Progress {
+            keys,
+            line,
+            bar,
+            counts_keys: false,
+        }
+    }
+
+    /// Creates a counter for `total` keys.
+    pub(crate) fn of_keys(total: Option<u64>) -> Progress {
+        Progress {
+            counts_keys: true,
+            ..Progress::of(total)
+        }
+    }
+
+    /// Records that `done` units of work are left out, and hides the bar while `explain` prints the reason.
+    pub(crate) fn skip<T>(&self, done: u64, explain: impl FnOnce() -> T) -> T {
+        self.bar.inc(done);
+        self.bar.suspend(explain)
     }
 
     /// Records that `keys` more keys and `done` more units of work are complete.
     pub fn add(&self, keys: usize, done: usize) {
+        let done = if self.counts_keys { keys } else { done };
         let keys = self.keys.fetch_add(keys as u64, Relaxed) + keys as u64;
         self.bar.set_message(counted(keys, "key"));
         self.bar.inc(done as u64);

@@ -5,14 +5,16 @@ use std::path::PathBuf;
 use clap::Parser;
 use encoding_rs::Encoding;
 
+use super::redis::Login;
 use crate::base::error::Error;
 use crate::client::bulk::format::{Format, ReadOptions};
+use crate::client::ring::RingClient;
 use crate::programs::cli::{self, ClientOptions};
 
 /// The heading of the options that describe the file.
 const FILE: &str = "File";
 
-/// Import key-value pairs from a file or stdin, and wait until they are stored
+/// Import key-value pairs from a file, stdin or a Redis server, and wait until they are stored
 ///
 /// The command reads the output of `storedump`, plain TSV, CSV and JSON Lines. The input may be gzipped,
 /// may be encoded in UTF-8 or UTF-16, and may use any line endings. The format is detected automatically,
@@ -21,17 +23,22 @@ const FILE: &str = "File";
 /// A regular file is validated first. If the file contains an invalid line, nothing is stored and the command
 /// exits with status 2. A pipe can only be read once and cannot be validated first, so the lines before an
 /// invalid line are stored.
+///
+/// A URL copies a running Redis server: all databases, or the one in the URL. Keys keep their database and their
+/// expiry. Each key that cannot be copied is named on stdout. The others are stored, and the exit status is 2.
 #[derive(Parser)]
 #[command(name = "storeload", version, disable_help_flag = true, after_help = cli::LOAD_STATUSES)]
 pub(super) struct Options {
-    /// File to read, or `-` for stdin [default: stdin]
+    /// File to read, `-` for stdin, or the URL of a Redis server [default: stdin]
+    ///
+    /// A URL looks like `redis://HOST` or `redis://USER:PASSWORD@HOST:PORT/DATABASE`. Use `rediss://` for TLS.
     pub file: Option<PathBuf>,
 
-    /// Only print the detected format and any invalid lines, without connecting to a node
+    /// Only print the detected format and any lines or keys that cannot be loaded, without connecting to a node
     #[arg(long, conflicts_with = "skip_bad")]
     pub check: bool,
 
-    /// Skip invalid lines and report how many there were
+    /// Skip invalid lines, or Redis keys that cannot be copied, and report how many there were
     #[arg(long)]
     pub skip_bad: bool,
 
@@ -87,9 +94,30 @@ pub(super) struct Options {
 
     #[command(flatten)]
     pub client: ClientOptions,
+
+    #[command(flatten, next_help_heading = "Redis server")]
+    pub login: Login,
 }
 
 impl Options {
+    /// Returns the argument if it is a URL and not a file.
+    pub fn url(&self) -> Option<String> {
+        let text = self
+            .file
+            .as_ref()
+            .filter(|path| !path.exists())?
+            .to_string_lossy();
+        let is_mistyped = text.starts_with("redis:") || text.starts_with("rediss:");
+        (text.contains("://") || is_mistyped).then(|| text.into())
+    }
+
+    /// Connects to the store, unless the input is only to be checked.
+    pub fn store(&self) -> Result<Option<RingClient>, Error> {
+        // Start the `--timeout` timer here, so that it also applies to `--check`.
+        self.client.dialer()?;
+        (!self.check).then(|| self.client.ring()).transpose()
+    }
+
     /// Returns the options for reading the file.
     pub fn reading(&self) -> Result<ReadOptions, Error> {
         if !matches!(
@@ -101,7 +129,7 @@ impl Options {
                     .into(),
             ));
         }
-        Ok(ReadOptions {
+        let reading = ReadOptions {
             format: self.format,
             encoding: self.encoding,
             separator: self.separator,
@@ -115,7 +143,14 @@ impl Options {
                 .map(|name| name.trim().to_owned())
                 .collect(),
             rest_as_json: self.rest_as_json,
-        })
+        };
+        if self.url().is_some() && (self.delete_expired || reading != ReadOptions::default()) {
+            return Err(Error::Usage(
+                "--delete-expired and the options that describe a file cannot be used with a URL"
+                    .into(),
+            ));
+        }
+        Ok(reading)
     }
 }
 
