@@ -17,6 +17,7 @@ use crate::base::plural::counted;
 use crate::client::bulk::load::{Stopped, Writes, store};
 use crate::client::bulk::pairs::Pairs;
 use crate::client::bulk::progress::Progress;
+use crate::client::bulk::redis_files::RedisFile;
 use crate::client::ring::RingClient;
 use crate::programs::cli;
 use options::Options;
@@ -32,6 +33,9 @@ pub fn main() -> ExitCode {
         let reading = options.reading()?;
         if let Some(url) = options.url() {
             return redis::run(&url, &options.login, options.store()?, options.skip_bad);
+        }
+        if let Some(found) = options.file.as_deref().and_then(RedisFile::in_directory) {
+            return Err(Error::Usage(found.advice()));
         }
         let client = options.store()?;
         let mut file = cli::open_file(options.file.as_deref())?;

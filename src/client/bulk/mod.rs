@@ -20,6 +20,7 @@ mod marks;
 pub(crate) mod pairs;
 pub mod progress;
 pub(crate) mod redis_commands;
+pub(crate) mod redis_files;
 mod table;
 mod text;
 pub mod tsv;

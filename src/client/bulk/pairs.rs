@@ -69,6 +69,9 @@ impl<'a> Pairs<'a> {
         sampled: u64,
     ) -> Result<Pairs<'a>, Error> {
         let text = Text::open(input, options.encoding).map_err(unreadable)?;
+        if let Some(file) = text.redis_file {
+            return Err(Error::Usage(file.advice()));
+        }
         let (packing, mut lines) = (text.describe(), Lines::new(text.bytes));
         let sample = lines.sample(options.skip_lines, sampled);
         let mut sample = sample.map_err(|e| lines.located(unreadable(e)))?;

@@ -10,6 +10,7 @@ use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8, UTF_16BE, UTF_16LE};
 
 use super::format::invalid;
 use super::gzip::Unzipped;
+use super::redis_files::RedisFile;
 
 /// The maximum number of bytes that are inspected to detect compression and encoding.
 const HEAD: usize = 1024;
@@ -43,6 +44,8 @@ const UNSUPPORTED: [(&[u8], &str); 6] = [
 pub(super) struct Text<'a> {
     pub bytes: Box<dyn BufRead + 'a>,
     is_gzipped: bool,
+    /// Set if the content is not text after all, but a file of a Redis server.
+    pub redis_file: Option<RedisFile>,
     /// The encoding of the file, or `None` for UTF-8 without a byte-order mark.
     pub encoding: Option<&'static Encoding>,
 }
@@ -58,6 +61,7 @@ impl<'a> Text<'a> {
             rest = Box::new(Unzipped::new(zipped));
             head = read_head(&mut rest)?;
         }
+        let redis_file = RedisFile::of(&head);
         let unsupported = UNSUPPORTED
             .iter()
             .find(|(start, _)| head.starts_with(start));
@@ -92,6 +96,7 @@ impl<'a> Text<'a> {
         Ok(Text {
             bytes,
             is_gzipped,
+            redis_file,
             encoding,
         })
     }
