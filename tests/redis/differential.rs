@@ -2,17 +2,15 @@
 //!
 //! The server is `redis-server`, or the command in `THRIFTY_REDIS_SERVER`, such as a `valkey-server`.
 
-use std::process::{Child, Command, Stdio};
-
 use thrifty_p2p::membership::Rng;
 
 use crate::common::isolation::isolated_test;
-use crate::common::network::free_high_port;
+use crate::common::skip;
 use crate::common::stores::Stores;
-use crate::common::{SOON, eventually, skip};
 use crate::crowds::crowd;
+use crate::reference::{Reference, program};
 use crate::resp::eval;
-use crate::{REDIS, connect, connect_to, is_installed, long};
+use crate::{REDIS, connect, connect_to, long};
 
 /// The commands on the key `K`. A capital letter stands for a random word from [`WORDS`].
 const ON_ONE_KEY: &str = "get K,get K,set K V,set K V,set K V O,set K V O O,set K V X T,set K V O X T,setnx K V,\
@@ -91,16 +89,6 @@ const WORDS: [(&str, &str); 19] = [
     ("U", "4000000000000|5000000000001"),
     ("C", "nx|xx|gt|lt|GT|nonsense"),
 ];
-
-/// A real server, which is killed when it is dropped.
-struct Reference(Child);
-
-impl Drop for Reference {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
 
 fn pick<'a>(random: &mut Rng, choices: &'a str, separator: char) -> &'a str {
     let choices: Vec<&str> = choices.split(separator).collect();
@@ -183,22 +171,10 @@ fn pipeline(random: &mut Rng, on_one_key: &str) -> Vec<String> {
 #[test]
 fn a_cluster_gives_the_same_replies_as_a_real_server() {
     isolated_test!();
-    let program = std::env::var("THRIFTY_REDIS_SERVER").unwrap_or("redis-server".into());
-    if !is_installed(&program, Command::new(&program).arg("--version")) {
+    let Some(server) = Reference::start("") else {
         return;
-    }
-    let port = free_high_port();
-    let mut server = Command::new(&program);
-    server.args([
-        "--bind",
-        "127.0.0.1",
-        "--save",
-        "",
-        "--port",
-        &port.to_string(),
-    ]);
-    let _server = Reference(server.stdout(Stdio::null()).spawn().unwrap());
-    eventually("the server listens", SOON, || connect_to(port).is_ok());
+    };
+    let (program, port) = (program(), server.port);
     // Valkey 8 knows IFEQ, but not DELIFEQ.
     let is_valkey_9 = connect_to(port).unwrap().call("delifeq a b") == ":0";
     let on_one_key = if is_valkey_9 {

@@ -1,0 +1,347 @@
+//! Tests that `storeload` copies a real Redis server, and that `storedump` brings the keys back.
+
+use std::io::{self, Write};
+use std::net::{Shutdown, TcpListener, TcpStream};
+use std::path::Path;
+use std::process::Command;
+use std::thread;
+
+use crate::common::certificates::Certificates;
+use crate::common::network::free_high_port;
+use crate::common::{NodeProcess, command_path, console, ended, skip};
+use crate::reference::{Reference, program};
+use crate::resp::{Resp, encode, eval};
+use crate::{connect, connect_to, is_installed, port_of, start};
+
+/// A Redis server, a store of one node, and a shell in the server's directory.
+struct Move {
+    server: Reference,
+    node: NodeProcess,
+}
+
+impl Move {
+    fn new(options: &str) -> Option<Move> {
+        if !is_installed("redis-cli", Command::new("redis-cli").arg("--version")) {
+            return None;
+        }
+        Some(Move {
+            server: Reference::start(options)?,
+            node: start(&[]),
+        })
+    }
+
+    /// Sends commands, separated by commas, to Redis. Returns the last reply.
+    #[track_caller]
+    fn redis(&self, commands: &str) -> String {
+        let commands = Vec::from_iter(commands.split(", "));
+        let mut replies = connect_to(self.server.port).unwrap().pipeline(&commands);
+        assert!(
+            !replies.iter().any(|reply| reply.starts_with('-')),
+            "{replies:?}"
+        );
+        replies.pop().unwrap()
+    }
+
+    fn prepare(&self, shell: &mut Command) {
+        let commands = Path::new(command_path("storeload")).parent().unwrap();
+        let path = format!("{}:{}", commands.display(), std::env::var("PATH").unwrap());
+        shell
+            .env("PATH", path)
+            .env("THRIFTY_PEER", self.node.at())
+            .env("AT", format!("127.0.0.1:{}", self.server.port))
+            .env_remove("RUST_LOG")
+            .current_dir(&self.server.directory);
+    }
+
+    /// Runs a line in which `$AT` is the address of Redis. Checks its status and a part of its output, and returns all.
+    #[track_caller]
+    fn says(&self, status: i32, line: &str, words: &str) -> String {
+        let mut shell = Command::new("sh");
+        self.prepare(shell.args(["-ec", &format!("exec >&2; {line}")]));
+        let (code, output) = ended(&shell.output().unwrap());
+        assert_eq!(code, Some(status), "{line}: {output}");
+        assert!(output.contains(words), "{line}: {output}");
+        assert!(!output.contains("secret"), "{line}: {output}");
+        output
+    }
+}
+
+const LOAD: &str = "storeload redis://$AT";
+const BACK: &str = "storedump --format redis | redis-cli -u redis://$AT --pipe";
+
+#[test]
+fn all_types_databases_and_expiries_survive_the_way_there_and_back() {
+    let Some(mut scene) = Move::new("--enable-debug-command yes") else {
+        return;
+    };
+    // The last string has the bytes of a stored list.
+    let fill = r"local b = '\0\255\r\n'
+        for i = 1,1500 do redis.call('set',b..i,b) end
+        for i = 1,10001 do redis.call('rpush','list',i % 7) end
+        redis.call('hset','hash',b,b,'','') redis.call('sadd','set',b,'') redis.call('set','','')
+        redis.call('zadd','zset','inf',b,'-inf','a',0.1,'b',1e300,'c',1e-300,'d')
+        redis.call('set','fake',
+            '\153\156\42\122\121\122\15\242\248\208\149\58\136\62\192\21\4\1\28\0\0\0\1\2\1\2ab')";
+    scene.redis(&eval(fill, "0"));
+    scene.redis("pexpire hash 9000000, pfadd visitors a, select 15, set hash other px 9000000");
+    let digest = scene.redis("debug digest");
+
+    scene.says(0, "storeload --check redis://$AT", "can copy 1508 keys");
+    scene.says(0, "storeload redis://$AT/15", "copied 1 key\n");
+    assert_eq!(connect(&scene.node).call("dbsize"), ":0");
+    scene.says(0, LOAD, "found 1 HyperLogLog");
+    let replies = connect(&scene.node).pipeline(&["type fake", "zscore zset a", "llen list"]);
+    assert_eq!(replies, ["+string", "\"-inf", ":10001"]);
+
+    let first = std::mem::replace(&mut scene.node, start(&[]));
+    scene.says(
+        0,
+        &format!("storeload redis://127.0.0.1:{}", port_of(&first)),
+        "copied 1508 keys",
+    );
+
+    scene.redis("flushall, rpush list old, set hash old, sadd set old, expire set 1000");
+    scene.says(0, BACK, "errors: 0");
+    assert_eq!(scene.redis("debug digest"), digest);
+    for command in ["ttl hash", "select 15, ttl hash"] {
+        let ttl: u32 = scene.redis(command)[1..].parse().unwrap();
+        assert!(ttl.abs_diff(9000) < 300, "{ttl}");
+    }
+}
+
+#[test]
+fn a_dump_that_fails_makes_redis_cli_fail() {
+    let Some(mut scene) = Move::new("") else {
+        return;
+    };
+    scene.says(0, BACK, "errors: 0");
+    scene.says(0, "storeput @db-k7q2x9vw4m/16/a 1; storeput b 2", "");
+    scene.says(1, BACK, "left out the key @db-k7q2x9vw4m/16/a");
+    assert_eq!(scene.redis("get b"), "\"2");
+    scene.node.kill();
+    scene.says(1, BACK, "nothing listens");
+}
+
+#[test]
+fn keys_that_cannot_be_copied_are_named_and_the_others_are_copied() {
+    let Some(scene) = Move::new("--databases 20") else {
+        return;
+    };
+    scene.redis(
+        "set good 1, xadd events * a 1, setrange large 16777216 x, set @db-k7q2x9vw4m/1/a 1",
+    );
+    scene.redis(&format!(
+        "set {} 1, select 16, set far 1",
+        "k".repeat(65_532)
+    ));
+    let lists = "local s = string.rep('x',2^20) for i = 1,67 do redis.call('rpush',i > 17 and 'huge' or 'long',s) end";
+    scene.redis(&eval(lists, "0"));
+    let mut expected = vec![
+        "database 0, key \"events\": the type stream",
+        "\"large\": the value is larger",
+        "\"long\": the value is larger",
+        "\"huge\": the value is larger",
+        "1/a\": the store reserves",
+        "kk…\": the key is longer",
+        "database 16, key \"far\"",
+    ];
+    if scene.redis("command info hexpire").contains("hexpire") {
+        scene.redis("hset fields a 1 b 2, hexpire fields 1000 fields 1 b");
+        expected.push("\"fields\": the hash has fields that expire");
+    } else {
+        skip(format!("{} has no hash fields that expire", program()));
+    }
+    let summary = format!(" 1 key; cannot copy {} keys\n", expected.len());
+    for (status, option, stored) in [(2, "--check", ":0"), (2, "", ":1"), (0, "--skip-bad", ":1")] {
+        let output = scene.says(status, &format!("{LOAD} {option}"), &summary);
+        assert!(
+            expected.iter().all(|line| output.contains(line)),
+            "{output}"
+        );
+        assert_eq!(connect(&scene.node).call("dbsize"), stored);
+    }
+}
+
+#[test]
+fn a_user_who_may_only_read_copies_what_it_may_and_no_password_is_shown() {
+    let Some(scene) = Move::new("") else { return };
+    scene.redis(
+        "hset a f 1, set b 2, select 3, set a 3, acl setuser all on >secret ~* +@read +select -memory, \
+         acl setuser some on >secret ~a +@read +info, acl setuser bare on >secret ~* +@read, \
+         config set requirepass secret",
+    );
+    scene.says(7, LOAD, "REDISCLI_AUTH");
+    scene.says(7, "storeload redis://all:secret2@$AT", "WRONGPASS");
+    for line in [
+        "storeload redis://secret@$AT",
+        "REDISCLI_AUTH=secret storeload redis://all@$AT",
+        "echo secret >f; REDISCLI_AUTH=other storeload redis://$AT --source-user all --source-password-file f",
+    ] {
+        scene.says(0, line, "copied 3 keys");
+    }
+    let output = scene.says(
+        2,
+        "storeload redis://some:secret@$AT",
+        "copied 1 key; cannot copy 2 keys",
+    );
+    assert!(
+        output.contains("\"b\": NOPERM") && output.contains("database 3, with 1 key: NOPERM"),
+        "{output}"
+    );
+    scene.says(2, "storeload redis://bare:secret@$AT", "such as /0");
+    scene.says(0, "storeload redis://bare:secret@$AT/0", "copied 2 keys");
+    scene.says(2, "storeload redis://:secret@$AT --trim", "with a URL");
+    scene.says(2, "storeload -h redis://:secret@$AT", "not a URL");
+    scene.says(2, "storeload copy redis://:secret@$AT", "unexpected");
+    scene.says(2, "storedump redis://:secret@$AT", "--format redis");
+}
+
+#[test]
+fn a_server_with_tls_is_copied_only_if_its_certificate_is_trusted() {
+    let (certificates, port) = (Certificates::new(), free_high_port());
+    let files = certificates.path("");
+    let Some(scene) = Move::new(&format!(
+        "--bind 127.0.0.1 127.0.0.2 --tls-port {port} --tls-protocols TLSv1.2 --tls-cert-file {files}node.pem \
+         --tls-key-file {files}node.key --tls-ca-cert-file {files}ca.pem"
+    )) else {
+        return;
+    };
+    scene.redis("set a 1");
+    let me = "--source-cert client.pem --source-key client.key";
+    for (status, system, host, options, words) in [
+        (0, "ca.pem", 1, me, "copied 1 key"),
+        (3, "ca.pem", 1, "", "--source-cert"),
+        (3, "client.pem", 1, me, "--source-ca"),
+        (
+            0,
+            "client.pem",
+            1,
+            &format!("{me} --source-ca ca.pem"),
+            "copied 1 key",
+        ),
+        (
+            3,
+            "ca.pem",
+            2,
+            &format!("{me} --source-ca ca.pem"),
+            "--source-any-name",
+        ),
+        (
+            0,
+            "ca.pem",
+            2,
+            &format!("{me} --source-ca ca.pem --source-any-name"),
+            "copied 1 key",
+        ),
+    ] {
+        let line = format!(
+            "cd {files}; SSL_CERT_FILE={system} storeload rediss://127.0.0.{host}:{port} {options}"
+        );
+        scene.says(status, &line, words);
+    }
+    scene.says(
+        3,
+        &format!("storeload redis://127.0.0.1:{port}"),
+        "rediss://",
+    );
+}
+
+#[test]
+fn a_server_that_may_lack_keys_is_refused() {
+    for (options, words) in [
+        (
+            "--cluster-enabled yes --rename-command info hidden --cluster-port",
+            "is in cluster mode",
+        ),
+        ("--replicaof 127.0.0.1", "not in sync"),
+    ] {
+        if let Some(scene) = Move::new(&format!("{options} {}", free_high_port())) {
+            scene.says(2, LOAD, words);
+        }
+    }
+}
+
+/// Returns a line that loads through a proxy, which sends `changes` to Redis just before the first `trigger`.
+fn load_with_changes(scene: &Move, trigger: &'static str, changes: &'static [&str]) -> String {
+    let (proxy, port) = (TcpListener::bind("127.0.0.1:0").unwrap(), scene.server.port);
+    let line = format!("storeload redis://{}", proxy.local_addr().unwrap());
+    thread::spawn(move || -> io::Result<()> {
+        let (mut client, mut server) =
+            (proxy.accept()?.0, TcpStream::connect(("127.0.0.1", port))?);
+        let (mut requests, mut replies) = (Resp::new(client.try_clone()?), server.try_clone()?);
+        thread::spawn(move || {
+            let _ = io::copy(&mut replies, &mut client);
+            client.shutdown(Shutdown::Both)
+        });
+        let mut changes = Some(changes);
+        loop {
+            let command = requests.receive()?.replace(['[', ']', '"', ','], "");
+            if let Some(changes) = changes.take_if(|_| command.starts_with(trigger)) {
+                connect_to(port)?.pipeline(changes);
+            }
+            server.write_all(&encode(&command))?;
+        }
+    });
+    line
+}
+
+#[test]
+fn keys_may_change_at_every_step_but_a_lost_server_is_a_failure() {
+    let Some(scene) = Move::new("") else { return };
+    for step in ["TYPE", "STRLEN", "GET"] {
+        scene.redis("mset gone 1 changed 2");
+        let line = load_with_changes(&scene, step, &["del gone changed", "sadd changed a"]);
+        scene.says(0, &line, "copied 1 key\n");
+        assert_eq!(connect(&scene.node).call("spop changed"), "\"a");
+    }
+    let line = load_with_changes(&scene, "SMEMBERS", &["client kill type normal"]);
+    scene.says(4, &line, "stopped early");
+}
+
+#[test]
+fn the_files_of_redis_are_recognized_and_the_advice_loads_them() {
+    let Some(scene) = Move::new("--appendonly yes --appendfsync always") else {
+        return;
+    };
+    scene.redis("set a 1, save, set b 2");
+    scene.says(2, "gzip <dump.rdb | storeload", "(RDB)");
+    for file in ["*.manifest", "*.base.rdb", "*.incr.aof", ".."] {
+        scene.says(2, &format!("storeload appendonlydir/{file}"), "(AOF)");
+    }
+    for (file, copied) in [
+        ("dump.rdb", "copied 1 key"),
+        ("appendonlydir", "copied 2 keys"),
+    ] {
+        let advice = scene.says(2, &format!("storeload {file}"), "into an empty directory");
+        let port = free_high_port();
+        let advice = advice
+            .replace("6390", &port.to_string())
+            .replace("redis-server", &program());
+        let parts = Vec::from_iter(advice.split('`'));
+        let (server, load) = (parts[1], parts[3]);
+        let line = format!(
+            "mkdir {port}; cp -r {file} {port}; cd {port}; timeout 60 {server} >log & trap 'kill $!' EXIT; \
+             until grep -qs 'Ready to accept' log; do kill -0 $!; sleep 0.05; done; {load}"
+        );
+        scene.says(0, &line, copied);
+    }
+}
+
+#[test]
+fn the_guide_leads_from_redis_to_the_store_and_back() {
+    let Some(scene) = Move::new("") else { return };
+    scene.redis("set a 1, hset b f 2, xadd events * a 1");
+    let (redis, store) = (format!("127.0.0.1:{}", scene.server.port), scene.node.at());
+    let typed = |command: &str| {
+        Some(
+            command
+                .replace("old:6379", &redis)
+                .replace("new:9900", store),
+        )
+    };
+    let page = include_str!("../../src/guide/applications.md");
+    assert_eq!(
+        console::run_page(page, |shell| scene.prepare(shell), typed, str::to_owned),
+        3
+    );
+}
