@@ -74,6 +74,15 @@ impl Plan<'_> {
     /// Returns the next configuration with all changes that are due, or `None` if nothing needs to change.
     pub fn next(&self) -> Option<Configuration> {
         let current = self.current;
+        // Two running members must not share an address. Removing the restarted one could leave the cluster without
+        // a majority, so wait: its next reply to any member proves that the former holder has exited.
+        if self
+            .reports
+            .iter()
+            .any(|report| self.has_taken_address(&report.sender))
+        {
+            return None;
+        }
         let mut members: Vec<VotingMember> = current
             .members
             .iter()
@@ -166,6 +175,17 @@ impl Plan<'_> {
         self.own.exit_statuses.get(&member.node).copied()
     }
 
+    /// Returns true if `sender` is a member that has restarted at the address of another, whose exit is not proven.
+    fn has_taken_address(&self, sender: &VotingMember) -> bool {
+        let member = self.current.member(sender.voter);
+        member.is_some_and(|member| sender.node.generation > member.node.generation)
+            && self.current.members.iter().any(|other| {
+                other.voter != sender.voter
+                    && other.node.location == sender.node.location
+                    && self.exit_status(other).is_none()
+            })
+    }
+
     /// Returns the entry for `member` in the next configuration, or `None` if the member is to be removed.
     fn carry_over(&self, member: &VotingMember) -> Option<VotingMember> {
         let is_own = |report: &&Report| report.sender.voter == member.voter;
@@ -183,15 +203,6 @@ impl Plan<'_> {
         if let Some(restarted) = reported
             && restarted.node.generation > member.node.generation
         {
-            // It may have restarted at another address, and two running members must not share an address.
-            let is_address_taken = self.current.members.iter().any(|other| {
-                other != member
-                    && other.node.location == restarted.node.location
-                    && self.exit_status(other).is_none()
-            });
-            if is_address_taken {
-                return None;
-            }
             return Some(restarted.clone());
         }
         if self.is_reported_silent_by_quorum(member) {

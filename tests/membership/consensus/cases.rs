@@ -163,3 +163,15 @@ fn a_node_follows_gossip_if_older_releases_have_replaced_the_members_that_it_kne
     }
     assert_eq!(cluster.lease_status(0), None);
 }
+
+#[test]
+fn a_majority_serves_after_restarting_at_the_addresses_of_other_members() {
+    let is_stuck = |seed: &u64| {
+        let mut cluster = Cluster::serving(*seed, 3, true);
+        cluster.rotate_addresses();
+        cluster.cut_off(&[2]);
+        cluster.max_delay = [20, 200][*seed as usize % 2];
+        !cluster.run_until(RECOVERY, |cluster| cluster.serves(0) && cluster.serves(1))
+    };
+    assert_eq!(Vec::from_iter((0..200).filter(is_stuck)), [0; 0]);
+}

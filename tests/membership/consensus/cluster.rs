@@ -125,6 +125,13 @@ impl Cluster {
         self.processes[at] = self.start(at, saved);
     }
 
+    /// Restarts all nodes, each at the address of the node before it.
+    pub fn rotate_addresses(&mut self) {
+        self.calls.clear();
+        self.processes.rotate_left(1);
+        (0..self.processes.len()).for_each(|at| self.restart(at));
+    }
+
     pub fn cut_off(&mut self, side: &[usize]) {
         for other in (0..self.processes.len()).filter(|at| !side.contains(at)) {
             self.cuts
