@@ -31,7 +31,7 @@ fn the_package_of_the_crate_has_sources_and_examples_and_no_tests() {
     for file in [
         "src/lib.rs",
         "src/guide/architecture.md",
-        "src/service/http/page.html",
+        "src/service/http/page/index.html",
         "thrift/diststore.thrift",
         "examples/python/client.py",
         "examples/storeserver.service",

@@ -22,6 +22,7 @@
 
 mod cache;
 pub mod metrics;
+mod page;
 mod request;
 mod server;
 

@@ -18,10 +18,6 @@ use crate::rpc::tls::identity::ClientCertificates;
 use crate::status::network::member_json;
 use crate::sys::random_bits;
 
-/// The status page. `NONCE` is replaced by a random string in each response. The content security policy lets
-/// the browser use only the script and the style sheet that carry this string.
-const PAGE: &str = include_str!("page.html");
-
 const OK: &str = "200 OK";
 const FORBIDDEN: &str = "403 Forbidden";
 const UNAVAILABLE: &str = "503 Service Unavailable";
@@ -273,7 +269,7 @@ fn health(failure: Option<String>, success: &str) -> Answer {
 
 fn page() -> Answer {
     let nonce = format!("{:032x}", random_bits());
-    let mut answer = Answer::new(OK, HTML, PAGE.replace("NONCE", &nonce));
+    let mut answer = Answer::new(OK, HTML, super::page::html(&nonce));
     answer.headers = format!(
         "Content-Security-Policy: default-src 'none'; script-src 'nonce-{nonce}'; \
          style-src 'nonce-{nonce}'; connect-src 'self'; img-src data:; base-uri 'none'; \

@@ -1,0 +1,62 @@
+// Draws the verdict, the warnings, the main figures and the recent events.
+
+function drawHeader() {
+  const name = status.network ?? "of legacy nodes";
+  say("network", `Cluster ${name}`);
+  document.title = `${status.network ?? "Legacy cluster"} – thrifty-p2p`;
+  const { members, location, version, ready } = status.here;
+  const live = members.filter(member => ["alive", "suspect"].includes(member.state));
+  const others = ["suspect", "down", "left"]
+    .map(state => [state, members.filter(member => member.state === state && !member.fault)]);
+  const words = others.filter(([, all]) => all.length)
+    .map(([state, all]) => `${state}: ${list(all.map(member => member.location))}`);
+  const faulty = members.filter(member => member.fault);
+  words.push(...faulty.map(member => `${member.location} is out of service: ${member.fault}`));
+  const agreed = [...agreement().values()].every(word => ["yes", "–"].includes(word));
+  const summary = `${plural(live.length, "member")}, ${agreed ? "all agree" : "not all agree"}`;
+  // Match only the state words at the start of the verdict. Scripts rely on them too, so they do not change.
+  const isBad = /^(split|outdated|degraded|waiting|disk full|memory full|settled, but 1 of )/.test(status.verdict);
+  const kind = (status.nodes ? status.safe : agreed) ? "good" : isBad ? "bad" : "busy";
+  const verdict = `${{ good: "✔", busy: "…", bad: "✘" }[kind]} ${status.verdict ?? summary}`;
+  say("verdict", verdict, verdict.length > 100 ? `${kind} long` : kind);
+  say("members", [...status.nodes ? [summary] : [], ...words, ""].join(". "));
+  say("source", `As seen by ${location} (version ${version}${ready ? "" : ", not ready"}).`);
+  drawWarnings();
+  drawFigures();
+}
+
+/** Shows the warnings of all nodes of a store. In other clusters, only this node's TLS warnings are known. */
+function drawWarnings() {
+  const lines = (status.nodes ?? [status.here])
+    .flatMap(node => node.tls_warnings.map(text => `⚠ ${node.location}: ${text}`))
+    .concat([...status.access_warnings ?? [], ...status.redis_refusals ?? []].map(text => `⚠ ${text}`));
+  const more = lines.length > 5 ? [`There are ${lines.length - 5} more warnings, which storestatus shows.`] : [];
+  show(byId("warnings"), ...[...lines.slice(0, 5), ...more].map(line => make("p", {}, line)));
+}
+
+function drawFigures() {
+  const most = Math.max(...rates, 1), line = rates.map((rate, i) => `${i},${(23 - rate / most * 21).toFixed(1)}`);
+  const box = { viewBox: `0 0 ${RATES - 1} 24`, preserveAspectRatio: "none" };
+  const spark = make("svg", { class: "spark", "aria-hidden": true, ...box },
+    make("polyline", { points: line.join(" "), "vector-effect": "non-scaling-stroke" }));
+  const figures = status.nodes ? [
+    ["Keys", estimateMark() + whole(status.keys), `${whole(status.copies)} copies`],
+    ["Simultaneous node failures tolerated", whole(status.safe_deaths),
+      status.safe_deaths ? "without losing keys" : "a node failure may lose keys"],
+    ["Calls per second", whole(rates.at(-1)), spark],
+  ] : [
+    ["Members", whole(known.length), ""],
+    ["Points on the ring", whole(ring.entries.length), ""],
+    ["Largest share of the keys", percent(Math.max(...ring.shares.values())), ""],
+  ];
+  show(byId("figures"), ...figures.map(([title, value, more]) =>
+    make("div", {}, make("dt", {}, title), make("dd", {}, `${value} `, make("small", {}, more)))));
+}
+
+function drawEvents() {
+  const items = [...status.here.events].reverse().map(({ at, text }) => {
+    const date = new Date(at);
+    return make("li", {}, make("time", { datetime: date.toISOString() }, date.toLocaleTimeString("en-GB")), text);
+  });
+  show(byId("events"), ...items.length ? items : [make("li", {}, "No events yet.")]);
+}
