@@ -2,7 +2,7 @@
 //!
 //! Recording a call takes no lock, because the counters are atomics in a shared map. Method names come
 //! from clients, so their number must be limited. A method only gets its own counters once it has been
-//! called without an application exception, and at most 96 methods do. All other calls are counted as
+//! called without an application exception, and at most 256 methods do. All other calls are counted as
 //! `other`.
 
 use std::collections::BTreeMap;
@@ -15,13 +15,13 @@ use arc_swap::ArcSwap;
 use crate::sys::Instant;
 
 /// The most methods that have counters of their own. It leaves room for all Redis commands.
-const MAX_METHODS: usize = 96;
+const MAX_METHODS: usize = 256;
 
 /// The name of all other methods.
 const OTHER: &str = "other";
 
 /// The upper bounds of the latency histogram's buckets, in seconds. One more bucket holds all longer
-/// calls.
+/// calls. Nodes send such histograms to each other in `RequestCounts`, so the bounds must not change.
 pub const BOUNDS: [f64; 12] = [
     0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.1, 0.5, 1.0, 5.0,
 ];
@@ -186,7 +186,7 @@ mod tests {
         call(&mut recorder, "fetch", false);
         call(&mut recorder, "fetch", true);
         call(&mut recorder, "nonsense", true);
-        for number in 0..1000 {
+        for number in 0..MAX_METHODS + 904 {
             call(&mut recorder, &format!("method{number}"), false);
         }
         let times = all.all();
