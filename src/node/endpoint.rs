@@ -15,6 +15,7 @@
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs, UdpSocket};
 use std::ops::RangeInclusive;
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 
 use log::{info, warn};
@@ -90,6 +91,13 @@ impl BindOptions {
     }
 }
 
+/// How many reads of Redis clients have found their key, and how many have not.
+#[derive(Default)]
+pub(crate) struct RedisLookups {
+    pub hits: AtomicU64,
+    pub misses: AtomicU64,
+}
+
 /// A bound port of this host, with the location that is advertised for it.
 pub struct Endpoint {
     location: Location,
@@ -107,6 +115,7 @@ pub struct Endpoint {
     /// The server of the Redis port, if the node has one. It is here so that its counters reach the metrics.
     pub(crate) redis_server: OnceLock<ServerHandle>,
     pub(crate) redis_errors: RedisErrors,
+    pub(crate) redis_lookups: Arc<RedisLookups>,
     pub(crate) gate: Arc<Gate>,
 }
 
@@ -148,6 +157,7 @@ impl Endpoint {
             http_server: Mutex::new(bind_http(options)?),
             redis_server: OnceLock::new(),
             redis_errors: RedisErrors::default(),
+            redis_lookups: Arc::default(),
             gate: Arc::default(),
         })
     }

@@ -15,6 +15,7 @@ use super::slow_log::SlowLog;
 use crate::auth::Gate;
 use crate::base::location::Location;
 use crate::diststore::{BusAnswer, BusMessage, BusTopic};
+use crate::node::endpoint::RedisLookups;
 use crate::node::redis_errors::RedisErrors;
 use crate::protocol::databases::DATABASES;
 use crate::redis::pubsub::board::Board;
@@ -79,11 +80,10 @@ pub(crate) struct Service {
     pub sentinel: Option<Sentinel>,
 }
 
-/// The figures that only `INFO` reports.
+/// The figures that `INFO` reports.
 #[derive(Default)]
 pub(crate) struct Statistics {
-    pub hits: AtomicU64,
-    pub misses: AtomicU64,
+    pub lookups: Arc<RedisLookups>,
     pub bytes_received: AtomicU64,
     pub bytes_sent: AtomicU64,
     /// How often each command was refused before it ran. The lock is held only to count or to copy.
@@ -94,13 +94,14 @@ pub(crate) struct Statistics {
 
 impl Statistics {
     pub fn record_read(&self, is_hit: bool) {
-        let counter = if is_hit { &self.hits } else { &self.misses };
+        let RedisLookups { hits, misses } = &*self.lookups;
+        let counter = if is_hit { hits } else { misses };
         counter.fetch_add(1, Relaxed);
     }
 
     pub fn record_reads(&self, hits: u64, misses: u64) {
-        self.hits.fetch_add(hits, Relaxed);
-        self.misses.fetch_add(misses, Relaxed);
+        self.lookups.hits.fetch_add(hits, Relaxed);
+        self.lookups.misses.fetch_add(misses, Relaxed);
     }
 }
 
@@ -117,6 +118,10 @@ impl Service {
             .advertised
             .clone()
             .unwrap_or_else(|| sentinel::default_address(&store, bound));
+        let statistics = Statistics {
+            lookups: store.local_node().endpoint().redis_lookups.clone(),
+            ..Statistics::default()
+        };
         let service = Arc::new(Service {
             sentinel: settings
                 .sentinel_name
@@ -132,7 +137,7 @@ impl Service {
             started: Instant::now(),
             last_client_id: AtomicI64::new(0),
             next_seed: AtomicU64::new(random_bits() as u64),
-            statistics: Statistics::default(),
+            statistics,
             scripts: ScriptCache::default(),
             interpreters: Interpreters::default(),
             slow_keys: SlowKeys::default(),

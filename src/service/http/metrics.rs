@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use super::Source;
 use crate::auth::Gate;
 use crate::membership::Status;
-use crate::node::redis_errors::RedisErrors;
+use crate::node::endpoint::Endpoint;
 use crate::node::{Count, Node};
 use crate::rpc::method_times::{BOUNDS, Times};
 use crate::rpc::server::ServerHandle;
@@ -70,9 +70,12 @@ failed_accepts counter Number of failed attempts to accept a connection
 failed_calls counter Number of calls that ended with an exception, by method
 call_duration_seconds histogram Time from receiving the first byte of a call to sending the last byte of its reply
 redis_connections gauge Number of open connections to this node's Redis port
+redis_connections_opened counter Number of connections that this node's Redis port has accepted
 redis_connections_closed counter Number of connections to the Redis port that this node has closed, by reason
 redis_failed_commands counter Number of Redis commands that got an error reply, by command
 redis_refused_commands counter Number of Redis commands that this node has refused although Redis may run them
+redis_keyspace_hits counter Number of reads by Redis clients of this node that found their key
+redis_keyspace_misses counter Number of reads by Redis clients of this node that did not find their key
 redis_command_duration_seconds histogram Time from receiving a Redis command to sending its reply
 members gauge Number of cluster members in each state, as seen by this node
 members_out_of_reach gauge Number of members that appear down but may be running behind a network partition
@@ -199,15 +202,19 @@ impl Metrics {
         self.add("failed_accepts", known(stats.failed_accepts));
     }
 
-    fn add_redis(&mut self, server: &ServerHandle, errors: &RedisErrors) {
+    fn add_redis(&mut self, server: &ServerHandle, endpoint: &Endpoint) {
         let stats = server.stats();
         self.add("redis_connections", stats.open.unwrap_or(0));
+        self.add("redis_connections_opened", stats.opened.unwrap_or(0));
         let closed = close_counts(&stats).map(|(reason, count)| (reason, count.unwrap_or(0)));
         self.add_all("redis_connections_closed", "reason", closed);
         let names = ["redis_failed_commands", "redis_command_duration_seconds"];
         self.add_methods(server, "command", names);
+        let lookups = &endpoint.redis_lookups;
+        self.add("redis_keyspace_hits", lookups.hits.load(Relaxed));
+        self.add("redis_keyspace_misses", lookups.misses.load(Relaxed));
         self.describe("redis_refused_commands");
-        for (reason, command, count) in errors.refusals() {
+        for (reason, command, count) in endpoint.redis_errors.refusals() {
             self.add_line(
                 "redis_refused_commands_total",
                 &[("command", &command), ("reason", reason)],
@@ -316,7 +323,7 @@ pub(super) fn encode(source: &dyn Source, format: Format) -> String {
     let names = ["failed_calls", "call_duration_seconds"];
     metrics.add_methods(node.endpoint().server(), "method", names);
     if let Some(server) = node.endpoint().redis_server.get() {
-        metrics.add_redis(server, &node.endpoint().redis_errors);
+        metrics.add_redis(server, node.endpoint());
     }
     metrics.add_membership(node);
     metrics.add_health(node);
