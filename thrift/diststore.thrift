@@ -385,6 +385,52 @@ struct ServerStats {
     12: i64 failed_accepts,
 }
 
+/** The counters of a node's Redis port since the node started. */
+struct RedisStats {
+    /** Here `calls` counts the commands, and `exceptions` the error replies. */
+    1: required ServerStats server,
+    /** Reads that found their key. */
+    2: required i64 hits,
+    /** Reads that did not find their key. */
+    3: required i64 misses,
+}
+
+/** The requests that a node has answered in some interval. */
+struct RequestCounts {
+    /**
+     * A histogram, without the zeros at its end. The buckets end at 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 25, 100, 500,
+     * 1,000 and 5,000 milliseconds, and one more holds all slower requests.
+     */
+    1: required list<i64> by_duration,
+    2: required i64 failed,
+    /** The sum of their durations. */
+    3: required i64 nanos,
+}
+
+/** What a node has served since its previous sample. */
+struct TrafficSample {
+    /** The cluster time of the sample in milliseconds, rounded to a multiple of five seconds. */
+    1: required i64 at,
+    /** The time since the previous sample. */
+    2: required i64 millis,
+    /** The Thrift calls that read or write keys, including the writes that other nodes have forwarded. */
+    3: required RequestCounts calls,
+    /** The Redis commands. `hits` and `misses` count their reads. */
+    4: required RequestCounts commands,
+    5: required i64 hits,
+    6: required i64 misses,
+    /** The bytes that count towards the node's memory limit. */
+    7: required i64 memory,
+}
+
+/** The last five minutes of a node. */
+struct TrafficHistory {
+    /** The oldest sample comes first. */
+    1: required list<TrafficSample> samples,
+    /** The limit on the memory for keys and values in bytes, if there is one. */
+    2: optional i64 memory_limit,
+}
+
 /** The state of one node, for status commands and monitoring. */
 struct NodeStats {
     /** The number of keys on this node that have a value. */
@@ -464,6 +510,10 @@ struct NodeStats {
     46: optional list<string> access_warnings,
     /** A sentence for each Redis command that the node has refused within the last hour. */
     47: optional list<string> redis_refusals,
+    /** It is set along with `primary_keys`, if the node has a Redis port. */
+    48: optional RedisStats redis,
+    /** It is set along with `primary_keys`, if the node has a Redis port or an HTTP port. */
+    49: optional TrafficHistory history,
 }
 
 /** What one node holds for a key. */
@@ -476,6 +526,8 @@ struct HeldCopy {
     3: bool is_finished,
     /** If the value is a Redis collection, its type and size, as in "hash of 2 fields". */
     4: optional string collection,
+    /** The milliseconds until the value expires, or 0 if it has expired. It is absent if the value has no expiry. */
+    5: optional i64 ttl,
 }
 
 /* ---------- Part 3: types that nodes send to each other ---------- */

@@ -2695,6 +2695,400 @@ impl Default for ServerStats {
 }
 
 //
+// RedisStats
+//
+
+/// The counters of a node's Redis port since the node started.
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct RedisStats {
+  /// Here `calls` counts the commands, and `exceptions` the error replies.
+  pub server: ServerStats,
+  /// Reads that found their key.
+  pub hits: i64,
+  /// Reads that did not find their key.
+  pub misses: i64,
+}
+
+impl RedisStats {
+  pub fn new(server: ServerStats, hits: i64, misses: i64) -> RedisStats {
+    RedisStats {
+      server,
+      hits,
+      misses,
+    }
+  }
+}
+
+impl TSerializable for RedisStats {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<RedisStats> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<ServerStats> = None;
+    let mut f_2: Option<i64> = None;
+    let mut f_3: Option<i64> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let val = ServerStats::read_from_in_protocol(i_prot)?;
+          f_1 = Some(val);
+        },
+        2 => {
+          let val = i_prot.read_i64()?;
+          f_2 = Some(val);
+        },
+        3 => {
+          let val = i_prot.read_i64()?;
+          f_3 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    verify_required_field_exists("RedisStats.server", &f_1)?;
+    verify_required_field_exists("RedisStats.hits", &f_2)?;
+    verify_required_field_exists("RedisStats.misses", &f_3)?;
+    let ret = RedisStats {
+      server: f_1.expect("auto-generated code should have checked for presence of required fields"),
+      hits: f_2.expect("auto-generated code should have checked for presence of required fields"),
+      misses: f_3.expect("auto-generated code should have checked for presence of required fields"),
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
+    self.server.write_to_out_protocol(o_prot)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 2))?;
+    o_prot.write_i64(self.hits)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 3))?;
+    o_prot.write_i64(self.misses)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
+// RequestCounts
+//
+
+/// The requests that a node has answered in some interval.
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct RequestCounts {
+  /// A histogram, without the zeros at its end. The buckets end at 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 25, 100, 500,
+  /// 1,000 and 5,000 milliseconds, and one more holds all slower requests.
+  pub by_duration: Vec<i64>,
+  pub failed: i64,
+  /// The sum of their durations.
+  pub nanos: i64,
+}
+
+impl RequestCounts {
+  pub fn new(by_duration: Vec<i64>, failed: i64, nanos: i64) -> RequestCounts {
+    RequestCounts {
+      by_duration,
+      failed,
+      nanos,
+    }
+  }
+}
+
+impl TSerializable for RequestCounts {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<RequestCounts> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<Vec<i64>> = None;
+    let mut f_2: Option<i64> = None;
+    let mut f_3: Option<i64> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let list_ident = i_prot.read_list_begin()?;
+          let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
+          for _ in 0..list_ident.size {
+            let list_elem_8 = i_prot.read_i64()?;
+            val.push(list_elem_8);
+          }
+          i_prot.read_list_end()?;
+          f_1 = Some(val);
+        },
+        2 => {
+          let val = i_prot.read_i64()?;
+          f_2 = Some(val);
+        },
+        3 => {
+          let val = i_prot.read_i64()?;
+          f_3 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    verify_required_field_exists("RequestCounts.by_duration", &f_1)?;
+    verify_required_field_exists("RequestCounts.failed", &f_2)?;
+    verify_required_field_exists("RequestCounts.nanos", &f_3)?;
+    let ret = RequestCounts {
+      by_duration: f_1.expect("auto-generated code should have checked for presence of required fields"),
+      failed: f_2.expect("auto-generated code should have checked for presence of required fields"),
+      nanos: f_3.expect("auto-generated code should have checked for presence of required fields"),
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 1))?;
+    o_prot.write_list_begin(&TListIdentifier::new(TType::I64, self.by_duration.len() as i32))?;
+    for e in &self.by_duration {
+      o_prot.write_i64(*e)?;
+    }
+    o_prot.write_list_end()?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 2))?;
+    o_prot.write_i64(self.failed)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 3))?;
+    o_prot.write_i64(self.nanos)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
+// TrafficSample
+//
+
+/// What a node has served since its previous sample.
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct TrafficSample {
+  /// The cluster time of the sample in milliseconds, rounded to a multiple of five seconds.
+  pub at: i64,
+  /// The time since the previous sample.
+  pub millis: i64,
+  /// The Thrift calls that read or write keys, including the writes that other nodes have forwarded.
+  pub calls: RequestCounts,
+  /// The Redis commands. `hits` and `misses` count their reads.
+  pub commands: RequestCounts,
+  pub hits: i64,
+  pub misses: i64,
+  /// The bytes that count towards the node's memory limit.
+  pub memory: i64,
+}
+
+impl TrafficSample {
+  pub fn new(at: i64, millis: i64, calls: RequestCounts, commands: RequestCounts, hits: i64, misses: i64, memory: i64) -> TrafficSample {
+    TrafficSample {
+      at,
+      millis,
+      calls,
+      commands,
+      hits,
+      misses,
+      memory,
+    }
+  }
+}
+
+impl TSerializable for TrafficSample {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<TrafficSample> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<i64> = None;
+    let mut f_2: Option<i64> = None;
+    let mut f_3: Option<RequestCounts> = None;
+    let mut f_4: Option<RequestCounts> = None;
+    let mut f_5: Option<i64> = None;
+    let mut f_6: Option<i64> = None;
+    let mut f_7: Option<i64> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let val = i_prot.read_i64()?;
+          f_1 = Some(val);
+        },
+        2 => {
+          let val = i_prot.read_i64()?;
+          f_2 = Some(val);
+        },
+        3 => {
+          let val = RequestCounts::read_from_in_protocol(i_prot)?;
+          f_3 = Some(val);
+        },
+        4 => {
+          let val = RequestCounts::read_from_in_protocol(i_prot)?;
+          f_4 = Some(val);
+        },
+        5 => {
+          let val = i_prot.read_i64()?;
+          f_5 = Some(val);
+        },
+        6 => {
+          let val = i_prot.read_i64()?;
+          f_6 = Some(val);
+        },
+        7 => {
+          let val = i_prot.read_i64()?;
+          f_7 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    verify_required_field_exists("TrafficSample.at", &f_1)?;
+    verify_required_field_exists("TrafficSample.millis", &f_2)?;
+    verify_required_field_exists("TrafficSample.calls", &f_3)?;
+    verify_required_field_exists("TrafficSample.commands", &f_4)?;
+    verify_required_field_exists("TrafficSample.hits", &f_5)?;
+    verify_required_field_exists("TrafficSample.misses", &f_6)?;
+    verify_required_field_exists("TrafficSample.memory", &f_7)?;
+    let ret = TrafficSample {
+      at: f_1.expect("auto-generated code should have checked for presence of required fields"),
+      millis: f_2.expect("auto-generated code should have checked for presence of required fields"),
+      calls: f_3.expect("auto-generated code should have checked for presence of required fields"),
+      commands: f_4.expect("auto-generated code should have checked for presence of required fields"),
+      hits: f_5.expect("auto-generated code should have checked for presence of required fields"),
+      misses: f_6.expect("auto-generated code should have checked for presence of required fields"),
+      memory: f_7.expect("auto-generated code should have checked for presence of required fields"),
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 1))?;
+    o_prot.write_i64(self.at)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 2))?;
+    o_prot.write_i64(self.millis)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 3))?;
+    self.calls.write_to_out_protocol(o_prot)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 4))?;
+    self.commands.write_to_out_protocol(o_prot)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 5))?;
+    o_prot.write_i64(self.hits)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 6))?;
+    o_prot.write_i64(self.misses)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 7))?;
+    o_prot.write_i64(self.memory)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
+// TrafficHistory
+//
+
+/// The last five minutes of a node.
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct TrafficHistory {
+  /// The oldest sample comes first.
+  pub samples: Vec<TrafficSample>,
+  /// The limit on the memory for keys and values in bytes, if there is one.
+  pub memory_limit: Option<i64>,
+}
+
+impl TrafficHistory {
+  pub fn new<F2>(samples: Vec<TrafficSample>, memory_limit: F2) -> TrafficHistory where F2: Into<Option<i64>> {
+    TrafficHistory {
+      samples,
+      memory_limit: memory_limit.into(),
+    }
+  }
+}
+
+impl TSerializable for TrafficHistory {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<TrafficHistory> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<Vec<TrafficSample>> = None;
+    let mut f_2: Option<i64> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let list_ident = i_prot.read_list_begin()?;
+          let mut val: Vec<TrafficSample> = Vec::with_capacity(list_ident.size as usize);
+          for _ in 0..list_ident.size {
+            let list_elem_9 = TrafficSample::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_9);
+          }
+          i_prot.read_list_end()?;
+          f_1 = Some(val);
+        },
+        2 => {
+          let val = i_prot.read_i64()?;
+          f_2 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    verify_required_field_exists("TrafficHistory.samples", &f_1)?;
+    let ret = TrafficHistory {
+      samples: f_1.expect("auto-generated code should have checked for presence of required fields"),
+      memory_limit: f_2,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 1))?;
+    o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, self.samples.len() as i32))?;
+    for e in &self.samples {
+      e.write_to_out_protocol(o_prot)?;
+    }
+    o_prot.write_list_end()?;
+    o_prot.write_field_end()?;
+    if let Some(fld_var) = self.memory_limit {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 2))?;
+      o_prot.write_i64(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
 // NodeStats
 //
 
@@ -2772,6 +3166,10 @@ pub struct NodeStats {
   pub access_warnings: Option<Vec<String>>,
   /// A sentence for each Redis command that the node has refused within the last hour.
   pub redis_refusals: Option<Vec<String>>,
+  /// It is set along with `primary_keys`, if the node has a Redis port.
+  pub redis: Option<RedisStats>,
+  /// It is set along with `primary_keys`, if the node has a Redis port or an HTTP port.
+  pub history: Option<TrafficHistory>,
 }
 
 impl NodeStats {
@@ -2812,6 +3210,8 @@ impl NodeStats {
       users_digest: None,
       access_warnings: None,
       redis_refusals: None,
+      redis: None,
+      history: None,
     }
   }
 }
@@ -2854,6 +3254,8 @@ impl TSerializable for NodeStats {
     let mut f_45: Option<String> = None;
     let mut f_46: Option<Vec<String>> = None;
     let mut f_47: Option<Vec<String>> = None;
+    let mut f_48: Option<RedisStats> = None;
+    let mut f_49: Option<TrafficHistory> = None;
     loop {
       let field_ident = i_prot.read_field_begin()?;
       if field_ident.field_type == TType::Stop {
@@ -2901,8 +3303,8 @@ impl TSerializable for NodeStats {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<locator::Location> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_8 = locator::Location::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_8);
+            let list_elem_10 = locator::Location::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_10);
           }
           i_prot.read_list_end()?;
           f_10 = Some(val);
@@ -2919,8 +3321,8 @@ impl TSerializable for NodeStats {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<locator::Location> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_9 = locator::Location::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_9);
+            let list_elem_11 = locator::Location::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_11);
           }
           i_prot.read_list_end()?;
           f_13 = Some(val);
@@ -2941,8 +3343,8 @@ impl TSerializable for NodeStats {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<locator::Location> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_10 = locator::Location::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_10);
+            let list_elem_12 = locator::Location::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_12);
           }
           i_prot.read_list_end()?;
           f_17 = Some(val);
@@ -2955,9 +3357,9 @@ impl TSerializable for NodeStats {
           let map_ident = i_prot.read_map_begin()?;
           let mut val: BTreeMap<String, String> = BTreeMap::new();
           for _ in 0..map_ident.size {
-            let map_key_11 = i_prot.read_string()?;
-            let map_val_12 = i_prot.read_string()?;
-            val.insert(map_key_11, map_val_12);
+            let map_key_13 = i_prot.read_string()?;
+            let map_val_14 = i_prot.read_string()?;
+            val.insert(map_key_13, map_val_14);
           }
           i_prot.read_map_end()?;
           f_31 = Some(val);
@@ -2970,8 +3372,8 @@ impl TSerializable for NodeStats {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<locator::Location> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_13 = locator::Location::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_13);
+            let list_elem_15 = locator::Location::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_15);
           }
           i_prot.read_list_end()?;
           f_33 = Some(val);
@@ -2984,8 +3386,8 @@ impl TSerializable for NodeStats {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<String> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_14 = i_prot.read_string()?;
-            val.push(list_elem_14);
+            let list_elem_16 = i_prot.read_string()?;
+            val.push(list_elem_16);
           }
           i_prot.read_list_end()?;
           f_35 = Some(val);
@@ -3034,8 +3436,8 @@ impl TSerializable for NodeStats {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<String> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_15 = i_prot.read_string()?;
-            val.push(list_elem_15);
+            let list_elem_17 = i_prot.read_string()?;
+            val.push(list_elem_17);
           }
           i_prot.read_list_end()?;
           f_46 = Some(val);
@@ -3044,11 +3446,19 @@ impl TSerializable for NodeStats {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<String> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_16 = i_prot.read_string()?;
-            val.push(list_elem_16);
+            let list_elem_18 = i_prot.read_string()?;
+            val.push(list_elem_18);
           }
           i_prot.read_list_end()?;
           f_47 = Some(val);
+        },
+        48 => {
+          let val = RedisStats::read_from_in_protocol(i_prot)?;
+          f_48 = Some(val);
+        },
+        49 => {
+          let val = TrafficHistory::read_from_in_protocol(i_prot)?;
+          f_49 = Some(val);
         },
         _ => {
           i_prot.skip(field_ident.field_type)?;
@@ -3093,6 +3503,8 @@ impl TSerializable for NodeStats {
       users_digest: f_45,
       access_warnings: f_46,
       redis_refusals: f_47,
+      redis: f_48,
+      history: f_49,
     };
     Ok(ret)
   }
@@ -3307,6 +3719,16 @@ impl TSerializable for NodeStats {
       o_prot.write_list_end()?;
       o_prot.write_field_end()?
     }
+    if let Some(ref fld_var) = self.redis {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 48))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.history {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 49))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
   }
@@ -3350,6 +3772,8 @@ impl Default for NodeStats {
       users_digest: Some("".to_owned()),
       access_warnings: Some(Vec::new()),
       redis_refusals: Some(Vec::new()),
+      redis: None,
+      history: None,
     }
   }
 }
@@ -3369,6 +3793,8 @@ pub struct HeldCopy {
   pub is_finished: Option<bool>,
   /// If the value is a Redis collection, its type and size, as in "hash of 2 fields".
   pub collection: Option<String>,
+  /// The milliseconds until the value expires, or 0 if it has expired. It is absent if the value has no expiry.
+  pub ttl: Option<i64>,
 }
 
 impl HeldCopy {
@@ -3378,6 +3804,7 @@ impl HeldCopy {
       bytes: bytes.into(),
       is_finished: is_finished.into(),
       collection: None,
+      ttl: None,
     }
   }
 }
@@ -3389,6 +3816,7 @@ impl TSerializable for HeldCopy {
     let mut f_2: Option<i64> = None;
     let mut f_3: Option<bool> = Some(false);
     let mut f_4: Option<String> = None;
+    let mut f_5: Option<i64> = None;
     loop {
       let field_ident = i_prot.read_field_begin()?;
       if field_ident.field_type == TType::Stop {
@@ -3412,6 +3840,10 @@ impl TSerializable for HeldCopy {
           let val = i_prot.read_string()?;
           f_4 = Some(val);
         },
+        5 => {
+          let val = i_prot.read_i64()?;
+          f_5 = Some(val);
+        },
         _ => {
           i_prot.skip(field_ident.field_type)?;
         },
@@ -3424,6 +3856,7 @@ impl TSerializable for HeldCopy {
       bytes: f_2,
       is_finished: f_3,
       collection: f_4,
+      ttl: f_5,
     };
     Ok(ret)
   }
@@ -3450,6 +3883,11 @@ impl TSerializable for HeldCopy {
       o_prot.write_string(fld_var)?;
       o_prot.write_field_end()?
     }
+    if let Some(fld_var) = self.ttl {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 5))?;
+      o_prot.write_i64(fld_var)?;
+      o_prot.write_field_end()?
+    }
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
   }
@@ -3462,6 +3900,7 @@ impl Default for HeldCopy {
       bytes: Some(0),
       is_finished: Some(false),
       collection: Some("".to_owned()),
+      ttl: Some(0),
     }
   }
 }
@@ -3669,8 +4108,8 @@ impl TSerializable for Copy {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Sum> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_17 = Sum::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_17);
+            let list_elem_19 = Sum::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_19);
           }
           i_prot.read_list_end()?;
           f_12 = Some(val);
@@ -3981,8 +4420,8 @@ impl TSerializable for ReplicateResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Rejection> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_18 = Rejection::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_18);
+            let list_elem_20 = Rejection::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_20);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -4095,8 +4534,8 @@ impl TSerializable for Saved {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_19 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_19);
+            let list_elem_21 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_21);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -4105,8 +4544,8 @@ impl TSerializable for Saved {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_20 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_20);
+            let list_elem_22 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_22);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -4300,8 +4739,8 @@ impl TSerializable for Gap {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_21 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_21);
+            let list_elem_23 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_23);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -4310,8 +4749,8 @@ impl TSerializable for Gap {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_22 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_22);
+            let list_elem_24 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_24);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -4320,8 +4759,8 @@ impl TSerializable for Gap {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_23 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_23);
+            let list_elem_25 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_25);
           }
           i_prot.read_list_end()?;
           f_3 = Some(val);
@@ -4685,8 +5124,8 @@ impl TSerializable for BaseTerm {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_24 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_24);
+            let list_elem_26 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_26);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -4873,8 +5312,8 @@ impl TSerializable for Branch {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Term> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_25 = Term::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_25);
+            let list_elem_27 = Term::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_27);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -4883,8 +5322,8 @@ impl TSerializable for Branch {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Gap> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_26 = Gap::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_26);
+            let list_elem_28 = Gap::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_28);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -4993,8 +5432,8 @@ impl TSerializable for Lineage {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Term> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_27 = Term::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_27);
+            let list_elem_29 = Term::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_29);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -5003,8 +5442,8 @@ impl TSerializable for Lineage {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Gap> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_28 = Gap::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_28);
+            let list_elem_30 = Gap::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_30);
           }
           i_prot.read_list_end()?;
           f_3 = Some(val);
@@ -5013,8 +5452,8 @@ impl TSerializable for Lineage {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<AbsentMember> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_29 = AbsentMember::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_29);
+            let list_elem_31 = AbsentMember::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_31);
           }
           i_prot.read_list_end()?;
           f_4 = Some(val);
@@ -5023,8 +5462,8 @@ impl TSerializable for Lineage {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_30 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_30);
+            let list_elem_32 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_32);
           }
           i_prot.read_list_end()?;
           f_5 = Some(val);
@@ -5033,8 +5472,8 @@ impl TSerializable for Lineage {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Branch> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_31 = Branch::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_31);
+            let list_elem_33 = Branch::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_33);
           }
           i_prot.read_list_end()?;
           f_6 = Some(val);
@@ -5427,8 +5866,8 @@ impl TSerializable for RebalanceStatus {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_32 = i_prot.read_i64()?;
-            val.push(list_elem_32);
+            let list_elem_34 = i_prot.read_i64()?;
+            val.push(list_elem_34);
           }
           i_prot.read_list_end()?;
           f_6 = Some(val);
@@ -5485,8 +5924,8 @@ impl TSerializable for RebalanceStatus {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_33 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_33);
+            let list_elem_35 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_35);
           }
           i_prot.read_list_end()?;
           f_19 = Some(val);
@@ -5499,8 +5938,8 @@ impl TSerializable for RebalanceStatus {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<MissingDirectory> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_34 = MissingDirectory::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_34);
+            let list_elem_36 = MissingDirectory::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_36);
           }
           i_prot.read_list_end()?;
           f_21 = Some(val);
@@ -5513,8 +5952,8 @@ impl TSerializable for RebalanceStatus {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_35 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_35);
+            let list_elem_37 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_37);
           }
           i_prot.read_list_end()?;
           f_23 = Some(val);
@@ -5881,13 +6320,13 @@ impl TSerializable for PlacementHistory {
           let mut val: Vec<Vec<NodeId>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
             let list_ident = i_prot.read_list_begin()?;
-            let mut list_elem_36: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
+            let mut list_elem_38: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
             for _ in 0..list_ident.size {
-              let list_elem_37 = NodeId::read_from_in_protocol(i_prot)?;
-              list_elem_36.push(list_elem_37);
+              let list_elem_39 = NodeId::read_from_in_protocol(i_prot)?;
+              list_elem_38.push(list_elem_39);
             }
             i_prot.read_list_end()?;
-            val.push(list_elem_36);
+            val.push(list_elem_38);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -5912,8 +6351,8 @@ impl TSerializable for PlacementHistory {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_38 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_38);
+            let list_elem_40 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_40);
           }
           i_prot.read_list_end()?;
           f_6 = Some(val);
@@ -5930,8 +6369,8 @@ impl TSerializable for PlacementHistory {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Gap> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_39 = Gap::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_39);
+            let list_elem_41 = Gap::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_41);
           }
           i_prot.read_list_end()?;
           f_9 = Some(val);
@@ -6284,9 +6723,9 @@ impl TSerializable for RangeDigests {
           let map_ident = i_prot.read_map_begin()?;
           let mut val: BTreeMap<i32, i64> = BTreeMap::new();
           for _ in 0..map_ident.size {
-            let map_key_40 = i_prot.read_i32()?;
-            let map_val_41 = i_prot.read_i64()?;
-            val.insert(map_key_40, map_val_41);
+            let map_key_42 = i_prot.read_i32()?;
+            let map_val_43 = i_prot.read_i64()?;
+            val.insert(map_key_42, map_val_43);
           }
           i_prot.read_map_end()?;
           f_2 = Some(val);
@@ -6404,8 +6843,8 @@ impl TSerializable for Pull {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_42 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_42);
+            let list_elem_44 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_44);
           }
           i_prot.read_list_end()?;
           f_4 = Some(val);
@@ -6418,8 +6857,8 @@ impl TSerializable for Pull {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_43 = i_prot.read_i64()?;
-            val.push(list_elem_43);
+            let list_elem_45 = i_prot.read_i64()?;
+            val.push(list_elem_45);
           }
           i_prot.read_list_end()?;
           f_6 = Some(val);
@@ -6560,8 +6999,8 @@ impl TSerializable for Page {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<KeyValue> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_44 = KeyValue::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_44);
+            let list_elem_46 = KeyValue::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_46);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -6578,8 +7017,8 @@ impl TSerializable for Page {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i32> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_45 = i_prot.read_i32()?;
-            val.push(list_elem_45);
+            let list_elem_47 = i_prot.read_i32()?;
+            val.push(list_elem_47);
           }
           i_prot.read_list_end()?;
           f_4 = Some(val);
@@ -6588,8 +7027,8 @@ impl TSerializable for Page {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i32> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_46 = i_prot.read_i32()?;
-            val.push(list_elem_46);
+            let list_elem_48 = i_prot.read_i32()?;
+            val.push(list_elem_48);
           }
           i_prot.read_list_end()?;
           f_5 = Some(val);
@@ -6884,8 +7323,8 @@ impl TSerializable for RecentWrites {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<RecentWrite> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_47 = RecentWrite::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_47);
+            let list_elem_49 = RecentWrite::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_49);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -7008,8 +7447,8 @@ impl TSerializable for CommittedKeys {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_48 = i_prot.read_bytes()?;
-            val.push(list_elem_48);
+            let list_elem_50 = i_prot.read_bytes()?;
+            val.push(list_elem_50);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -7332,8 +7771,8 @@ impl TSerializable for Configuration {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Seat> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_49 = Seat::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_49);
+            let list_elem_51 = Seat::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_51);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -7342,8 +7781,8 @@ impl TSerializable for Configuration {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Seat> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_50 = Seat::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_50);
+            let list_elem_52 = Seat::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_52);
           }
           i_prot.read_list_end()?;
           f_3 = Some(val);
@@ -7630,8 +8069,8 @@ impl TSerializable for Relayed {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_51 = i_prot.read_i64()?;
-            val.push(list_elem_51);
+            let list_elem_53 = i_prot.read_i64()?;
+            val.push(list_elem_53);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -7831,8 +8270,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_52 = i_prot.read_i64()?;
-            val.push(list_elem_52);
+            let list_elem_54 = i_prot.read_i64()?;
+            val.push(list_elem_54);
           }
           i_prot.read_list_end()?;
           f_9 = Some(val);
@@ -7841,8 +8280,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_53 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_53);
+            let list_elem_55 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_55);
           }
           i_prot.read_list_end()?;
           f_10 = Some(val);
@@ -7851,8 +8290,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_54 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_54);
+            let list_elem_56 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_56);
           }
           i_prot.read_list_end()?;
           f_11 = Some(val);
@@ -7861,8 +8300,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_55 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_55);
+            let list_elem_57 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_57);
           }
           i_prot.read_list_end()?;
           f_12 = Some(val);
@@ -7871,8 +8310,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_56 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_56);
+            let list_elem_58 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_58);
           }
           i_prot.read_list_end()?;
           f_13 = Some(val);
@@ -14243,8 +14682,8 @@ impl StoreWriteManyArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Write> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_57 = Write::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_57);
+            let list_elem_59 = Write::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_59);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -14319,8 +14758,8 @@ impl StoreWriteManyResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_58 = WriteResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_58);
+            let list_elem_60 = WriteResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_60);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -14388,8 +14827,8 @@ impl StoreUpdateManyArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Update> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_59 = Update::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_59);
+            let list_elem_61 = Update::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_61);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -14464,8 +14903,8 @@ impl StoreUpdateManyResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_60 = WriteResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_60);
+            let list_elem_62 = WriteResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_62);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -14533,8 +14972,8 @@ impl StoreFetchManyArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_61 = i_prot.read_bytes()?;
-            val.push(list_elem_61);
+            let list_elem_63 = i_prot.read_bytes()?;
+            val.push(list_elem_63);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -14609,8 +15048,8 @@ impl StoreFetchManyResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<ReadResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_62 = ReadResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_62);
+            let list_elem_64 = ReadResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_64);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -15708,8 +16147,8 @@ impl StoreWriteAsPrimaryArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Write> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_63 = Write::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_63);
+            let list_elem_65 = Write::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_65);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -15854,8 +16293,8 @@ impl StoreUpdateAsPrimaryArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Update> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_64 = Update::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_64);
+            let list_elem_66 = Update::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_66);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -16322,8 +16761,8 @@ impl StoreReplicateArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Copy> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_65 = Copy::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_65);
+            let list_elem_67 = Copy::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_67);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -16602,8 +17041,8 @@ impl StoreRecallWritesArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_66 = WriteId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_66);
+            let list_elem_68 = WriteId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_68);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -16678,8 +17117,8 @@ impl StoreRecallWritesResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_67 = WriteResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_67);
+            let list_elem_69 = WriteResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_69);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -16749,8 +17188,8 @@ impl StoreFetchAsOwnerArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_68 = i_prot.read_bytes()?;
-            val.push(list_elem_68);
+            let list_elem_70 = i_prot.read_bytes()?;
+            val.push(list_elem_70);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -16834,8 +17273,8 @@ impl StoreFetchAsOwnerResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<ReadResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_69 = ReadResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_69);
+            let list_elem_71 = ReadResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_71);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -17921,8 +18360,8 @@ impl StoreCountKeysResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<KeyCount> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_70 = KeyCount::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_70);
+            let list_elem_72 = KeyCount::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_72);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -18433,8 +18872,8 @@ impl StoreDeliverArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<BusMessage> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_71 = BusMessage::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_71);
+            let list_elem_73 = BusMessage::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_73);
           }
           i_prot.read_list_end()?;
           f_4 = Some(val);
@@ -18520,8 +18959,8 @@ impl StoreDeliverResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<BusAnswer> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_72 = BusAnswer::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_72);
+            let list_elem_74 = BusAnswer::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_74);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -18710,8 +19149,8 @@ impl StoreClearTombstonesArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_73 = i_prot.read_i64()?;
-            val.push(list_elem_73);
+            let list_elem_75 = i_prot.read_i64()?;
+            val.push(list_elem_75);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -18841,8 +19280,8 @@ impl StoreVetArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<KeyValue> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_74 = KeyValue::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_74);
+            let list_elem_76 = KeyValue::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_76);
           }
           i_prot.read_list_end()?;
           f_3 = Some(val);
@@ -18927,8 +19366,8 @@ impl StoreVetResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i32> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_75 = i_prot.read_i32()?;
-            val.push(list_elem_75);
+            let list_elem_77 = i_prot.read_i32()?;
+            val.push(list_elem_77);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -19118,8 +19557,8 @@ impl StoreIdleTimesArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_76 = i_prot.read_bytes()?;
-            val.push(list_elem_76);
+            let list_elem_78 = i_prot.read_bytes()?;
+            val.push(list_elem_78);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -19190,8 +19629,8 @@ impl StoreIdleTimesResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_77 = i_prot.read_i64()?;
-            val.push(list_elem_77);
+            let list_elem_79 = i_prot.read_i64()?;
+            val.push(list_elem_79);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);

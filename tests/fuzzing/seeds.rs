@@ -11,10 +11,10 @@ use thrifty_p2p::diststore::{
     CommittedKeys, Configuration, Copy, Cursor, FinishedWrites, Gap, HeldCopy, KeyCount, KeyPage,
     KeyRange, KeyValue, Knowledge, Lineage, LineageReport, ListedKey, NodeId, NodeStats, Page,
     Phase, PlacementHistory, PrimaryReply, Pull, ReadResult, RebalanceStatus, RecentWrite,
-    RecentWrites, Refused, Rejection, Relayed, ReplicateResult, Report, RingKeys, Saved,
-    ScannedKeys, Seat, ServerStats, SortedKeys, Stamp, StatusReply, StoreSyncClient,
-    TStoreSyncClient, Term, TermId, Topology, Update, UpdateKind, Vote, Write, WriteId,
-    WriteResult,
+    RecentWrites, RedisStats, Refused, Rejection, Relayed, ReplicateResult, Report, RequestCounts,
+    RingKeys, Saved, ScannedKeys, Seat, ServerStats, SortedKeys, Stamp, StatusReply,
+    StoreSyncClient, TStoreSyncClient, Term, TermId, Topology, TrafficHistory, TrafficSample,
+    Update, UpdateKind, Vote, Write, WriteId, WriteResult,
 };
 use thrifty_p2p::locator::{
     Event, EventKind, Events, Gossip, HealthFinding, HealthProbeReply, Location, Member,
@@ -530,6 +530,8 @@ fn replies() -> Vec<Seed> {
         calls: Some(7),
         ..ServerStats::default()
     };
+    let counts = || RequestCounts::new(vec![0, 4], 1, 800_000);
+    let sample = TrafficSample::new(5_000, 5_000, counts(), counts(), 2, 1, 400);
     let stats = NodeStats {
         keys: Some(3),
         primary_keys: Some(1),
@@ -538,6 +540,8 @@ fn replies() -> Vec<Seed> {
         phase: Some(Phase::SETTLED),
         serving: Some(true),
         placement_id: Some(PLACEMENT_ID),
+        redis: Some(RedisStats::new(server.clone(), 2, 1)),
+        history: Some(TrafficHistory::new(vec![sample], 1_000)),
         server: Some(server),
         silent: Some(vec![location(9901)]),
         is_stopped: Some(true),

@@ -562,10 +562,12 @@ impl StoreSyncHandler for StoreHandler {
         let held = self.storage.table.look_up(Key::new(&key));
         let value = held.as_ref().and_then(|held| held.entry.value.as_ref());
         let collection = value.and_then(|value| Collection::within(value));
+        let expires_at = value.and_then(|value| value.expires_at());
         Ok(wire::HeldCopy {
             version: Some(held.as_ref().map_or(0, |held| held.entry.version)),
             bytes: value.map(|value| value.len() as i64),
             collection: collection.as_ref().map(display::summary),
+            ttl: expires_at.map(|time| time.saturating_sub(self.view.node.time()).max(0)),
             is_finished: Some(held.as_ref().is_none_or(|held| held.is_committed)),
         })
     }

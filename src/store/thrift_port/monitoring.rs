@@ -199,6 +199,8 @@ pub(super) fn node_stats(store: &Store, count_primary: bool) -> wire::NodeStats 
                 .collect(),
         ),
         redis_refusals: Some(endpoint.redis_errors.recent()),
+        redis: None,
+        history: None,
         node_id: store.restart.claim().map(DirectoryClaim::id),
         node_age: store.restart.claim().map(DirectoryClaim::age),
         program: Some(env!("CARGO_PKG_VERSION").into()),

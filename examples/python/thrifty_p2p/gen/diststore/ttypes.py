@@ -778,6 +778,112 @@ class ServerStats(TBase):
         self.failed_accepts = failed_accepts
 
 
+class RedisStats(TBase):
+    """
+    The counters of a node's Redis port since the node started.
+
+    Attributes:
+     - server: Here `calls` counts the commands, and `exceptions` the error replies.
+     - hits: Reads that found their key.
+     - misses: Reads that did not find their key.
+
+    """
+
+    __slots__ = (
+        'server',
+        'hits',
+        'misses',
+    )
+
+
+    def __init__(self, server=None, hits=None, misses=None,):
+        self.server = server
+        self.hits = hits
+        self.misses = misses
+
+
+class RequestCounts(TBase):
+    """
+    The requests that a node has answered in some interval.
+
+    Attributes:
+     - by_duration: A histogram, without the zeros at its end. The buckets end at 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 25, 100, 500,
+    1,000 and 5,000 milliseconds, and one more holds all slower requests.
+     - failed
+     - nanos: The sum of their durations.
+
+    """
+
+    __slots__ = (
+        'by_duration',
+        'failed',
+        'nanos',
+    )
+
+
+    def __init__(self, by_duration=None, failed=None, nanos=None,):
+        self.by_duration = by_duration
+        self.failed = failed
+        self.nanos = nanos
+
+
+class TrafficSample(TBase):
+    """
+    What a node has served since its previous sample.
+
+    Attributes:
+     - at: The cluster time of the sample in milliseconds, rounded to a multiple of five seconds.
+     - millis: The time since the previous sample.
+     - calls: The Thrift calls that read or write keys, including the writes that other nodes have forwarded.
+     - commands: The Redis commands. `hits` and `misses` count their reads.
+     - hits
+     - misses
+     - memory: The bytes that count towards the node's memory limit.
+
+    """
+
+    __slots__ = (
+        'at',
+        'millis',
+        'calls',
+        'commands',
+        'hits',
+        'misses',
+        'memory',
+    )
+
+
+    def __init__(self, at=None, millis=None, calls=None, commands=None, hits=None, misses=None, memory=None,):
+        self.at = at
+        self.millis = millis
+        self.calls = calls
+        self.commands = commands
+        self.hits = hits
+        self.misses = misses
+        self.memory = memory
+
+
+class TrafficHistory(TBase):
+    """
+    The last five minutes of a node.
+
+    Attributes:
+     - samples: The oldest sample comes first.
+     - memory_limit: The limit on the memory for keys and values in bytes, if there is one.
+
+    """
+
+    __slots__ = (
+        'samples',
+        'memory_limit',
+    )
+
+
+    def __init__(self, samples=None, memory_limit=None,):
+        self.samples = samples
+        self.memory_limit = memory_limit
+
+
 class NodeStats(TBase):
     """
     The state of one node, for status commands and monitoring.
@@ -821,6 +927,8 @@ class NodeStats(TBase):
     if the node is too old to restrict any client.
      - access_warnings: A sentence for each problem with the node's users, such as a broken file or a denial between members.
      - redis_refusals: A sentence for each Redis command that the node has refused within the last hour.
+     - redis: It is set along with `primary_keys`, if the node has a Redis port.
+     - history: It is set along with `primary_keys`, if the node has a Redis port or an HTTP port.
 
     """
 
@@ -860,10 +968,12 @@ class NodeStats(TBase):
         'users_digest',
         'access_warnings',
         'redis_refusals',
+        'redis',
+        'history',
     )
 
 
-    def __init__(self, keys=None, primary_keys=None, bytes=None, replicas=None, phase=None, serving=None, keys_received=None, placement_id=None, server=None, silent=None, silent_for=None, superseded=None, cut_links=None, is_stopped=None, stops_on_split=None, program=None, missing=None, full_disk=None, out_of_service=None, fault=None, stalled_by=None, certificate_expires_at=None, tls_warnings=None, full_memory=None, node_id=None, node_age=None, outdated=None, side_keys=None, lacks_keys=None, evicted_keys=None, is_making_room=None, keeps_tombstones_for=None, users_digest=None, access_warnings=None, redis_refusals=None,):
+    def __init__(self, keys=None, primary_keys=None, bytes=None, replicas=None, phase=None, serving=None, keys_received=None, placement_id=None, server=None, silent=None, silent_for=None, superseded=None, cut_links=None, is_stopped=None, stops_on_split=None, program=None, missing=None, full_disk=None, out_of_service=None, fault=None, stalled_by=None, certificate_expires_at=None, tls_warnings=None, full_memory=None, node_id=None, node_age=None, outdated=None, side_keys=None, lacks_keys=None, evicted_keys=None, is_making_room=None, keeps_tombstones_for=None, users_digest=None, access_warnings=None, redis_refusals=None, redis=None, history=None,):
         self.keys = keys
         self.primary_keys = primary_keys
         self.bytes = bytes
@@ -899,6 +1009,8 @@ class NodeStats(TBase):
         self.users_digest = users_digest
         self.access_warnings = access_warnings
         self.redis_refusals = redis_refusals
+        self.redis = redis
+        self.history = history
 
 
 class HeldCopy(TBase):
@@ -910,6 +1022,7 @@ class HeldCopy(TBase):
      - bytes: The size of the value in bytes. It is absent if there is no value.
      - is_finished: True if the write is known to be committed, so that the entry may be read.
      - collection: If the value is a Redis collection, its type and size, as in "hash of 2 fields".
+     - ttl: The milliseconds until the value expires, or 0 if it has expired. It is absent if the value has no expiry.
 
     """
 
@@ -918,14 +1031,16 @@ class HeldCopy(TBase):
         'bytes',
         'is_finished',
         'collection',
+        'ttl',
     )
 
 
-    def __init__(self, version=None, bytes=None, is_finished=None, collection=None,):
+    def __init__(self, version=None, bytes=None, is_finished=None, collection=None, ttl=None,):
         self.version = version
         self.bytes = bytes
         self.is_finished = is_finished
         self.collection = collection
+        self.ttl = ttl
 
 
 class Sum(TBase):
@@ -2139,6 +2254,37 @@ ServerStats.thrift_spec = (
     (11, TType.I64, 'no_thread', None, None, ),  # 11
     (12, TType.I64, 'failed_accepts', None, None, ),  # 12
 )
+all_structs.append(RedisStats)
+RedisStats.thrift_spec = (
+    None,  # 0
+    (1, TType.STRUCT, 'server', [ServerStats, None], None, ),  # 1
+    (2, TType.I64, 'hits', None, None, ),  # 2
+    (3, TType.I64, 'misses', None, None, ),  # 3
+)
+all_structs.append(RequestCounts)
+RequestCounts.thrift_spec = (
+    None,  # 0
+    (1, TType.LIST, 'by_duration', (TType.I64, None, False), None, ),  # 1
+    (2, TType.I64, 'failed', None, None, ),  # 2
+    (3, TType.I64, 'nanos', None, None, ),  # 3
+)
+all_structs.append(TrafficSample)
+TrafficSample.thrift_spec = (
+    None,  # 0
+    (1, TType.I64, 'at', None, None, ),  # 1
+    (2, TType.I64, 'millis', None, None, ),  # 2
+    (3, TType.STRUCT, 'calls', [RequestCounts, None], None, ),  # 3
+    (4, TType.STRUCT, 'commands', [RequestCounts, None], None, ),  # 4
+    (5, TType.I64, 'hits', None, None, ),  # 5
+    (6, TType.I64, 'misses', None, None, ),  # 6
+    (7, TType.I64, 'memory', None, None, ),  # 7
+)
+all_structs.append(TrafficHistory)
+TrafficHistory.thrift_spec = (
+    None,  # 0
+    (1, TType.LIST, 'samples', (TType.STRUCT, [TrafficSample, None], False), None, ),  # 1
+    (2, TType.I64, 'memory_limit', None, None, ),  # 2
+)
 all_structs.append(NodeStats)
 NodeStats.thrift_spec = (
     None,  # 0
@@ -2189,6 +2335,8 @@ NodeStats.thrift_spec = (
     (45, TType.STRING, 'users_digest', 'UTF8', None, ),  # 45
     (46, TType.LIST, 'access_warnings', (TType.STRING, 'UTF8', False), None, ),  # 46
     (47, TType.LIST, 'redis_refusals', (TType.STRING, 'UTF8', False), None, ),  # 47
+    (48, TType.STRUCT, 'redis', [RedisStats, None], None, ),  # 48
+    (49, TType.STRUCT, 'history', [TrafficHistory, None], None, ),  # 49
 )
 all_structs.append(HeldCopy)
 HeldCopy.thrift_spec = (
@@ -2197,6 +2345,7 @@ HeldCopy.thrift_spec = (
     (2, TType.I64, 'bytes', None, None, ),  # 2
     (3, TType.BOOL, 'is_finished', None, None, ),  # 3
     (4, TType.STRING, 'collection', 'UTF8', None, ),  # 4
+    (5, TType.I64, 'ttl', None, None, ),  # 5
 )
 all_structs.append(Sum)
 Sum.thrift_spec = (
