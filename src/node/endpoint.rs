@@ -112,6 +112,7 @@ pub struct Endpoint {
     server: Mutex<Option<Server>>,
     /// The HTTP server. `None` if HTTP is disabled or the server has been started.
     http_server: Mutex<Option<Server>>,
+    pub(crate) has_http: bool,
     /// The server of the Redis port, if the node has one. It is here so that its counters reach the metrics.
     pub(crate) redis_server: OnceLock<ServerHandle>,
     pub(crate) redis_errors: RedisErrors,
@@ -155,6 +156,7 @@ impl Endpoint {
             server_handle: server.handle(),
             server: Mutex::new(Some(server)),
             http_server: Mutex::new(bind_http(options)?),
+            has_http: options.http.is_some(),
             redis_server: OnceLock::new(),
             redis_errors: RedisErrors::default(),
             redis_lookups: Arc::default(),

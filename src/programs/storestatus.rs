@@ -24,12 +24,14 @@ const STATUSES: &str = cli::client_statuses!(
 
 /// Show what the nodes of a store hold, and the progress of a rebalance
 ///
-/// The table has one row per node. Each row shows the node's state, software version, share of the ring, open
-/// connections and number of calls served. The row also shows how many keys have this node as primary, and
-/// the number and size of all keys on the node. A node that is `down` stays in the table for a day. If a node
-/// has closed connections, a line below the table shows how many were closed for each reason. Another line
-/// warns if a node's TLS certificate expires soon, or if the node cannot use its renewed TLS files.
-/// Problems with --users, such as files that differ between nodes, get a line too.
+/// The table has one row per node, with its state, software version and share of the ring. PRIMARY counts the keys
+/// that have this node as primary, and KEYS and BYTES cover all keys on the node. OPEN and CALLS count the open
+/// connections and the calls of the Thrift port, which other nodes use too. CLIENTS and COMMANDS do the same for the
+/// Redis port. While Redis clients are active, a line gives their rate, latency and hit rate over all nodes.
+///
+/// A node that is `down` stays in the table for a day. If a node has closed connections, a line below the table shows
+/// how many were closed for each reason. Another line warns if a node's TLS certificate expires soon, or if the node
+/// cannot use its renewed TLS files. Problems with --users, such as files that differ between nodes, get a line too.
 ///
 /// The last line summarizes the state of the store, and starts with one of the following.
 ///
@@ -67,11 +69,12 @@ struct Options {
 
     /// Refresh the table every second, with the rate of calls, until you press `q`
     ///
-    /// Without a terminal, the command prints the summary line once a second.
+    /// The rate counts the Thrift calls and the Redis commands of all nodes. Without a terminal, the command prints
+    /// the summary line once a second.
     #[arg(long, conflicts_with_all = ["json", "wait"])]
     watch: bool,
 
-    /// Show the position of KEY on the ring and the version on each replica, without reading the value
+    /// Show the position of KEY on the ring and the version and expiry on each replica, without reading the value
     #[arg(long, value_name = "KEY", conflicts_with_all = ["wait", "watch"])]
     explain: Option<OsString>,
 
@@ -191,13 +194,17 @@ impl Options {
             let printed = cli::print_status(self.json, &status.json(), &status.text());
             return printed.map(|()| ExitCode::SUCCESS);
         }
-        let mut before = None;
+        let (mut before, mut requests) = (None, 0u64);
         cli::watch(nodes, |node| {
             let status = StoreStatus::ask_once(&dialer, node, before.as_ref())?;
+            if let Some(before) = &before {
+                requests = requests.saturating_add(status.requests_since(before));
+            }
+            let status = before.insert(status);
             Ok(cli::View {
                 text: status.table(),
                 line: status.verdict(),
-                calls: before.insert(status).calls().into(),
+                calls: Some(requests),
             })
         })?;
         Ok(ExitCode::SUCCESS)

@@ -26,6 +26,12 @@ pub const MAX_VALUE: usize = 16 * 1024 * 1024;
 /// Up to this many keys are counted exactly. In a larger table, the count is estimated.
 pub(crate) const COUNTED: usize = 50_000;
 
+/// The time between two samples of a node's traffic. It must be the same on all nodes, so that their samples add up.
+pub(crate) const SAMPLE_MILLIS: i64 = 5_000;
+
+/// The most samples that a node keeps.
+pub(crate) const SAMPLES: i64 = 60;
+
 /// The bytes that a message needs in addition to its value, for the longest key and all other fields.
 const MESSAGE_OVERHEAD: usize = 128 * 1024;
 

@@ -118,13 +118,22 @@ impl KeyStatus {
             "key {key}: point {:08x}, {around:.1} % around the ring; the next point of a node is {next}\n",
             self.point
         );
-        let heads = ["<LOCATION", "<ROLE", "<COPY", ">VERSION", ">BYTES", ">TIME"];
+        let heads = [
+            "<LOCATION",
+            "<ROLE",
+            "<COPY",
+            ">VERSION",
+            ">BYTES",
+            ">TIME",
+            ">TTL",
+        ];
         place + &table(heads, self.copies.iter().map(|copy| self.cells(copy)))
     }
 
-    fn cells(&self, copy: &CopyStatus) -> [String; 6] {
+    fn cells(&self, copy: &CopyStatus) -> [String; 7] {
         let held = copy.held.as_ref();
         let version = held.and_then(|held| held.version).filter(|of| *of != 0);
+        let ttl = held.and_then(|held| held.ttl);
         [
             copy.location.to_string(),
             self.role(copy).to_owned(),
@@ -132,6 +141,7 @@ impl KeyStatus {
             cell(version),
             cell(held.and_then(|held| held.bytes)),
             format!("{:.1} ms", copy.time.as_secs_f64() * 1e3),
+            cell(ttl.map(|millis| format!("{:.1} s", millis as f64 / 1e3))),
         ]
     }
 
@@ -158,6 +168,9 @@ impl KeyStatus {
             });
             if let Some(collection) = held.and_then(|held| held.collection.as_deref()) {
                 object["collection"] = collection.into();
+            }
+            if let Some(ttl) = held.and_then(|held| held.ttl) {
+                object["ttl_ms"] = ttl.into();
             }
             object
         });

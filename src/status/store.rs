@@ -2,6 +2,8 @@
 
 mod access;
 mod output;
+mod rows;
+mod traffic;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -281,7 +283,7 @@ impl StoreStatus {
         self.sum(|stats| stats.keys)
     }
 
-    /// Returns the total number of calls that the nodes have served.
+    /// Returns the total number of Thrift calls that the nodes have served.
     pub fn calls(&self) -> u64 {
         self.sum(|stats| stats.server.as_ref()?.calls)
     }

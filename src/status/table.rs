@@ -8,14 +8,24 @@ const MAX_NAMED: usize = 5;
 /// Each heading starts with `<` for a left-aligned column or `>` for a right-aligned column. A column is as wide
 /// as its widest cell, and columns are separated by two spaces. Control characters are replaced, because some
 /// cells contain text from other processes and are printed to a terminal.
-pub fn table<const COLUMNS: usize>(
-    heads: [&str; COLUMNS],
-    rows: impl Iterator<Item = [String; COLUMNS]>,
+pub fn table<'a>(
+    heads: impl IntoIterator<Item = &'a str>,
+    rows: impl Iterator<Item = impl IntoIterator<Item = String>>,
 ) -> String {
-    let mut lines = vec![heads.map(|head| head[1..].to_owned())];
-    lines.extend(rows.map(|row| row.map(|text| text.replace(char::is_control, "?"))));
-    let width = |column: usize| lines.iter().map(|row| row[column].len()).max();
-    let widths: [usize; COLUMNS] = std::array::from_fn(|column| width(column).unwrap_or(0));
+    let heads = Vec::from_iter(heads);
+    let mut lines = vec![Vec::from_iter(
+        heads.iter().map(|head| head[1..].to_owned()),
+    )];
+    let printable = |text: String| text.replace(char::is_control, "?");
+    lines.extend(rows.map(|row| row.into_iter().map(printable).collect()));
+    let width = |column: usize| {
+        lines
+            .iter()
+            .filter_map(|row| row.get(column))
+            .map(String::len)
+            .max()
+    };
+    let widths = Vec::from_iter((0..heads.len()).map(|column| width(column).unwrap_or(0)));
     let cell = |(column, text): (usize, &String)| {
         let width = widths[column];
         if heads[column].starts_with('>') {
@@ -23,7 +33,7 @@ pub fn table<const COLUMNS: usize>(
         }
         format!("{text:width$}")
     };
-    let line = |row: &[String; COLUMNS]| {
+    let line = |row: &Vec<String>| {
         let cells: Vec<String> = row.iter().enumerate().map(cell).collect();
         cells.join("  ").trim_end().to_owned() + "\n"
     };

@@ -28,6 +28,7 @@
 //! | `threads`, `access` | Run the store's background threads, and offer its operations to the Redis port. |
 //! | `store` | Creates the parts and connects them. |
 //! | `bus` | Carries messages between the Redis ports of the members. |
+//! | `traffic` | Keeps a history of this node's requests and memory. |
 //! | `watching` | Keeps calls waiting until a key, or any key with a prefix, has changed. |
 //! | `client_reads`, `rebalance_driver`, `restart` | Answer reads and listings, move keys, and restart from disk. |
 //! | `directory_claim` | Refuses a second process of one node, and a copied directory that would join by accident. |
@@ -97,6 +98,7 @@ pub mod store;
 pub mod table;
 mod threads;
 pub(crate) mod thrift_port;
+mod traffic;
 mod watching;
 pub(crate) mod work_memory;
 #[doc(hidden)]

@@ -30,6 +30,7 @@ use super::replication::coordinator::Coordinator;
 use super::replication::receiver::ReplicaReceiver;
 use super::restart::Restart;
 use super::storage::Storage;
+use super::traffic::Traffic;
 use super::watching::Watches;
 use super::work_memory::WorkMemory;
 use super::writing::expiry::Expiry;
@@ -85,6 +86,7 @@ pub struct Store {
     pub(super) sweeper: Sweeper,
     pub(super) vetting: Vetting,
     pub(super) restart: Restart,
+    pub(super) traffic: Traffic,
     pub(super) work_memory: Arc<WorkMemory>,
 }
 
@@ -136,6 +138,7 @@ impl Store {
             source: PageSource::new(&view, &storage, &throttle, &lookup),
             sweeper: Sweeper::new(&view, &storage, &legacy, &lookup, &receiver, &clearance),
             restart: Restart::new(&view, &storage, &guard, &dedup, &consensus),
+            traffic: Traffic::default(),
             storage,
             view,
             peers,

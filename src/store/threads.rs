@@ -12,6 +12,7 @@ use super::rebalance_driver::sweeper::LastSweep;
 use super::replication::stalled_writes::resend_stalled_writes;
 use super::storage::memory::MemoryLog;
 use super::store::Store;
+use super::traffic::Traffic;
 use super::writing::expiry::ExpiryScan;
 use crate::base::error::Error;
 use crate::protocol::placement::ProcessId;
@@ -53,6 +54,10 @@ const THREADS: [(&str, Run); 11] = [
     }),
 ];
 
+const SAMPLER: (&str, Run) = ("traffic", |store| {
+    store.traffic.run(&store.view, &store.storage)
+});
+
 /// The handles of the running threads. The lock is only held to add a handle or to take them all.
 #[derive(Default)]
 pub(super) struct Threads(Mutex<Vec<thread::JoinHandle<()>>>);
@@ -60,7 +65,8 @@ pub(super) struct Threads(Mutex<Vec<thread::JoinHandle<()>>>);
 impl Threads {
     /// Starts all background threads. If a thread cannot be started, the store fails.
     pub fn start(&self, store: &Arc<Store>) {
-        for (name, run) in THREADS {
+        let sampler = Traffic::is_sampled(store.view.node.endpoint()).then_some(SAMPLER);
+        for (name, run) in THREADS.into_iter().chain(sampler) {
             let shared = store.clone();
             let thread = thread::Builder::new().name(name.into());
             match thread.spawn(move || run(&shared)) {

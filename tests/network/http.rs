@@ -35,6 +35,8 @@ fn the_status_is_that_of_the_command_and_what_only_this_node_knows() {
     for node in &stores.nodes {
         let mut shown = get_json(&http_of(node), "/status.json");
         let here = shown.as_object_mut().unwrap().remove("here").unwrap();
+        let history = shown.as_object_mut().unwrap().remove("history").unwrap();
+        assert_eq!(keys(&history["nodes"]).len(), 3);
         let printed = store_status(node);
         assert_eq!(keys(&shown), keys(&printed));
         assert_eq!(keys(&shown["nodes"][0]), keys(&printed["nodes"][0]));

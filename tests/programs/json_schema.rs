@@ -115,8 +115,11 @@ fn the_json_of_each_command_conforms_to_its_schema() {
     let explain = include_str!("../../src/guide/schema/storestatus-explain.json");
     check("storestatus", explain, &["--explain", "a"], false);
     check("storestatus", explain, &["--explain", "list"], false);
+    let put = run("storeput", &["-h", first.at(), "--ttl", "1h", "b", "brief"]);
+    assert!(put.status.success());
+    check("storestatus", explain, &["--explain", "b"], false);
     // A second node, and then one that is gone.
-    let second = NodeProcess::start("storeserver", &["-h", first.at()]);
+    let second = NodeProcess::start("storeserver", &["-h", first.at(), "--redis", "0"]);
     check("storestatus", store, &[], false);
     drop(second);
     check("storestatus", store, &[], false);

@@ -1,45 +1,19 @@
 //! Formats the status of a store as a text table or as JSON.
 
 use jiff::Timestamp;
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
 use super::{NodeStatus, StoreStatus, printable};
 use crate::base::location::Location;
 use crate::base::plural::counted;
-use crate::diststore::{NodeStats, Phase, ServerStats};
-use crate::rpc::stats::close_counts;
-use crate::status::table::{cell, list, percent, table};
-
-/// The columns of the table, with their alignments.
-const HEADS: [&str; 10] = [
-    "<LOCATION",
-    "<STATE",
-    "<PROGRAM",
-    ">PRIMARY",
-    ">KEYS",
-    ">BYTES",
-    ">RING",
-    ">OPEN",
-    ">CALLS",
-    "<TAGS",
-];
+use crate::diststore::{NodeStats, Phase};
+use crate::status::table::{list, percent};
 
 impl StoreStatus {
     /// Returns a table with one row per node. It is followed by the cluster's name and mode, any notes about
     /// individual nodes, and the [verdict](StoreStatus::verdict) as the last line.
     pub fn table(&self) -> String {
         let out_of_service = self.out_of_service();
-        let has_row = |member: &Location| self.nodes.iter().any(|node| node.location == *member);
-        let down = self.down.iter().filter(|member| !has_row(member));
-        let down = down.map(|location| {
-            let is_out = out_of_service.contains_key(location.name());
-            let state = if is_out { "out of service" } else { "down" };
-            let mut cells = ["-"; 10].map(str::to_owned);
-            [cells[0], cells[1]] = [location.to_string(), state.to_owned()];
-            cells[9].clear();
-            cells
-        });
-        let table = table(HEADS, self.nodes.iter().map(NodeStatus::cells).chain(down));
         let network = self.network.iter();
         let network: String = network
             .map(|network| format!("network {network}\n"))
@@ -56,7 +30,8 @@ impl StoreStatus {
             .chain(self.redis_refusals())
             .map(|warning| warning + "\n")
             .collect();
-        let notes = self.evictions()
+        let notes = self.redis_traffic()
+            + &self.evictions()
             + &self.tombstones()
             + &special
             + &faults
@@ -64,7 +39,7 @@ impl StoreStatus {
             + &self
                 .unevenness()
                 .map_or_else(String::new, |note| note + "\n");
-        table + &network + &mode.unwrap_or_default() + &notes + &self.verdict() + "\n"
+        self.rows() + &network + &mode.unwrap_or_default() + &notes + &self.verdict() + "\n"
     }
 
     /// Returns a sentence for each Redis command that a node has recently refused.
@@ -279,7 +254,7 @@ impl StoreStatus {
 }
 
 impl NodeStatus {
-    fn state(&self) -> &'static str {
+    pub(super) fn state(&self) -> &'static str {
         let Some(stats) = &self.stats else {
             return if self.is_legacy {
                 "legacy"
@@ -299,21 +274,6 @@ impl NodeStatus {
             Some(Phase::DRAINED) => "copying",
             _ => "draining",
         }
-    }
-
-    fn cells(&self) -> [String; 10] {
-        [
-            self.location.to_string(),
-            self.state().to_owned(),
-            cell(self.program()),
-            cell(self.stat(|stats| stats.primary_keys)),
-            cell(self.stat(|stats| stats.keys)),
-            cell(self.stat(|stats| stats.bytes)),
-            percent(self.share),
-            cell(self.server().and_then(|server| server.open)),
-            cell(self.server().and_then(|server| server.calls)),
-            self.tags.to_string(),
-        ]
     }
 
     fn json(&self) -> Value {
@@ -340,16 +300,17 @@ impl NodeStatus {
             "users_digest": self.users_digest(),
             "cut_links": self.names(|stats| &stats.cut_links),
             "superseded": self.stat(|stats| stats.superseded),
-            "server": self.server().map(server_json),
+            "server": self.server_json(),
+            "redis": self.redis_json(),
             "tags": *self.tags,
         })
     }
 
-    fn stat(&self, field: impl Fn(&NodeStats) -> Option<i64>) -> Option<i64> {
+    pub(super) fn stat(&self, field: impl Fn(&NodeStats) -> Option<i64>) -> Option<i64> {
         self.stats.as_ref().and_then(field)
     }
 
-    fn program(&self) -> Option<&str> {
+    pub(super) fn program(&self) -> Option<&str> {
         self.stats.as_ref()?.program.as_deref()
     }
 
@@ -385,49 +346,17 @@ impl NodeStatus {
                 "{here}: {lost} lost a value that was written during a network partition\n"
             );
         }
-        lines + &self.closed().unwrap_or_default()
+        lines + &self.closed()
     }
-
-    fn server(&self) -> Option<&ServerStats> {
-        self.stats.as_ref()?.server.as_ref()
-    }
-
-    /// Returns a line that counts the connections that the node has closed, by reason. Returns `None` if it has
-    /// closed none.
-    fn closed(&self) -> Option<String> {
-        let counts = all_closed(self.server()?);
-        let counts = counts.filter(|(_, count)| *count > Some(0));
-        let words =
-            |(name, count): (&str, _)| format!("{} {}", cell(count), name.replace('_', " "));
-        let counts = counts.map(words).collect::<Vec<_>>().join(", ");
-        (!counts.is_empty()).then(|| format!("{} closed connections: {counts}\n", self.location))
-    }
-}
-
-/// Returns the name and value of each counter of closed or rejected connections.
-fn all_closed(server: &ServerStats) -> impl Iterator<Item = (&'static str, Option<i64>)> {
-    let failed = ("failed_accepts", server.failed_accepts);
-    close_counts(server).into_iter().chain([failed])
-}
-
-fn server_json(server: &ServerStats) -> Value {
-    let counts = [
-        ("open", server.open),
-        ("opened", server.opened),
-        ("calls", server.calls),
-        ("exceptions", server.exceptions),
-    ];
-    let all = counts.into_iter().chain(all_closed(server));
-    let known = all.filter_map(|(name, count)| Some((name.to_owned(), count?.into())));
-    known.collect::<Map<String, Value>>().into()
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
+    use crate::diststore::ServerStats;
     use crate::membership::Tags;
 
-    fn node(port: u16, phase: Phase, keys: i64) -> NodeStatus {
+    pub fn node(port: u16, phase: Phase, keys: i64) -> NodeStatus {
         let stats = NodeStats {
             keys: Some(keys),
             primary_keys: Some(100),
@@ -452,7 +381,7 @@ mod tests {
         }
     }
 
-    fn without_stats(port: u16, is_legacy: bool) -> NodeStatus {
+    pub fn without_stats(port: u16, is_legacy: bool) -> NodeStatus {
         NodeStatus {
             stats: None,
             is_legacy,
@@ -460,7 +389,7 @@ mod tests {
         }
     }
 
-    fn status(nodes: Vec<NodeStatus>) -> StoreStatus {
+    pub fn status(nodes: Vec<NodeStatus>) -> StoreStatus {
         StoreStatus {
             network: None,
             nodes,

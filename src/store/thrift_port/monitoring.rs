@@ -20,6 +20,7 @@ use crate::store::rebalance::Phase;
 use crate::store::rebalance_driver::members::is_decision_due;
 use crate::store::rebalance_driver::status_exchange::MEMBERS_TIMEOUT;
 use crate::store::store::Store;
+use crate::store::traffic::{Traffic, redis_stats};
 use crate::sys::Mutex;
 
 /// Supplies a store's data to the HTTP server.
@@ -53,8 +54,10 @@ impl Source for VisibleStore {
 
     fn status(&self) -> Result<Value, Error> {
         let (node, before) = (self.node(), self.before.lock().take());
+        let now = node.time();
         let status = StoreStatus::ask_once(node.dialer(), node.location(), before.as_ref())?;
-        let json = status.json();
+        let mut json = status.json();
+        json["history"] = status.history_json(now, node.date_of(now));
         *self.before.lock() = Some(status);
         Ok(json)
     }
@@ -150,6 +153,7 @@ pub(super) fn node_stats(store: &Store, count_primary: bool) -> wire::NodeStats 
     let endpoint = store.view.node.endpoint();
     let (denials, mut cut_links) = (store.view.node.denials(), store.view.node.cut_links());
     cut_links.retain(|peer| !denials.contains_key(peer));
+    let has_history = count_primary && Traffic::is_sampled(endpoint);
     wire::NodeStats {
         keys: Some(keys as i64),
         primary_keys: count_primary.then(|| primary_keys(store) as i64),
@@ -199,8 +203,12 @@ pub(super) fn node_stats(store: &Store, count_primary: bool) -> wire::NodeStats 
                 .collect(),
         ),
         redis_refusals: Some(endpoint.redis_errors.recent()),
-        redis: None,
-        history: None,
+        redis: if count_primary {
+            redis_stats(endpoint)
+        } else {
+            None
+        },
+        history: has_history.then(|| store.traffic.history(&store.storage)),
         node_id: store.restart.claim().map(DirectoryClaim::id),
         node_age: store.restart.claim().map(DirectoryClaim::age),
         program: Some(env!("CARGO_PKG_VERSION").into()),
