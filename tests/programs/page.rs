@@ -2,7 +2,7 @@
 //!
 //! Drives Chromium (Debian: `chromium`) by `page/browser.py`, which needs the Python package
 //! `websocket-client` (`THRIFTY_PYTHON` names the Python). Skipped, with a message, without them.
-//! Pictures are kept in `target/page`. With `PAGE_PICTURE=write` the one of the README is replaced.
+//! Pictures are kept in `target/page`.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
@@ -10,10 +10,10 @@ use std::path::PathBuf;
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use crate::common::http::{HTTP, http_of};
+use crate::common::http::{HTTP, get_json, http_of};
 use crate::common::load::bound;
 use crate::common::stores::{Stores, redis_port};
-use crate::common::{NodeProcess, SOON, network, skip};
+use crate::common::{NodeProcess, SOON, eventually, network, skip};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use thrifty_p2p::client::StoreClient;
@@ -100,8 +100,12 @@ impl Browser {
         self.command(&command).as_u64().unwrap()
     }
 
-    /// Nothing was logged, and nothing was asked of another server.
+    /// Nothing was logged, no unknown number is shown as one, and nothing was asked of another server.
     fn check(&mut self, node: &NodeProcess) {
+        assert_eq!(
+            self.eval("document.body.innerText.match(/.*(NaN|undefined).*/)"),
+            Value::Null
+        );
         let report = self.command(&json!({ "report": true }));
         assert_eq!(report["console"], json!([]));
         let own = format!("http://{}/", http_of(node));
@@ -128,6 +132,87 @@ impl Drop for Browser {
 /// Returns a script that checks whether this text is on the page.
 fn text(text: &str) -> String {
     format!("document.body.innerText.includes({})", json!(text))
+}
+
+/// Returns a script that looks up a key.
+fn ask(key: &str) -> String {
+    format!(
+        "byId('key').value = {}; byId('key-form').requestSubmit(); true",
+        json!(key)
+    )
+}
+
+/// Returns a script that chooses an entry of a menu.
+fn choose(menu: &str, value: &str) -> String {
+    format!("byId('{menu}').value = '{value}'; byId('{menu}').dispatchEvent(new Event('change'))")
+}
+
+/// A script that moves the pointer along a chart, and returns the four numbers that are shown at each sample.
+const READ_CHARTS: &str = "sampleTimes().map((_, i, all) => {
+    const plot = document.querySelector('.plot'), { left, width } = plot.getBoundingClientRect();
+    const clientX = left + width * (i + 0.5) / all.length;
+    plot.dispatchEvent(new PointerEvent('pointermove', { bubbles: true, clientX }));
+    return [...document.querySelectorAll('.value b')].map(value => value.textContent).join('|');
+})";
+
+#[test]
+fn the_page_opens_with_earlier_redis_traffic_and_says_which_nodes_it_covers() {
+    let mut stores = Stores::start(2, &[&HTTP[..], &["--redis", "0"]].concat());
+    let other = stores.nodes[1].at().to_owned();
+    let mut redis = TcpStream::connect(("127.0.0.1", redis_port(&stores.nodes[1]))).unwrap();
+    redis
+        .write_all(b"SET a 1\nSELECT 3\nSET a 1 EX 36000\nMGET a a a b\n")
+        .unwrap();
+    eventually("the reads are in a sample", SOON, || {
+        let status = get_json(&http_of(&stores.nodes[0]), "/status.json");
+        status["history"].to_string().contains("\"misses\":1")
+    });
+    let Some(mut browser) = Browser::open(&stores.nodes[0]) else {
+        return;
+    };
+    let now = Instant::now;
+    browser.sees(&text("Redis traffic of the whole cluster"), now(), SOON);
+    let has_reads = format!("{READ_CHARTS}.some(numbers => /[|]75.0 %[|][0-9]/.test(numbers))");
+    browser.sees(&has_reads, now(), SOON);
+    // The 99th of 100 requests lies halfway through the bucket from 0.5 to 1 ms.
+    assert_eq!(
+        browser.eval("slowest(percentile99([98, 0, 0, 2]))"),
+        "0.75 ms"
+    );
+    browser.picture("traffic.png", 1280, 720, false, 1.0);
+    assert_eq!(
+        browser.eval("byId('nodes').getBoundingClientRect().bottom < 720"),
+        true
+    );
+    browser.eval(&choose("charted", stores.nodes[0].at()));
+    assert_eq!(browser.eval(&has_reads), false);
+    browser.eval(&choose("charted", ""));
+
+    browser.eval(&ask("a"));
+    for (database, summary) in [
+        ("0", "The key exists in database 0 and does not expire."),
+        ("3", "The key exists in database 3 and expires in 9 h."),
+        ("15", "There is no such key in database 15."),
+    ] {
+        browser.eval(&choose("database", database));
+        browser.sees(&text(summary), now(), SOON);
+    }
+    browser.eval(&ask(&"é".repeat(510)));
+    browser.sees(&text("the key is too long"), now(), SOON);
+
+    // The page keeps the samples of a process that has ended.
+    let dead = stores.kill(1);
+    stores.restart(&dead);
+    let is_new =
+        format!("status.nodes.find(node => node.location === '{other}')?.redis?.hits === 0");
+    browser.sees(&is_new, now(), SOON);
+    assert_eq!(browser.eval(&has_reads), true);
+
+    // Like a node of an older release, this node reports no history.
+    let _plain = NodeProcess::start("storeserver", &["-h", stores.nodes[0].at()]);
+    browser.sees(&text("Redis traffic of 2 of 3 nodes"), now(), SOON);
+    browser.sees(&text("No figures from node 3 (older"), now(), SOON);
+    browser.check(&stores.nodes[0]);
 }
 
 #[test]
@@ -172,13 +257,6 @@ fn the_page_of_a_store_shows_joins_keys_and_deaths_within_three_seconds() {
     assert_eq!(browser.eval("move.modulo"), 0.75);
     browser.picture("join.png", 1600, 1200, false, 1.0);
 
-    let ask = |key: &str| {
-        let form = "document.getElementById('key-form').requestSubmit()";
-        format!(
-            "document.getElementById('key').value = {}; {form}; true",
-            json!(key)
-        )
-    };
     browser.eval(&ask("key7"));
     let began = now();
     browser.sees(&text("its primary is node"), began, bound(SEEN));
@@ -247,7 +325,6 @@ fn the_page_of_a_store_shows_joins_keys_and_deaths_within_three_seconds() {
     assert_eq!(browser.eval("document.querySelectorAll('img').length"), 0);
     assert_ne!(browser.eval("document.title"), "attacked");
     browser.check(&stores.nodes[0]);
-    keep_small_picture();
 }
 
 #[test]
@@ -270,29 +347,22 @@ fn the_page_of_a_node_without_a_quorum_shows_its_keys_and_the_dead_members() {
     browser.sees(&text("this side refuses reads and writes"), now(), SOON);
     browser.sees(&text("No keys move without a quorum."), now(), SOON);
     let keys = browser.eval("document.querySelector('#figures dd').innerText");
-    assert_eq!(keys, "≈ 200 200 copies");
+    assert_eq!(keys, "≈ 200\n200 copies");
+    browser.sees(&text("Thrift traffic of"), now(), SOON);
+    let has_calls = format!("{READ_CHARTS}.some(numbers => parseFloat(numbers) > 0)");
+    browser.sees(&has_calls, now(), SOON);
+    assert_eq!(
+        browser.eval("/Redis|Hit rate/.test(document.body.innerText)"),
+        false
+    );
     browser.picture("no-quorum.png", 1600, 1400, false, 1.0);
     browser.check(&stores.nodes[0]);
 }
 
-/// The README's picture is small and, if that is wanted, replaced.
-fn keep_small_picture() {
-    let directory = PathBuf::from(env!("CARGO_MANIFEST_DIR"));
-    let (taken, kept) = (
-        directory.join("target/page/small.png"),
-        directory.join("examples/page.png"),
-    );
-    if std::env::var("PAGE_PICTURE").is_ok_and(|how| how == "write") {
-        std::fs::copy(&taken, &kept).unwrap();
-    }
-    for file in [taken, kept] {
-        let bytes = std::fs::metadata(&file).unwrap().len();
-        assert!(
-            (5_000..=100_000).contains(&bytes),
-            "{} has {bytes} bytes",
-            file.display()
-        );
-    }
+#[test]
+fn the_picture_in_the_readme_is_small() {
+    let bytes = include_bytes!("../../examples/page.png").len();
+    assert!((5_000..=100_000).contains(&bytes), "it has {bytes} bytes");
 }
 
 #[test]
@@ -310,6 +380,10 @@ fn the_page_of_a_location_network_shows_its_members() {
     assert_eq!(
         browser.eval("document.querySelectorAll('#nodes tbody tr').length"),
         2
+    );
+    assert_eq!(
+        browser.eval("/traffic|Database/.test(document.body.innerText)"),
+        false
     );
     browser.check(&first);
     // As behind a proxy.

@@ -2,10 +2,6 @@
 //!
 //! A response stays valid for twenty times as long as it took to compute, but for at least 1 s and at most
 //! 5 s. This limits the time that a node spends on responses, no matter how many browsers show its page.
-//!
-//! With three nodes and 20,000 keys on two busy cores, a hundred open pages on one node used 0.6% of a core there
-//! and 0.1% on the other nodes. They raised the CPU time for eight busy clients by 0.9%, and caused no additional
-//! gossip.
 
 use std::collections::HashMap;
 use std::sync::Arc;

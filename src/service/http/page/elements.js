@@ -5,7 +5,19 @@ const byId = id => document.getElementById(id);
 const percent = share => share === null || share === undefined ? "–" : `${(share * 100).toFixed(1)} %`;
 const whole = number => number === null || number === undefined ? "–" : Math.round(number).toLocaleString("en");
 const plural = (count, word) => `${whole(count)} ${word}${count === 1 ? "" : "s"}`;
-const list = names => names.length > 5 ? `${names.slice(0, 5).join(", ")} and ${names.length - 5} more` : names.join(", ");
+const list = names =>
+  names.length > 5 ? `${names.slice(0, 5).join(", ")} and ${names.length - 5} more` : names.join(", ");
+const sum = numbers => numbers.reduce((total, number) => total + number, 0);
+const clock = millis => new Date(millis).toLocaleTimeString("en-GB");
+
+/** Formats a rate. A small one keeps a decimal, so that a rare failure does not look like none. */
+const amount = number => number < 10 ? String(Number(number.toFixed(1))) : whole(number);
+
+function latency(seconds) {
+  if (seconds === undefined) return "–";
+  const rounded = number => Number(number.toPrecision(2));
+  return rounded(seconds) < 1 ? `${rounded(seconds * 1000)} ms` : `${rounded(seconds)} s`;
+}
 
 function size(bytes) {
   if (bytes === null || bytes === undefined) return "–";
@@ -22,7 +34,7 @@ function duration(millis) {
   return seconds < 172800 ? `${Math.floor(seconds / 3600)} h` : `${Math.floor(seconds / 86400)} d`;
 }
 
-const SVG = ["svg", "path", "line", "circle", "rect", "text", "title", "polyline"];
+const SVG = ["svg", "path", "line", "circle", "rect", "text", "title"];
 
 /** Creates an element with these attributes and children. String children become text nodes and are never parsed. */
 function make(tag, attributes, ...children) {

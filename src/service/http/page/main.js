@@ -4,7 +4,9 @@ const POLL = 1000;
 
 function draw() {
   if (!status) return;
-  drawHeader();
+  // While the node does not respond, the header says so.
+  if (!byId("main").classList.contains("stale")) drawHeader();
+  drawCharts();
   drawGone();
   drawRing();
   drawMove();
@@ -24,16 +26,19 @@ async function ask(path) {
 async function poll() {
   try {
     const key = watched;
-    const asked = key === null ? null : ask(`/key.json?${encodeURIComponent(key)}`).catch(e => ({ error: e.message }));
+    const asked = key === null ? null : lookUp(key);
     const next = await ask("/status.json");
     if (next.error) throw new Error(next.error);
     take(next);
     const found = await asked;
     if (key === watched) answer = found;
+    byId("main").classList.remove("stale");
     draw();
   } catch (e) {
+    byId("main").classList.add("stale");
     say("verdict", "✘ this node is not responding", "bad");
-    say("source", `${e.message}. The information below is out of date.`);
+    say("members", "");
+    say("source", `${e.message}. The figures on this page are out of date.`);
   }
 }
 
@@ -46,7 +51,7 @@ async function pollForEver() {
 
 byId("key-form").addEventListener("submit", event => {
   event.preventDefault();
-  [watched, answer] = [byId("key").value, null];
+  [watched, answer] = [{ database: Number(byId("database").value), name: byId("key").value }, null];
   drawAnswer();
   poll();
 });
@@ -58,11 +63,30 @@ byId("gone").addEventListener("change", () => {
   gone = byId("gone").value;
   draw();
 });
+byId("database").addEventListener("change", () => {
+  if (watched) byId("key-form").requestSubmit();
+});
+byId("requests").addEventListener("change", () => {
+  chosen = byId("requests").value;
+  draw();
+});
+byId("charted").addEventListener("change", () => {
+  charted = byId("charted").value;
+  draw();
+});
+for (const type of ["pointerdown", "pointermove", "pointerleave"]) {
+  byId("charts").addEventListener(type, event => {
+    const box = event.target.closest(".plot")?.getBoundingClientRect();
+    pointed = box ? Math.max((event.clientX - box.left) / box.width, 0) : null;
+    drawCharts();
+  });
+}
 document.addEventListener("click", event => {
   const { column, node } = event.target.closest("[data-column], [data-node]")?.dataset ?? {};
   if (column) [sortBy, sortDown] = [column, column === sortBy && !sortDown];
   if (node) gone = gone === node ? "" : node;
   if (column || node) draw();
 });
+show(byId("database"), ...Array.from({ length: DATABASES }, (_, i) => make("option", { value: i }, `Database ${i}`)));
 drawAnswer();
 pollForEver();

@@ -6,6 +6,8 @@ const SCRIPT: &str = concat!(
     include_str!("hashing.js"),
     include_str!("elements.js"),
     include_str!("state.js"),
+    include_str!("history.js"),
+    include_str!("charts.js"),
     include_str!("summary.js"),
     include_str!("nodes.js"),
     include_str!("key.js"),

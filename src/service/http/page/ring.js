@@ -92,11 +92,9 @@ function comparison(parts, modulo) {
 }
 
 function drawGone() {
-  const select = byId("gone"), target = byId("gone-result");
+  const target = byId("gone-result");
   if (!known.includes(gone)) gone = "";
-  const words = name => name ? `${numberOf(name)}: ${name}` : "none";
-  show(select, ...["", ...known].map(name => make("option", { value: name }, words(name))));
-  select.value = gone;
+  offerNodes("gone", "none", known, gone);
   if (!gone) return show(target, "Select a node to see which nodes would take over its keys.");
   if (known.length < 2) return show(target, "This is the only node, so no other node could take over its keys.");
   const what = `Node ${numberOf(gone)} is the primary of ${percent(ring.shares.get(gone))} of the keys. ` +

@@ -1,7 +1,5 @@
 // What the page knows about the cluster, and what the user has selected.
 
-const RATES = 60;
-
 let status = null;        // the latest response from /status.json
 let before = null;        // the previous response from /status.json
 let known = [];           // the names of the nodes on the ring
@@ -10,9 +8,11 @@ let settled = null;       // the ring as it was when the cluster was last settle
 let held = new Map();     // the number of keys on each node when the cluster was last settled
 let move = null;          // the latest ring change: the old and new ring, the copies received, and when it finished
 let answer = null;        // the latest response from /key.json
-let watched = null;       // the key that the user has looked up
+let watched = null;       // the database and the name of the key that the user has looked up
 let gone = "";            // the node whose removal is being previewed
-let rates = [];           // the recent calls per second of the whole cluster, oldest first
+let charted = "";         // the node that the charts show, or "" for all nodes
+let chosen = null;        // "commands" or "calls", once the user has chosen a protocol
+let pointed = null;       // where the pointer is on a chart, from 0 to 1
 let sortBy = "number", sortDown = false;
 
 const numbers = new Map(); // each node keeps its number and colour, even when other nodes leave
@@ -28,6 +28,13 @@ const colour = name => `oklch(var(--node) ${(numberOf(name) * 137.5 + 120) % 360
 const chip = name => make("svg", { class: "chip", viewBox: "0 0 32 20" },
   make("rect", { width: 32, height: 20, rx: 5, fill: colour(name) }),
   make("text", { x: 16, y: 10.5, class: "number" }, numberOf(name)));
+
+/** Fills a menu with these nodes, after an entry that stands for no particular node. */
+function offerNodes(id, first, names, selected) {
+  const words = name => name ? `${numberOf(name)}: ${name}` : first;
+  show(byId(id), ...["", ...names].map(name => make("option", { value: name }, words(name))));
+  if (byId(id).value !== selected) byId(id).value = selected;
+}
 
 const nodesOf = status => status.nodes ?? status.members.filter(member => member.share !== null);
 
@@ -53,7 +60,7 @@ function take(next) {
   const isSame = listed.join() === known.join();
   if (!isSame || !ring) [known, ring] = [listed, makeRing(listed)];
   known.forEach(numberOf);
-  if (before) rates = [...rates, rows().reduce((sum, row) => sum + (row.rate ?? 0), 0)].slice(-RATES);
+  if (next.history) takeSamples();
   const isSettled = next.nodes ? next.settled : next.agreed;
   // A short move may start and finish between two polls. In that case, count how many keys each node has gained.
   const received = (next.nodes ?? []).reduce((sum, node) =>

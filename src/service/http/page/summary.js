@@ -35,28 +35,21 @@ function drawWarnings() {
 }
 
 function drawFigures() {
-  const most = Math.max(...rates, 1), line = rates.map((rate, i) => `${i},${(23 - rate / most * 21).toFixed(1)}`);
-  const box = { viewBox: `0 0 ${RATES - 1} 24`, preserveAspectRatio: "none" };
-  const spark = make("svg", { class: "spark", "aria-hidden": true, ...box },
-    make("polyline", { points: line.join(" "), "vector-effect": "non-scaling-stroke" }));
   const figures = status.nodes ? [
     ["Keys", estimateMark() + whole(status.keys), `${whole(status.copies)} copies`],
-    ["Simultaneous node failures tolerated", whole(status.safe_deaths),
-      status.safe_deaths ? "without losing keys" : "a node failure may lose keys"],
-    ["Calls per second", whole(rates.at(-1)), spark],
+    ["Failures tolerated", whole(status.safe_deaths), status.safe_deaths ? "without losing keys" : "keys are at risk"],
+    ...hasRedis() ? [["Redis clients", whole(sum(status.nodes.map(node => node.redis?.open ?? 0))), "connected"]] : [],
   ] : [
     ["Members", whole(known.length), ""],
     ["Points on the ring", whole(ring.entries.length), ""],
     ["Largest share of the keys", percent(Math.max(...ring.shares.values())), ""],
   ];
   show(byId("figures"), ...figures.map(([title, value, more]) =>
-    make("div", {}, make("dt", {}, title), make("dd", {}, `${value} `, make("small", {}, more)))));
+    make("div", {}, make("dt", {}, title), make("dd", {}, value, make("small", {}, more)))));
 }
 
 function drawEvents() {
-  const items = [...status.here.events].reverse().map(({ at, text }) => {
-    const date = new Date(at);
-    return make("li", {}, make("time", { datetime: date.toISOString() }, date.toLocaleTimeString("en-GB")), text);
-  });
+  const items = [...status.here.events].reverse().map(({ at, text }) =>
+    make("li", {}, make("time", { datetime: new Date(at).toISOString() }, clock(at)), text));
   show(byId("events"), ...items.length ? items : [make("li", {}, "No events yet.")]);
 }
