@@ -1,10 +1,11 @@
 //! The commands with which the clients of Sentinel find a master, and check what they have found.
 
-use super::definition::Handler::Server;
+use super::definition::Handler::{Operator, Server};
 use super::definition::{Command, Context, ServerCommand, command};
 use super::rights::NO_RIGHT;
 use crate::base::location::Location;
 use crate::node::redis_errors::Refusal;
+use crate::redis::state::client::Client;
 use crate::redis::wire::reply::{Outcome, Reply};
 use crate::redis::workers::Effort;
 
@@ -13,14 +14,14 @@ pub(super) const COMMANDS: &[Command] = &[
     command("role", 1, "", Server(ServerCommand {
         subcommands: &[], requires: NO_RIGHT, effort: Effort::Brief, also_for: &[], run: role,
     })),
-    command("sentinel", -2, "MASTERS|MASTER|GET-MASTER-ADDR-BY-NAME|SENTINELS|REPLICAS,[name]", Server(ServerCommand {
-        subcommands: &[
+    command("sentinel", -2, "MASTERS|MASTER|GET-MASTER-ADDR-BY-NAME|SENTINELS|REPLICAS,[name]", Operator(
+        &[
             ("masters", 0, 0), ("master", 1, 1), ("get-master-addr-by-name", 1, 1),
             ("primaries", 0, 0), ("primary", 1, 1), ("get-primary-addr-by-name", 1, 1),
             ("sentinels", 1, 1), ("replicas", 1, 1), ("slaves", 1, 1),
         ],
-        requires: NO_RIGHT, effort: Effort::Unlimited, also_for: &[], run: sentinel,
-    })),
+        NO_RIGHT, sentinel,
+    )),
 ];
 
 const TURNED_OFF: Reply = Reply::refusal(
@@ -38,10 +39,12 @@ fn role(_: &Context<'_>, _: &[&[u8]]) -> Outcome {
 
 /// A node that cannot serve does not know the master at all. If it reported a master that is down, some clients would
 /// wait for a failover instead of asking the next node.
-fn sentinel(Context { service, .. }: &Context<'_>, arguments: &[&[u8]]) -> Outcome {
+fn sentinel(client: &mut Client, arguments: &[&[u8]]) -> Outcome {
+    let service = &client.service;
     let sentinel = service.sentinel.as_ref().ok_or(TURNED_OFF)?;
     let (address, others) = (&sentinel.address, sentinel.others());
-    let is_known = service.store.serves_clients()
+    let serves = service.store.serves_clients();
+    let is_known = serves
         && arguments
             .get(1)
             .is_none_or(|name| *name == sentinel.name.as_bytes());
@@ -62,6 +65,10 @@ fn sentinel(Context { service, .. }: &Context<'_>, arguments: &[&[u8]]) -> Outco
     let items = match arguments[0].to_ascii_lowercase().as_slice() {
         b"masters" | b"primaries" => Vec::from_iter(is_known.then(master)),
         b"get-master-addr-by-name" | b"get-primary-addr-by-name" => {
+            // Predis takes a nil as final, and Ruby's client an error. Both move on if the connection breaks.
+            if !serves {
+                hang_up(client);
+            }
             if !is_known {
                 return Ok(Reply::NilArray);
             }
@@ -80,6 +87,14 @@ fn sentinel(Context { service, .. }: &Context<'_>, arguments: &[&[u8]]) -> Outco
         _ => Vec::new(),
     };
     Ok(Reply::Array(items))
+}
+
+/// Closes the connection without a reply to the present command.
+fn hang_up(client: &Client) {
+    let open = client.service.clients.open();
+    if let Some(entry) = open.iter().find(|entry| entry.id == client.id) {
+        entry.closer.close();
+    }
 }
 
 fn describe(name: &str, address: &Location, flags: &str) -> Vec<(&'static str, Reply)> {

@@ -8,7 +8,7 @@
 
 use std::collections::BTreeSet;
 use std::mem;
-use std::net::SocketAddr;
+use std::net::{Shutdown, SocketAddr};
 use std::time::Duration;
 
 use log::warn;
@@ -115,6 +115,8 @@ impl Sentinel {
         for client in clients.open() {
             if client.opened.elapsed() >= GRACE {
                 client.closer.close();
+                // A TLS connection would stay open until its command ends, and here commands stall for ten seconds.
+                let _ = client.closer.tcp.shutdown(Shutdown::Both);
             }
         }
     }

@@ -20,15 +20,15 @@ const BOTH: &[ExtendedKeyUsagePurpose] = &[ServerAuth, ClientAuth];
 const NAMED: &str = "n1 node\nn2 node\nn3 node";
 
 /// A cluster with TLS. Each host has its own file of users, and a certificate with a name such as `n1`.
-struct Site {
-    cluster: Cluster,
+pub struct Site {
+    pub cluster: Cluster,
     directory: TempDir,
     issuer: Issuer<'static, KeyPair>,
 }
 
 /// Prepares a certificate of a fixed length, with signatures of a fixed length, so that a seed repeats its run.
 fn request(name: &str) -> (CertificateParams, KeyPair) {
-    let mut params = CertificateParams::default();
+    let mut params = CertificateParams::new([name.to_owned()]).unwrap();
     params.distinguished_name.push(DnType::CommonName, name);
     params.serial_number = Some(1.into());
     (params, KeyPair::generate_for(&PKCS_ED25519).unwrap())
@@ -41,11 +41,19 @@ impl Site {
             MODES[seed as usize % 2],
             ["", "--data"][seed as usize / 2 % 2],
         );
+        Site::with_options(&format!("{mode} {data}"), usages, users)
+    }
+
+    pub fn with_options(
+        options: &str,
+        usages: &[ExtendedKeyUsagePurpose],
+        users: Option<&str>,
+    ) -> Site {
         let (mut params, key) = request("ca");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let authority = params.self_signed(&key).unwrap();
         let mut site = Site {
-            cluster: Cluster::new(&format!("{mode} {data}")),
+            cluster: Cluster::new(options),
             directory: tempfile::tempdir().unwrap(),
             issuer: Issuer::new(params, key),
         };
@@ -61,7 +69,7 @@ impl Site {
         site
     }
 
-    fn path(&self, name: impl ToString) -> PathBuf {
+    pub fn path(&self, name: impl ToString) -> PathBuf {
         self.directory.path().join(name.to_string())
     }
 

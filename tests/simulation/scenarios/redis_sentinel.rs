@@ -1,7 +1,11 @@
 //! Tests that the clients of Sentinel are led from a node that fails to a node that serves.
 
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::{ClientConfig, ClientConnection, RootCertStore, Stream};
 use thrifty_p2p::sys::simulated::net::TcpStream;
 
+use super::denials::Site;
 use super::redis::resp::Resp;
 use super::redis::{OPTIONS, connect};
 use super::redis_crowds::cluster_of;
@@ -72,7 +76,8 @@ fn a_sentinel_without_a_quorum_sends_its_clients_away_until_it_serves_again() {
         cluster.spoil(&[2, 3], &[1], Link::Drops);
         is_sent_away(earlier);
         is_sent_away(connect(1));
-        assert_eq!(ask(1, "GET-MASTER-ADDR-BY-NAME shop"), "*-1");
+        let reply = Resp::new(&connect(1)).try_call("SENTINEL GET-MASTER-ADDR-BY-NAME shop");
+        assert!(reply.is_err(), "{reply:?}");
         assert_eq!(ask(1, "MASTERS"), "[]");
         assert_eq!(ask(1, "MASTER shop"), "-ERR No such master with that name");
         assert_names_itself(2);
@@ -83,6 +88,29 @@ fn a_sentinel_without_a_quorum_sends_its_clients_away_until_it_serves_again() {
         let later = connect(1);
         sleep(ms(3_000));
         assert_eq!(Resp::new(&later).call("SET k v"), "+OK");
+    });
+}
+
+#[test]
+fn an_isolated_sentinel_closes_a_tls_connection_without_waiting_for_its_command() {
+    simulate(2, || {
+        let site = Site::with_options(&format!("{OPTIONS} {SENTINEL} --on-split stop"), &[], None);
+        let certificate = |name| CertificateDer::from_pem_file(site.path(name)).unwrap();
+        let key = PrivateKeyDer::from_pem_file(site.path("0")).unwrap();
+        let mut roots = RootCertStore::empty();
+        roots.add(certificate("ca")).unwrap();
+        let config = ClientConfig::builder().with_root_certificates(roots);
+        let config = config.with_client_auth_cert(vec![certificate("0")], key);
+        let tls = ClientConnection::new(config.unwrap().into(), "n1".try_into().unwrap());
+        let (mut tls, mut tcp) = (tls.unwrap(), &connect(1));
+        let mut client = Resp::new(Stream::new(&mut tls, &mut tcp));
+        assert_eq!(client.call("SET k v"), "+OK");
+
+        site.cluster.spoil(&[1], &[2, 3], Link::Drops);
+        site.cluster.spoil(&[2, 3], &[1], Link::Drops);
+        let cut = now();
+        assert!(client.try_call("SET k w").is_err());
+        assert!(now() - cut < ms(5_000), "{:?}", now() - cut);
     });
 }
 
