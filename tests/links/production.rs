@@ -1,10 +1,12 @@
-//! Runs the commands of the guide's production setup, with real HAProxy and Prometheus.
+//! Runs the commands of the guide's production setup, with real Redis clients, HAProxy and Prometheus.
 //!
 //! Each host has its own network, `/etc` and `/var`, so the commands keep their paths, users and permissions. The
 //! test changes the page's addresses and shortens the waits of Prometheus. It also stands in for systemd: it starts
 //! a node as the unit and the page configure it, as an unprivileged user but without the unit's sandbox.
 
 #![cfg(target_os = "linux")]
+
+mod sentinel;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -53,6 +55,10 @@ const ENTER_HOST: &str = r#"
     mount --bind "$PROGRAMS" /usr/local/bin
     mount --bind "$HOST/etc" /etc
     mount --bind "$HOST/var" /var"#;
+
+/// Connects as the application. The default address is HAProxy's.
+const REDIS_CLI: &str = "REDISCLI_AUTH=$(cat shop.password) timeout 30 \
+    redis-cli --tls --cacert /etc/storeserver/ca.pem --user shop";
 
 /// Returns the shell blocks under a heading of the page, of which there must be exactly `N`.
 fn blocks<const N: usize>(heading: &str) -> [String; N] {
@@ -180,6 +186,13 @@ impl Site {
         }
     }
 
+    fn cut_power(&mut self, node: usize) {
+        let others: Vec<usize> = (0..=ADMIN).filter(|host| *host != node).collect();
+        // The links go first, so that the kernel cannot tell anyone that the process has exited.
+        self.hosts.split(&[node], &others);
+        self.stop(node, "storeserver", "KILL");
+    }
+
     /// Translates the node's unit, with the additions that the page has made on a host, into a script.
     fn script_of_unit(&self, host: usize) -> String {
         let additions = self.output(host, "cat /etc/systemd/system/storeserver.service.d/*.conf");
@@ -229,9 +242,7 @@ impl Site {
     /// Repeats a Redis command through HAProxy until it gets this reply.
     #[track_caller]
     fn wait_for_reply(&self, command: &str, reply: &str) {
-        let [_, write] = blocks("Connect your applications");
-        let script = edited(&write, "set fruit apple", command);
-        self.wait_for(&format!("timeout 30 env {script}"), reply);
+        self.wait_for(&format!("{REDIS_CLI} {command}"), reply);
     }
 
     #[track_caller]
@@ -251,7 +262,7 @@ fn install_certificates(site: &mut Site, days: u32) {
     }
 }
 
-fn set_up(site: &mut Site) {
+fn start_nodes(site: &mut Site) {
     let [create_ca, _, _] = blocks("Create the certificates");
     site.run(ADMIN, &create_ca);
     install_certificates(site, 365);
@@ -264,8 +275,10 @@ fn set_up(site: &mut Site) {
         site.run(node, &start);
     }
     site.settle();
+}
 
-    let [haproxy, _] = blocks("Connect your applications");
+fn set_up_admin_host(site: &mut Site) {
+    let [haproxy] = blocks("Connect your applications");
     site.run(ADMIN, &haproxy);
     site.wait_for_reply("set fruit apple", "OK");
 
@@ -305,10 +318,7 @@ fn connect(site: &Site) -> (usize, NodeProcess) {
 fn lose_a_machine(site: &mut Site) {
     site.settle();
     let (dead, mut client) = connect(site);
-    let others: Vec<usize> = (0..=ADMIN).filter(|host| *host != dead).collect();
-    // The links go first, so that the kernel cannot tell anyone that the process has exited.
-    site.hosts.split(&[dead], &others);
-    site.stop(dead, "storeserver", "KILL");
+    site.cut_power(dead);
 
     eventually("HAProxy closes the connection", DEADLINE, || {
         client.try_wait().is_some()
@@ -348,7 +358,7 @@ fn run_out_of_time_and_memory(site: &mut Site) {
     site.wait_for_reply("setrange large 94999 x", "95000");
     site.settle();
     site.run(0, "systemctl stop storeserver");
-    site.run(0, &edited(&start, "2000000000", "100000"));
+    site.run(0, &edited(&start, "2gb", "100000"));
     site.wait_for_alert("StoreNearlyFull", 0);
 }
 
@@ -358,7 +368,8 @@ fn the_production_setup_survives_a_dead_machine_restores_a_backup_and_raises_its
     let Some(mut site) = Site::create_or_skip() else {
         return;
     };
-    set_up(&mut site);
+    start_nodes(&mut site);
+    set_up_admin_host(&mut site);
     lose_a_machine(&mut site);
     restore(&mut site);
     run_out_of_time_and_memory(&mut site);
