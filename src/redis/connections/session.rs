@@ -2,40 +2,34 @@
 //!
 //! Consecutive commands on keys are collected in a [`Pipeline`], and run as one batch. Any other command first waits
 //! for that batch. A `GET` or a short read of a collection needs no batch if this node can answer at once.
+//!
+//! `intake` takes each request from the input, `dispatch` decides what becomes of it, and this file runs the batches.
 
 mod dispatch;
+mod intake;
 
 use std::mem;
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-use crate::base::budget::{Shortage, UNIT, Use};
+use crate::base::budget::{Shortage, UNIT};
 use crate::protocol::placement::KeyBytes;
-use crate::redis::commands::definition::{Command, Verb};
-use crate::redis::commands::table;
 use crate::redis::execution::batch::Batch;
 use crate::redis::execution::exec::Exec;
-use crate::redis::execution::need::{Answer, Need, SLICE_BYTES, StoreCall};
+use crate::redis::execution::need::{Answer, Need, StoreCall};
 use crate::redis::execution::pipeline::{Handled, MAX_PIPELINE, Pipeline};
 use crate::redis::execution::transaction::Transaction;
 use crate::redis::execution::updater::Updater;
 use crate::redis::state::client::Client;
 use crate::redis::wire::input::Input;
-use crate::redis::wire::output::{BUFFER, Output};
+use crate::redis::wire::output::Output;
 use crate::redis::wire::reply::Reply;
-use crate::redis::wire::request::ProtocolError;
 use crate::redis::workers::Effort;
 use crate::rpc::server_state::Closing;
 use crate::rpc::stats::CloseReason;
 use crate::store::store::Store;
 use crate::sys::Instant;
-
-/// The largest request of a client that has not authenticated, in bytes.
-const MAX_ANONYMOUS_REQUEST: usize = 16 * 1024;
-
-/// The memory that a word of a command takes in addition to its bytes, as a task, a write and a short reply.
-const WORD: usize = 512;
 
 /// The name under which the metrics count the commands that do not exist.
 const UNKNOWN: &str = "other";
@@ -65,10 +59,6 @@ pub(crate) struct Session {
     command_bytes: usize,
     /// True if the last need was [`Need::Memory`] or [`Need::Login`].
     is_suspended: bool,
-}
-
-fn next_command(input: &Input) -> Option<&'static Command> {
-    table::resolve(&[input.word(0), input.word(1)])
 }
 
 impl Session {
@@ -138,20 +128,6 @@ impl Session {
             self.command_bytes = 0;
         }
         self.command_bytes + self.output.memory()
-    }
-
-    /// Handles requests from `input`, until one batch has replies. Returns what is needed to get there, if anything.
-    pub fn advance(&mut self, input: &mut Input, effort: Effort) -> Option<Need> {
-        let before = self.pipeline.len();
-        let mut need = self.take_requests(input, effort);
-        // A request that has been left in the input must wait for the pipeline.
-        let may_grow = self.pipeline.len() > before || input.is_exhausted();
-        if need.is_none() && !(may_grow && self.pipeline.gather()) {
-            need = self.run_commands(input, effort);
-        }
-        self.is_suspended = matches!(need, Some(Need::Memory | Need::Login));
-        self.report();
-        need
     }
 
     /// Updates what `CLIENT LIST` shows about this connection.
@@ -226,109 +202,8 @@ impl Session {
         batch.accept(&self.client.service, answer, effort);
     }
 
-    /// Meets `need` on this thread, and then all further needs up to the end of the batch or a wait for memory.
-    pub fn work(&mut self, input: &mut Input, need: Need) {
-        let (mut next, effort) = (Some(need), Effort::Unlimited);
-        while let Some(need) = next {
-            match need {
-                Need::Store(call @ StoreCall::Publish(_)) => {
-                    return self.accept(call.wait(self.store()), effort);
-                }
-                Need::Store(call) => self.accept(call.wait(self.store()), effort),
-                Need::Update(jobs) => {
-                    self.accept(Answer::Updated(self.updater.run_jobs(jobs)), effort)
-                }
-                Need::Worker => (),
-                Need::Memory | Need::Login => return,
-            }
-            next = self.advance(input, effort);
-        }
-    }
-
     fn store(&self) -> &Store {
         &self.client.service.store
-    }
-
-    /// Answers requests or adds them to the pipeline, until a batch has to run or the connection's slice is over.
-    fn take_requests(&mut self, input: &mut Input, effort: Effort) -> Option<Need> {
-        let mut bytes = 0;
-        while !self.is_busy()
-            && self.end.is_none()
-            && self.has_room(input)
-            && bytes < SLICE_BYTES
-            && !self.pipeline.is_full(self.command_bytes, &self.client)
-        {
-            let length = match input.peek(self.max_request())? {
-                Ok(length) => length,
-                Err(error) => {
-                    if self.pipeline.is_empty() {
-                        self.end_with(error);
-                    }
-                    break;
-                }
-            };
-            // The arguments are copied twice. Only a transaction keeps both copies.
-            let mut kept = length + input.word_count() * WORD;
-            match self.reserve(kept + length, input) {
-                Poll::Ready(Ok(())) => (),
-                _ if !self.pipeline.is_empty() => break,
-                Poll::Ready(Err(shortage)) if self.output.is_empty() => {
-                    self.refuse_for(shortage, input);
-                    input.consume(length);
-                    break;
-                }
-                _ => return Some(Need::Memory),
-            }
-            if self.transaction.is_queueing() {
-                // The reply of a command about the server can be far larger than the command.
-                let is_slow = next_command(input).is_some_and(Command::is_slow);
-                kept += length + if is_slow { BUFFER } else { 0 };
-            }
-            let is_large = length > SLICE_BYTES || input.word_count() > MAX_PIPELINE;
-            if is_large && effort == Effort::Brief {
-                return Some(Need::Worker);
-            }
-            let handled = self.handle(&input.words(), effort);
-            match handled {
-                Handled::Taken => input.consume(length),
-                Handled::AfterPipeline => break,
-                Handled::NeedsWorker => return Some(Need::Worker),
-                Handled::AfterLogin => return Some(Need::Login),
-            }
-            self.client.traffic.commands += 1;
-            self.command_bytes += kept;
-            bytes += length;
-        }
-        None
-    }
-
-    /// Reserves memory for the next request.
-    fn reserve(&mut self, bytes: usize, input: &Input) -> Poll<Result<(), Shortage>> {
-        let held = self.held_bytes();
-        let covered = self.client.memory.poll_cover(held + bytes, Use::Buffer);
-        // Small requests can always run a few at a time, and a transaction can always end. Both make room.
-        let ends_transaction = || {
-            next_command(input)
-                .is_some_and(|command| command.is(Verb::Exec) || command.is(Verb::Discard))
-        };
-        if covered != Poll::Ready(Ok(()))
-            && bytes < UNIT
-            && self.output.is_empty()
-            && (held + bytes < UNIT || ends_transaction())
-        {
-            self.client.memory.set(held + bytes);
-            return Poll::Ready(Ok(()));
-        }
-        covered
-    }
-
-    /// Answers the next request, for which there is no memory.
-    fn refuse_for(&mut self, shortage: Shortage, input: &Input) {
-        match next_command(input) {
-            // The commands that follow a `WATCH` must not run without it.
-            Some(command) if command.is(Verb::Watch) => self.end_for(shortage),
-            command => _ = self.refuse(command.map_or(UNKNOWN, |it| it.name), &shortage.into()),
-        }
     }
 
     /// Ends the session with an error that explains the shortage.
@@ -339,26 +214,6 @@ impl Session {
             Shortage::TimedOut => CloseReason::TimedOut,
         };
         self.end = Some(Err(Closing::new(reason, shortage.to_string())));
-    }
-
-    fn max_request(&self) -> usize {
-        if self.client.is_authenticated() {
-            self.max_message
-        } else {
-            MAX_ANONYMOUS_REQUEST
-        }
-    }
-
-    fn end_with(&mut self, error: ProtocolError) {
-        self.answer(UNKNOWN, &Reply::failure(format!("Protocol error: {error}")));
-        let reason = match error {
-            ProtocolError::TooLarge(_) | ProtocolError::LongInline => CloseReason::TooLarge,
-            _ => CloseReason::Malformed,
-        };
-        self.end = Some(Err(Closing::new(
-            reason,
-            format!("invalid Redis request: {error}"),
-        )));
     }
 
     /// Answers a command that cannot run, unless the replies to earlier commands must come first.
