@@ -37,6 +37,12 @@ impl Closer {
         let _ = self.tcp.shutdown(direction);
     }
 
+    /// Ends the connection without waiting for a command in progress, and so without a close alert.
+    pub fn cut_off(&self) {
+        self.is_requested.store(true, SeqCst);
+        let _ = self.tcp.shutdown(Shutdown::Both);
+    }
+
     /// Sets whether the serving thread will check [`is_requested`](Closer::is_requested) when the input ends, and
     /// before it sends anything. The thread must check once more after it has stopped watching.
     pub fn set_watched(&self, is_watched: bool) {

@@ -67,7 +67,7 @@ fn sentinel(client: &mut Client, arguments: &[&[u8]]) -> Outcome {
         b"get-master-addr-by-name" | b"get-primary-addr-by-name" => {
             // Predis takes a nil as final, and Ruby's client an error. Both move on if the connection breaks.
             if !serves {
-                hang_up(client);
+                client.hang_up();
             }
             if !is_known {
                 return Ok(Reply::NilArray);
@@ -87,14 +87,6 @@ fn sentinel(client: &mut Client, arguments: &[&[u8]]) -> Outcome {
         _ => Vec::new(),
     };
     Ok(Reply::Array(items))
-}
-
-/// Closes the connection without a reply to the present command.
-fn hang_up(client: &Client) {
-    let open = client.service.clients.open();
-    if let Some(entry) = open.iter().find(|entry| entry.id == client.id) {
-        entry.closer.close();
-    }
 }
 
 fn describe(name: &str, address: &Location, flags: &str) -> Vec<(&'static str, Reply)> {

@@ -99,6 +99,11 @@ impl Client {
             .map(|subscriber| subscriber.inbox.clone());
     }
 
+    /// Closes the connection without a reply to the present command.
+    pub fn hang_up(&self) {
+        self.entry.closer.close();
+    }
+
     /// Sends a request of this client to the connections that have run `MONITOR`.
     pub fn show_to_monitors(&self, database: Database, words: &[&[u8]]) {
         let (now, database, peer) = (unix_time(), database.number(), self.profile.peer);

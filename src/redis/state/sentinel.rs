@@ -8,7 +8,7 @@
 
 use std::collections::BTreeSet;
 use std::mem;
-use std::net::{Shutdown, SocketAddr};
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use log::warn;
@@ -114,15 +114,14 @@ impl Sentinel {
         }
         for client in clients.open() {
             if client.opened.elapsed() >= GRACE {
-                client.closer.close();
-                // A TLS connection would stay open until its command ends, and here commands stall for ten seconds.
-                let _ = client.closer.tcp.shutdown(Shutdown::Both);
+                // Commands stall here for ten seconds, and their clients should not wait for them.
+                client.closer.cut_off();
             }
         }
     }
 
-    /// Finds out which members serve, and invites the clients of any that have stopped. Blocks until every member has
-    /// answered or has been removed.
+    /// Finds out which members serve, and publishes `+switch-master` for each that has stopped. Blocks until every
+    /// member has answered or has been removed.
     pub fn survey(&self, store: &Store, hub: &Hub) {
         let Ok(answers) = broadcast::ask(&store.bus, BusTopic::FIND_SENTINEL, self.name.as_bytes())
         else {
