@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::format::{Expiry, Pair, ReadOptions, from_hex};
+use crate::base::plural::counted;
 use crate::protocol::databases::Database;
 
 /// The most ignored fields that a warning names, and the most characters that it shows of each name.
@@ -40,7 +41,7 @@ impl Attribute {
     }
 
     /// Changes `pair` as the content of the field says. An empty field changes nothing.
-    pub fn apply(self, field: &[u8], pair: &mut Pair) -> Result<(), String> {
+    fn apply(self, field: &[u8], pair: &mut Pair) -> Result<(), String> {
         let text = String::from_utf8_lossy(field.trim_ascii());
         if text.is_empty() {
             return Ok(());
@@ -54,28 +55,40 @@ impl Attribute {
             (Attribute::Database, Ok(0)) | (Attribute::Ttl, Ok(-1)) => (),
             (Attribute::Database, Ok(number)) => {
                 let stored = Database::new(number).and_then(|database| database.stored(&pair.key));
-                pair.key = stored.ok_or_else(|| self.rule())?.to_vec();
+                pair.key = stored.ok_or(self.rule())?.to_vec();
             }
-            // Zero is refused, because it means "never" to some tools and "now" to others.
             (Attribute::Ttl, Ok(seconds @ 1..DATE_LIKE)) => {
                 pair.expiry = Some(Expiry::After(seconds * 1000));
             }
             (Attribute::ExpiresAt, Ok(date)) => pair.expiry = Some(Expiry::At(date)),
-            _ => return Err(self.rule()),
+            _ => return Err(self.rule().into()),
         }
         Ok(())
     }
 
-    fn rule(self) -> String {
-        let rule = match self {
+    /// Returns true if a field that cannot take effect probably means something else, such as the `db` "sales" or the
+    /// `ttl` 0. Released versions load such files, so the field gets a warning instead of an error.
+    fn may_ignore(self, field: &[u8]) -> bool {
+        let field = field.trim_ascii();
+        match self {
+            Attribute::Encoding => {
+                !field.eq_ignore_ascii_case(b"hex") && !field.eq_ignore_ascii_case(b"base64")
+            }
+            Attribute::Database => !field.iter().all(u8::is_ascii_digit),
+            Attribute::Ttl => true,
+            Attribute::ExpiresAt => false,
+        }
+    }
+
+    fn rule(self) -> &'static str {
+        match self {
             Attribute::Encoding => "encoding must be empty or \"hex\"",
             Attribute::Database => "db must be a number from 0 to 15",
             Attribute::Ttl => {
                 "ttl must be a whole number of seconds from 1 to 999999999, or -1 for no expiry"
             }
             Attribute::ExpiresAt => "expires_at must be a whole number of milliseconds since 1970",
-        };
-        format!("{rule}; use --columns KEY,VALUE to ignore all other fields")
+        }
     }
 }
 
@@ -87,6 +100,8 @@ pub(super) struct OtherFields {
     is_chosen: bool,
     ignored: BTreeSet<String>,
     has_more: bool,
+    /// The number of rows in which each attribute was ignored because of its content.
+    unusable: BTreeMap<Attribute, u64>,
 }
 
 impl OtherFields {
@@ -115,6 +130,27 @@ impl OtherFields {
         found
     }
 
+    /// Applies an attribute to `pair`, or counts it for the warning.
+    pub fn apply(
+        &mut self,
+        attribute: Attribute,
+        field: &[u8],
+        pair: &mut Pair,
+    ) -> Result<(), String> {
+        match attribute.apply(field, pair) {
+            Ok(()) => (),
+            Err(_) if attribute.may_ignore(field) => {
+                *self.unusable.entry(attribute).or_default() += 1
+            }
+            Err(why) => {
+                return Err(format!(
+                    "{why}; use --columns KEY,VALUE to ignore all other fields"
+                ));
+            }
+        }
+        Ok(())
+    }
+
     fn ignore(&mut self, name: &str) {
         let name = String::from_iter(name.chars().take(MAX_NAME));
         if self.ignored.len() < MAX_NAMES {
@@ -125,6 +161,18 @@ impl OtherFields {
     }
 
     pub fn warning(&self) -> Option<String> {
+        let mut parts = Vec::from_iter(self.warning_about_names());
+        for (attribute, rows) in &self.unusable {
+            parts.push(format!(
+                "ignored a field in {}: {}",
+                counted(*rows, "row"),
+                attribute.rule()
+            ));
+        }
+        (!parts.is_empty()).then(|| parts.join("; "))
+    }
+
+    fn warning_about_names(&self) -> Option<String> {
         if self.ignored.is_empty() {
             return None;
         }

@@ -102,7 +102,7 @@ impl<'a> Object<'a> {
             expiry: None,
         };
         for (attribute, name) in others.attributes(rest.map(|(name, _)| (name.as_str(), name))) {
-            attribute.apply(&self.required(name)?, &mut pair)?;
+            others.apply(attribute, &self.required(name)?, &mut pair)?;
         }
         Ok(Some(pair))
     }

@@ -250,8 +250,6 @@ fn attributes_take_effect_in_any_format_order_and_case() {
         );
     }
     for (name, field) in [
-        ("ttl", "0"),
-        ("ttl", "1800000000"),
         ("db", "16"),
         ("encoding", "base64"),
         ("expires_at", "1.8E+12"),
@@ -272,6 +270,21 @@ fn a_field_without_an_effect_is_named() {
             "key,value,pttl,ttl,TTL\na,b,1,2,3\n",
             "",
             Some(r#"ignored "TTL", "pttl""#),
+        ),
+        (
+            "key,value,ttl\na,b,0\nc,d,1800000000\ne,f,9\n",
+            "",
+            Some("ignored a field in 2 rows"),
+        ),
+        (
+            "key,value,encoding\na,b,utf-8\n",
+            "",
+            Some("ignored a field in 1 row"),
+        ),
+        (
+            r#"{"key":1,"value":2,"db":"sales"}"#,
+            "",
+            Some("ignored a field in 1 row"),
         ),
         (&late, "", Some(r#"ignored "type""#)),
         (

@@ -151,8 +151,8 @@ impl TableReader {
     /// Reads the row that begins with the current line.
     pub fn read(&mut self, lines: &mut Lines<'_>) -> io::Result<Parsed> {
         self.splitter.split(lines)?;
+        let parsed = self.pair();
         let row = &self.splitter.row;
-        let parsed = self.pair(row);
         if self.guesses_escapes
             && row.line > self.top
             && parsed.is_ok()
@@ -175,7 +175,8 @@ impl TableReader {
         stored.find(|field| field.contains(&b'\\'))
     }
 
-    fn pair(&self, row: &Row) -> Parsed {
+    fn pair(&mut self) -> Parsed {
+        let row = &self.splitter.row;
         if row.filled() == 0 && !self.has_empty_pair {
             return Ok(None);
         }
@@ -187,8 +188,13 @@ impl TableReader {
         };
         let expiry = row.expires_at.map(Expiry::At);
         let mut pair = Pair { key, value, expiry };
-        for (attribute, at) in &self.columns.attributes {
-            attribute.apply(row.field(*at), &mut pair)?;
+        // The header is parsed like a row, but its names are no values.
+        if row.line > self.top {
+            for (attribute, at) in &self.columns.attributes {
+                self.columns
+                    .others
+                    .apply(*attribute, row.field(*at), &mut pair)?;
+            }
         }
         Ok(Some(pair))
     }
