@@ -46,7 +46,7 @@ struct Flush<'a> {
 impl Flush<'_> {
     /// Returns the next deletions, or None at the end or after a failure. Blocks while it lists more keys.
     fn next_batch(&mut self) -> Option<Vec<ClientWrite>> {
-        while self.failure.is_none() && self.listed.len() < BATCH {
+        while self.failure.is_none() && self.listed.is_empty() {
             match self.walk.next_part() {
                 Ok(Some(part)) => {
                     let keys = part.into_iter().map(|listed| listed.key);

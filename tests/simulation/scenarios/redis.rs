@@ -193,3 +193,29 @@ fn a_redis_client_may_be_idle_for_long_and_then_send_over_a_slow_link() {
         assert_eq!(Resp::new(stream).receive().unwrap(), "+OK");
     });
 }
+
+#[test]
+fn a_flush_empties_only_its_database_although_a_node_is_killed_meanwhile() {
+    simulate_seeds(4, |seed| {
+        let mode = ["continue", "stop"][seed as usize % 2];
+        let cluster = Cluster::of(3, &format!("{OPTIONS} --on-split {mode}"));
+        let (stream, flushed) = (connect(1), seed / 2 % 2);
+        let mut redis = Resp::new(&stream);
+        let pairs = String::from_iter((0..5_000).map(|number| format!(" {number} v")));
+        let filled = redis.pipeline(&[
+            "SELECT 2",
+            "SET kept v",
+            &format!("SELECT {flushed}"),
+            &format!("MSET{pairs}"),
+        ]);
+        assert_eq!(filled, ["+OK"; 4]);
+        writeln!(&stream, "FLUSHDB").unwrap();
+        next_call("replicate");
+        cluster.kill(2);
+        assert_eq!(redis.receive().unwrap(), "+OK");
+        assert_eq!(
+            redis.pipeline(&["KEYS *", "SELECT 2", "KEYS *"]),
+            ["[]", "+OK", "[\"kept]"]
+        );
+    });
+}
