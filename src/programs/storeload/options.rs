@@ -92,11 +92,11 @@ pub(super) struct Options {
     #[arg(long, value_name = "NAME", value_parser = encoding, help_heading = FILE)]
     encoding: Option<&'static Encoding>,
 
-    #[command(flatten)]
-    pub client: ClientOptions,
-
     #[command(flatten, next_help_heading = "Redis server")]
     pub login: Login,
+
+    #[command(flatten, next_help_heading = None)]
+    pub client: ClientOptions,
 }
 
 impl Options {
