@@ -5,6 +5,7 @@
 //! two steps.
 
 use std::io::{self, ErrorKind};
+use std::time::Duration;
 
 use thrift::TransportErrorKind;
 use thrift::protocol::{TBinaryInputProtocol, TBinaryOutputProtocol};
@@ -85,20 +86,26 @@ pub fn call_all<C, T>(
     receive: impl Fn(&mut C, usize) -> thrift::Result<T>,
     done: impl FnMut(usize, Result<T, Error>),
 ) {
-    call_all_until(None, pool, locations, send, receive, done);
+    let timeout = |_| pool.timeouts.reply;
+    call_all_until(None, timeout, pool, locations, send, receive, done);
 }
 
 /// Works like [`call_all`], but gives up on the calls whose replies have not started to arrive by `cutoff`. `done` is
 /// not called for them, and their peers may still execute them.
+///
+/// `timeout` says how long the reply for an index may take to start arriving, in place of the pool's timeout.
 pub(crate) fn call_all_until<C, T>(
     cutoff: Option<Instant>,
+    timeout: impl Fn(usize) -> Duration,
     pool: &Pool<C>,
     locations: &[Location],
     send: impl Fn(&mut C, usize) -> thrift::Result<()>,
     receive: impl Fn(&mut C, usize) -> thrift::Result<T>,
     mut done: impl FnMut(usize, Result<T, Error>),
 ) {
-    if let ([only], None) = (locations, cutoff) {
+    if let ([only], None) = (locations, cutoff)
+        && timeout(0) == pool.timeouts.reply
+    {
         let result = pool.call(only, |client| {
             send(client, 0)?;
             receive(client, 0)
@@ -110,7 +117,7 @@ pub(crate) fn call_all_until<C, T>(
         while let Err(e) = send(&mut connection.client, index) {
             connection = pool.replace(connection, e)?;
         }
-        Ok((index, connection, Instant::now() + pool.timeouts.reply))
+        Ok((index, connection, Instant::now() + timeout(index)))
     };
     let mut in_flight = Vec::new();
     let mut indexes: Vec<usize> = (0..locations.len()).collect();
@@ -186,7 +193,6 @@ mod tests {
     use std::io::{Read, Write};
     use std::net::TcpListener;
     use std::thread;
-    use std::time::Duration;
 
     type Pinger =
         SplitClient<BaseSyncClient<EmptyInput, Output>, BaseSyncClient<Input, SinkOutput>>;

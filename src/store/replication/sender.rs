@@ -135,7 +135,16 @@ pub(super) fn send_writes(
             Audience::Bystanders => stragglers.grace(routing).map(|grace| sent + grace),
             Audience::Writers | Audience::Nobody => None,
         };
-        call_all_until(cutoff, &peers.owners, &locations, send, receive, done);
+        let timeout = |nth: usize| stragglers.timeout(messages[nth].target.0);
+        call_all_until(
+            cutoff,
+            timeout,
+            &peers.owners,
+            &locations,
+            send,
+            receive,
+            done,
+        );
         for message in &messages {
             if results[message.indexes[0]] == ReplicaResult::Unknown {
                 let (replica, _) = message.target;

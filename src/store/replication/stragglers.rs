@@ -6,7 +6,8 @@
 //! messages: the writes stall, and the background thread sends them until the replica answers or is gone.
 //!
 //! A busy replica, or one behind a slow link, may need longer for a full message than a call may take. Resending the
-//! same message would never succeed, so each unanswered call halves the messages for that replica.
+//! same message would never succeed, so each unanswered call halves the messages for that replica. A slow disk delays
+//! even the smallest message, so the [timeout](Stragglers::timeout) adapts too, like TCP's retransmission timeout.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -15,13 +16,17 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 
 use crate::protocol::placement::ProcessId;
+use crate::protocol::types::PEER_TIMEOUTS;
 use crate::store::rebalance::Routing;
 
 /// The shortest time for which bystanders wait.
 const MIN_GRACE: Duration = Duration::from_millis(100);
 
-/// How long they wait as a multiple of the usual time of a call. On a busy or distant cluster, all calls are slow.
-const GRACE_FACTOR: u32 = 4;
+/// A call is late after this multiple of the usual time. On a busy or distant cluster, all calls are slow.
+const LATE_FACTOR: u32 = 4;
+
+/// The longest timeout of a call. A client's write fails soon afterwards in any case.
+const MAX_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// With each answer, the usual time falls by at most one part in this many.
 const DECAY: u64 = 8;
@@ -67,8 +72,19 @@ impl Stragglers {
             .load()
             .keys()
             .all(|replica| routing.is_gone(replica));
-        let usual = Duration::from_micros(self.usual_micros.load(Relaxed));
-        is_background_free.then(|| MIN_GRACE.max(usual * GRACE_FACTOR))
+        is_background_free.then(|| MIN_GRACE.max(self.late_after()))
+    }
+
+    /// Returns how long a call to `replica` may take. The time doubles with each unanswered call after the first, which
+    /// may have had only the grace.
+    pub fn timeout(&self, replica: &ProcessId) -> Duration {
+        let doublings = self.halvings(replica).saturating_sub(1);
+        let backoff = PEER_TIMEOUTS.reply * (1 << doublings);
+        backoff.max(self.late_after()).min(MAX_TIMEOUT)
+    }
+
+    fn late_after(&self) -> Duration {
+        Duration::from_micros(self.usual_micros.load(Relaxed)) * LATE_FACTOR
     }
 
     /// Records that `replica` has answered a call after `time`.

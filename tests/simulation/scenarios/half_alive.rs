@@ -416,6 +416,25 @@ fn nobody_is_removed_when_all_disks_are_slow() {
 }
 
 #[test]
+fn writes_go_on_when_every_sync_takes_longer_than_a_call_usually_may() {
+    in_both_modes(|mode, nodes| {
+        let trial = Trial::start(nodes, &format!("{mode} --data"));
+        for host in trial.cluster.running() {
+            Defect::SlowDisk(ms(1_500)).inflict(&trial.cluster, host);
+        }
+        sleep(RECOVERY_TIME);
+        let (judge, client, began) = (trial.workload.judge(), client(trial.bad), now());
+        for nth in 0..10 {
+            judge.put(&client, &format!("slow{nth}")).unwrap();
+        }
+        // A write waits for the sync that is running, and then for its own.
+        let mean = (now() - began) / 10;
+        assert!(mean < ms(4_000), "a write takes {mean:?}");
+        trial.finish();
+    });
+}
+
+#[test]
 fn nobody_is_removed_when_all_processors_are_slow() {
     long_test!();
     assert_nobody_stands_out(Defect::Processor(ProcessorFault::Slow(ms(10))), "");
