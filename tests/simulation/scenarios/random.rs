@@ -455,8 +455,8 @@ impl Scenario {
             assert!(crashed.contains(&host) || self.cluster.wait_for_end(host) == 0);
         }
         self.cluster.settle();
-        if self.cluster.stops_on_split() {
-            // A member that has returned may still be dropped.
+        if self.cluster.stops_on_split() || self.has_had(&[Defective]) {
+            // A vote or an examination that began before the repair may still remove a member.
             sleep(ms(3_000));
             self.cluster.settle();
         }
