@@ -224,15 +224,17 @@ impl Plan<'_> {
     /// Returns true if a quorum reports that it has lost contact with `member`. If fewer reports were enough, one
     /// broken link could remove a healthy member that all other members can reach.
     fn is_reported_silent_by_quorum(&self, member: &VotingMember) -> bool {
-        let mut reporters: Vec<Voter> = self
+        let mut accusations = self
             .reports
             .iter()
-            .filter(|report| report.silent_members.contains(&member.voter))
-            .map(|report| report.sender.voter)
-            .collect();
+            .filter(|report| report.silent_members.contains(&member.voter));
+        let mut reporters = Vec::from_iter(accusations.clone().map(|report| report.sender.voter));
         // The tie-breaker is too faulty to judge who is silent, so it is counted as agreeing. If two halves of the
-        // members report each other as silent, Paxos decides which half stays.
-        reporters.extend(self.current.tie_breaker.as_ref().map(|it| it.voter));
+        // members report each other as silent, Paxos decides which half stays. That must not be a half that is about
+        // to exit, to which everybody seems silent once it has closed its ports.
+        if accusations.any(|report| !report.sender.is_leaving) {
+            reporters.extend(self.current.tie_breaker.as_ref().map(|it| it.voter));
+        }
         self.current
             .is_quorum(self.own.sender.voter, &reporters, &self.own.exit_statuses)
     }

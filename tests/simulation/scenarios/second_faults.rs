@@ -358,6 +358,40 @@ fn a_faulty_node_that_is_told_to_leave_before_its_verdict_stalls_nobody() {
 }
 
 #[test]
+fn a_leaving_node_that_has_closed_its_port_does_not_remove_the_member_that_stays() {
+    simulate_seeds(amount(2, 8), |seed| {
+        let options = format!("{} --data", MODES[seed as usize % 2]);
+        let trial = with_node_out_of_service(3, &options, Defect::SlowDisk(ms(60)));
+        let [leaver, stayer] = trial.healthy[..].try_into().unwrap();
+        // Unfinished calls keep the process running after it has closed its port.
+        let no_forwarding = Link::DelaysCalls("write_as_primary", ms(1_000_000));
+        trial.cluster.spoil(&[leaver], &[stayer], no_forwarding);
+        let load = Meter::start(&trial.workload, &[leaver]);
+        while next_call("write_as_primary").0 != leaver {}
+        trial.cluster.leave(leaver);
+        drop(load);
+        assert!(has_logged(leaver, "unfinished call"));
+        client(stayer).put(b"key", b"value").unwrap();
+        trial.finish();
+    });
+}
+
+#[test]
+fn a_leaving_node_whose_last_peer_is_dead_hands_its_keys_to_the_tie_breaker() {
+    long_test!();
+    simulate_seeds(4, |_| {
+        let trial = with_node_out_of_service(3, "--on-split stop", CLOSED_PORT);
+        let [leaver, dead] = trial.healthy[..].try_into().unwrap();
+        client(leaver).put(b"key", b"value").unwrap();
+        Defect::repair(&trial.cluster, trial.bad);
+        trial.cluster.stop(dead);
+        trial.cluster.leave(leaver);
+        trial.cluster.settle_among(&[trial.bad]);
+        assert_eq!(client(trial.bad).get(b"key").unwrap().unwrap(), b"value");
+    });
+}
+
+#[test]
 fn a_leaving_node_that_cannot_call_out_declares_no_member_down() {
     simulate_seeds(4, |seed| {
         let (scene, [leaves, second, third]) = Scene::of(MODES[seed as usize % 2]);
