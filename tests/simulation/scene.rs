@@ -3,6 +3,7 @@
 
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
+use std::time::Duration;
 
 use log::info;
 use thrifty_p2p::client::StoreClient;
@@ -20,6 +21,9 @@ pub const CLIENT: Host = 100;
 pub const NO_REPLICATION: Link = Link::DelaysCalls("replicate", ms(1_000_000));
 /// The same of the calls by which keys move.
 pub const NO_PULLS: Link = Link::DelaysCalls("pull", ms(60_000));
+
+/// A lost `replicate` call is repeated within this time, even if its timeout has grown to the maximum.
+pub const RESEND_TIME: Duration = ms(10_000);
 
 /// Keeps the last writes of a primary pending at the other replicas, as if its commit notices were lost.
 pub fn hold_notices(primary: Host) -> Trap {

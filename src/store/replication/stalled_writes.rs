@@ -33,25 +33,31 @@ pub(crate) fn resend_stalled_writes(view: &View, storage: &Storage, coordinator:
             view.wait_for_change(changes, IDLE_INTERVAL);
             continue;
         }
-        roll_back_overdue(&mut executions, &view.routing(), Instant::now());
         coordinator.replicate_round(&mut executions, 0);
+        // A round can end long after a deadline, when the client has already checked that its write had no effect.
+        let mut rollbacks = roll_back_overdue(&mut executions, &view.routing(), Instant::now());
         // There are no replies to fill in. The callers retry and find their results in the result cache.
         coordinator.commit_replicated(&mut executions, &mut []);
+        executions.append(&mut rollbacks);
         // Pause even if no work is left, to avoid a busy loop. A replay that ended because a replica has a
         // newer entry can leave its write pending, and the next pass would start that replay again at once.
         view.pause();
     }
 }
 
-/// Starts the rollback of each write whose deadline has passed, provided that a rollback is safe.
-fn roll_back_overdue(executions: &mut [Execution], routing: &Routing, now: Instant) {
-    for execution in executions {
-        if execution.deadline.is_some_and(|deadline| deadline <= now) {
-            let reason =
-                format!("the replicas of the key {NOT_IN_TIME}; the write was rolled back");
-            execution
-                .writes
-                .give_up(RefusalKind::Unavailable.because(reason), routing);
-        }
-    }
+/// Starts the rollback of each write whose deadline has passed, provided that a rollback is safe. Removes and returns
+/// these writes, because a rollback must not commit until a round has brought it to this node's disk.
+fn roll_back_overdue(
+    executions: &mut Vec<Execution>,
+    routing: &Routing,
+    now: Instant,
+) -> Vec<Execution> {
+    let reason = RefusalKind::Unavailable.because(format!(
+        "the replicas of the key {NOT_IN_TIME}; the write was rolled back"
+    ));
+    let rolls_back = |execution: &mut Execution| {
+        execution.deadline.is_some_and(|deadline| deadline <= now)
+            && execution.writes.give_up(reason.clone(), routing)
+    };
+    executions.extract_if(.., rolls_back).collect()
 }

@@ -5,7 +5,7 @@ use crate::judge::Judge;
 use crate::kernel::Link::{DelaysCalls, Drops};
 use crate::kernel::{Host, Link, any, ms, one_in, sleep, up_to};
 use crate::run::simulate;
-use crate::scene::{NO_REPLICATION, Scene, next_call};
+use crate::scene::{NO_REPLICATION, RESEND_TIME, Scene, next_call};
 
 /// A write at the first of `nodes` has reached all owners but one.
 fn write_without(scene: &Scene, nodes: &[Host], missed: Host) {
@@ -63,8 +63,23 @@ fn a_write_that_was_given_up_has_no_effect_when_it_reaches_the_replicas_again() 
         write_without(&scene, &[primary], far);
         sleep(ms(16_000));
         scene.heal();
-        sleep(ms(3_000));
+        sleep(RESEND_TIME);
         assert_eq!(scene.read(far), before);
+        scene.finish();
+    });
+}
+
+#[test]
+fn a_write_that_was_given_up_has_no_effect_when_its_last_acknowledgement_arrives() {
+    simulate(2, || {
+        let (scene, [primary, _, far]) = Scene::of("");
+        let before = scene.read(primary);
+        // The first call that waits this long starts before the deadline, and ends after it.
+        scene.spoil(&[primary], &[far], DelaysCalls("replicate", ms(5_000)));
+        assert!(!scene.put(primary));
+        sleep(RESEND_TIME);
+        assert_eq!(scene.read(primary), before);
+        scene.heal();
         scene.finish();
     });
 }

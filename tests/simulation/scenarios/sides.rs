@@ -17,7 +17,7 @@ use crate::kernel::{
 use crate::linearizable::Kind;
 use crate::long::amount;
 use crate::run::{simulate, simulate_seeds};
-use crate::scene::{NO_REPLICATION, Scene, next_call, owners};
+use crate::scene::{NO_REPLICATION, RESEND_TIME, Scene, next_call, owners};
 use crate::story::has_logged;
 use crate::workload::{CLIENTS, Workload};
 
@@ -264,7 +264,7 @@ fn a_value_is_not_missing_while_a_dead_primarys_renewal_can_still_take_effect() 
         sleep(ms(6_000));
         let first = client(next).get(key);
         scene.heal();
-        sleep(ms(3_000));
+        sleep(RESEND_TIME);
         scene.settle();
         let second = client(next).get(key).unwrap();
         assert!(
