@@ -110,7 +110,7 @@ fn a_replay_shows_no_write_whose_rollback_another_replica_has() {
         sleep(ms(13_000));
         scene.spoil(&[dies], &[last], Link::Delays(ms(0)));
         scene.spoil(&[last], &[next], DelaysCalls("replicate", up_to(900)));
-        sleep(ms(3_000));
+        sleep(RESEND_TIME);
         scene.kill(dies);
         assert_eq!(scene.read(next), before);
         scene.finish();
