@@ -689,6 +689,8 @@ struct Lineage {
     6: optional list<Branch> branches,
     /** True from when the node copies the keys of a returning member until it has settled. */
     7: optional bool has_imported_keys,
+    /** The first base of each store whose keys the node has. If it is absent, the oldest known base stands in. */
+    8: optional list<TermId> foundings,
 }
 
 /** The part of a status that describes the sender's lineage. */

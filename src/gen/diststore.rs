@@ -5391,6 +5391,8 @@ pub struct Lineage {
   pub branches: Option<Vec<Branch>>,
   /// True from when the node copies the keys of a returning member until it has settled.
   pub has_imported_keys: Option<bool>,
+  /// The first base of each store whose keys the node has. If it is absent, the oldest known base stands in.
+  pub foundings: Option<Vec<TermId>>,
 }
 
 impl Lineage {
@@ -5403,6 +5405,7 @@ impl Lineage {
       processes: processes.into(),
       branches: branches.into(),
       has_imported_keys: has_imported_keys.into(),
+      foundings: None,
     }
   }
 }
@@ -5417,6 +5420,7 @@ impl TSerializable for Lineage {
     let mut f_5: Option<Vec<NodeId>> = Some(Vec::new());
     let mut f_6: Option<Vec<Branch>> = None;
     let mut f_7: Option<bool> = None;
+    let mut f_8: Option<Vec<TermId>> = None;
     loop {
       let field_ident = i_prot.read_field_begin()?;
       if field_ident.field_type == TType::Stop {
@@ -5482,6 +5486,16 @@ impl TSerializable for Lineage {
           let val = i_prot.read_bool()?;
           f_7 = Some(val);
         },
+        8 => {
+          let list_ident = i_prot.read_list_begin()?;
+          let mut val: Vec<TermId> = Vec::with_capacity(list_ident.size as usize);
+          for _ in 0..list_ident.size {
+            let list_elem_34 = TermId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_34);
+          }
+          i_prot.read_list_end()?;
+          f_8 = Some(val);
+        },
         _ => {
           i_prot.skip(field_ident.field_type)?;
         },
@@ -5497,6 +5511,7 @@ impl TSerializable for Lineage {
       processes: f_5,
       branches: f_6,
       has_imported_keys: f_7,
+      foundings: f_8,
     };
     Ok(ret)
   }
@@ -5558,6 +5573,15 @@ impl TSerializable for Lineage {
       o_prot.write_bool(fld_var)?;
       o_prot.write_field_end()?
     }
+    if let Some(ref fld_var) = self.foundings {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 8))?;
+      o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
+      for e in fld_var {
+        e.write_to_out_protocol(o_prot)?;
+      }
+      o_prot.write_list_end()?;
+      o_prot.write_field_end()?
+    }
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
   }
@@ -5573,6 +5597,7 @@ impl Default for Lineage {
       processes: Some(Vec::new()),
       branches: Some(Vec::new()),
       has_imported_keys: Some(false),
+      foundings: Some(Vec::new()),
     }
   }
 }
@@ -5866,8 +5891,8 @@ impl TSerializable for RebalanceStatus {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_34 = i_prot.read_i64()?;
-            val.push(list_elem_34);
+            let list_elem_35 = i_prot.read_i64()?;
+            val.push(list_elem_35);
           }
           i_prot.read_list_end()?;
           f_6 = Some(val);
@@ -5924,8 +5949,8 @@ impl TSerializable for RebalanceStatus {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_35 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_35);
+            let list_elem_36 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_36);
           }
           i_prot.read_list_end()?;
           f_19 = Some(val);
@@ -5938,8 +5963,8 @@ impl TSerializable for RebalanceStatus {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<MissingDirectory> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_36 = MissingDirectory::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_36);
+            let list_elem_37 = MissingDirectory::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_37);
           }
           i_prot.read_list_end()?;
           f_21 = Some(val);
@@ -5952,8 +5977,8 @@ impl TSerializable for RebalanceStatus {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_37 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_37);
+            let list_elem_38 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_38);
           }
           i_prot.read_list_end()?;
           f_23 = Some(val);
@@ -6320,13 +6345,13 @@ impl TSerializable for PlacementHistory {
           let mut val: Vec<Vec<NodeId>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
             let list_ident = i_prot.read_list_begin()?;
-            let mut list_elem_38: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
+            let mut list_elem_39: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
             for _ in 0..list_ident.size {
-              let list_elem_39 = NodeId::read_from_in_protocol(i_prot)?;
-              list_elem_38.push(list_elem_39);
+              let list_elem_40 = NodeId::read_from_in_protocol(i_prot)?;
+              list_elem_39.push(list_elem_40);
             }
             i_prot.read_list_end()?;
-            val.push(list_elem_38);
+            val.push(list_elem_39);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -6351,8 +6376,8 @@ impl TSerializable for PlacementHistory {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_40 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_40);
+            let list_elem_41 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_41);
           }
           i_prot.read_list_end()?;
           f_6 = Some(val);
@@ -6369,8 +6394,8 @@ impl TSerializable for PlacementHistory {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Gap> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_41 = Gap::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_41);
+            let list_elem_42 = Gap::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_42);
           }
           i_prot.read_list_end()?;
           f_9 = Some(val);
@@ -6723,9 +6748,9 @@ impl TSerializable for RangeDigests {
           let map_ident = i_prot.read_map_begin()?;
           let mut val: BTreeMap<i32, i64> = BTreeMap::new();
           for _ in 0..map_ident.size {
-            let map_key_42 = i_prot.read_i32()?;
-            let map_val_43 = i_prot.read_i64()?;
-            val.insert(map_key_42, map_val_43);
+            let map_key_43 = i_prot.read_i32()?;
+            let map_val_44 = i_prot.read_i64()?;
+            val.insert(map_key_43, map_val_44);
           }
           i_prot.read_map_end()?;
           f_2 = Some(val);
@@ -6843,8 +6868,8 @@ impl TSerializable for Pull {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_44 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_44);
+            let list_elem_45 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_45);
           }
           i_prot.read_list_end()?;
           f_4 = Some(val);
@@ -6857,8 +6882,8 @@ impl TSerializable for Pull {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_45 = i_prot.read_i64()?;
-            val.push(list_elem_45);
+            let list_elem_46 = i_prot.read_i64()?;
+            val.push(list_elem_46);
           }
           i_prot.read_list_end()?;
           f_6 = Some(val);
@@ -6999,8 +7024,8 @@ impl TSerializable for Page {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<KeyValue> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_46 = KeyValue::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_46);
+            let list_elem_47 = KeyValue::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_47);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -7017,8 +7042,8 @@ impl TSerializable for Page {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i32> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_47 = i_prot.read_i32()?;
-            val.push(list_elem_47);
+            let list_elem_48 = i_prot.read_i32()?;
+            val.push(list_elem_48);
           }
           i_prot.read_list_end()?;
           f_4 = Some(val);
@@ -7027,8 +7052,8 @@ impl TSerializable for Page {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i32> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_48 = i_prot.read_i32()?;
-            val.push(list_elem_48);
+            let list_elem_49 = i_prot.read_i32()?;
+            val.push(list_elem_49);
           }
           i_prot.read_list_end()?;
           f_5 = Some(val);
@@ -7323,8 +7348,8 @@ impl TSerializable for RecentWrites {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<RecentWrite> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_49 = RecentWrite::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_49);
+            let list_elem_50 = RecentWrite::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_50);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -7447,8 +7472,8 @@ impl TSerializable for CommittedKeys {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_50 = i_prot.read_bytes()?;
-            val.push(list_elem_50);
+            let list_elem_51 = i_prot.read_bytes()?;
+            val.push(list_elem_51);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -7771,8 +7796,8 @@ impl TSerializable for Configuration {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Seat> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_51 = Seat::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_51);
+            let list_elem_52 = Seat::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_52);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -7781,8 +7806,8 @@ impl TSerializable for Configuration {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Seat> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_52 = Seat::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_52);
+            let list_elem_53 = Seat::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_53);
           }
           i_prot.read_list_end()?;
           f_3 = Some(val);
@@ -8069,8 +8094,8 @@ impl TSerializable for Relayed {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_53 = i_prot.read_i64()?;
-            val.push(list_elem_53);
+            let list_elem_54 = i_prot.read_i64()?;
+            val.push(list_elem_54);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -8270,8 +8295,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_54 = i_prot.read_i64()?;
-            val.push(list_elem_54);
+            let list_elem_55 = i_prot.read_i64()?;
+            val.push(list_elem_55);
           }
           i_prot.read_list_end()?;
           f_9 = Some(val);
@@ -8280,8 +8305,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_55 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_55);
+            let list_elem_56 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_56);
           }
           i_prot.read_list_end()?;
           f_10 = Some(val);
@@ -8290,8 +8315,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_56 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_56);
+            let list_elem_57 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_57);
           }
           i_prot.read_list_end()?;
           f_11 = Some(val);
@@ -8300,8 +8325,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_57 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_57);
+            let list_elem_58 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_58);
           }
           i_prot.read_list_end()?;
           f_12 = Some(val);
@@ -8310,8 +8335,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_58 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_58);
+            let list_elem_59 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_59);
           }
           i_prot.read_list_end()?;
           f_13 = Some(val);
@@ -14682,8 +14707,8 @@ impl StoreWriteManyArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Write> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_59 = Write::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_59);
+            let list_elem_60 = Write::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_60);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -14758,8 +14783,8 @@ impl StoreWriteManyResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_60 = WriteResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_60);
+            let list_elem_61 = WriteResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_61);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -14827,8 +14852,8 @@ impl StoreUpdateManyArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Update> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_61 = Update::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_61);
+            let list_elem_62 = Update::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_62);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -14903,8 +14928,8 @@ impl StoreUpdateManyResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_62 = WriteResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_62);
+            let list_elem_63 = WriteResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_63);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -14972,8 +14997,8 @@ impl StoreFetchManyArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_63 = i_prot.read_bytes()?;
-            val.push(list_elem_63);
+            let list_elem_64 = i_prot.read_bytes()?;
+            val.push(list_elem_64);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -15048,8 +15073,8 @@ impl StoreFetchManyResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<ReadResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_64 = ReadResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_64);
+            let list_elem_65 = ReadResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_65);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -16147,8 +16172,8 @@ impl StoreWriteAsPrimaryArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Write> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_65 = Write::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_65);
+            let list_elem_66 = Write::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_66);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -16293,8 +16318,8 @@ impl StoreUpdateAsPrimaryArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Update> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_66 = Update::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_66);
+            let list_elem_67 = Update::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_67);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -16761,8 +16786,8 @@ impl StoreReplicateArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Copy> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_67 = Copy::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_67);
+            let list_elem_68 = Copy::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_68);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -17041,8 +17066,8 @@ impl StoreRecallWritesArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_68 = WriteId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_68);
+            let list_elem_69 = WriteId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_69);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -17117,8 +17142,8 @@ impl StoreRecallWritesResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_69 = WriteResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_69);
+            let list_elem_70 = WriteResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_70);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -17188,8 +17213,8 @@ impl StoreFetchAsOwnerArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_70 = i_prot.read_bytes()?;
-            val.push(list_elem_70);
+            let list_elem_71 = i_prot.read_bytes()?;
+            val.push(list_elem_71);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -17273,8 +17298,8 @@ impl StoreFetchAsOwnerResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<ReadResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_71 = ReadResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_71);
+            let list_elem_72 = ReadResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_72);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -18360,8 +18385,8 @@ impl StoreCountKeysResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<KeyCount> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_72 = KeyCount::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_72);
+            let list_elem_73 = KeyCount::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_73);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -18872,8 +18897,8 @@ impl StoreDeliverArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<BusMessage> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_73 = BusMessage::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_73);
+            let list_elem_74 = BusMessage::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_74);
           }
           i_prot.read_list_end()?;
           f_4 = Some(val);
@@ -18959,8 +18984,8 @@ impl StoreDeliverResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<BusAnswer> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_74 = BusAnswer::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_74);
+            let list_elem_75 = BusAnswer::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_75);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -19149,8 +19174,8 @@ impl StoreClearTombstonesArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_75 = i_prot.read_i64()?;
-            val.push(list_elem_75);
+            let list_elem_76 = i_prot.read_i64()?;
+            val.push(list_elem_76);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -19280,8 +19305,8 @@ impl StoreVetArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<KeyValue> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_76 = KeyValue::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_76);
+            let list_elem_77 = KeyValue::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_77);
           }
           i_prot.read_list_end()?;
           f_3 = Some(val);
@@ -19366,8 +19391,8 @@ impl StoreVetResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i32> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_77 = i_prot.read_i32()?;
-            val.push(list_elem_77);
+            let list_elem_78 = i_prot.read_i32()?;
+            val.push(list_elem_78);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -19557,8 +19582,8 @@ impl StoreIdleTimesArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_78 = i_prot.read_bytes()?;
-            val.push(list_elem_78);
+            let list_elem_79 = i_prot.read_bytes()?;
+            val.push(list_elem_79);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -19629,8 +19654,8 @@ impl StoreIdleTimesResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_79 = i_prot.read_i64()?;
-            val.push(list_elem_79);
+            let list_elem_80 = i_prot.read_i64()?;
+            val.push(list_elem_80);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);

@@ -101,19 +101,20 @@ impl DirectoryClaim {
         self.began.elapsed().as_millis() as i64
     }
 
-    /// Checks that `node` may return to the cluster of its directory, and returns the former members that it
+    /// Checks that this node may return to the cluster of its directory, and returns the former members that it
     /// should look for in addition to `peers`. `is_forced` is true with `--force-bootstrap`. The node must not
-    /// be serving calls yet. Blocks for two rounds of calls, and while names are resolved.
+    /// be serving calls yet. Blocks for three rounds of calls, and while names are resolved.
     ///
     /// # Errors
     /// Returns [`Error::Data`] if a peer belongs to a different cluster, and [`Error::Usage`] if the node would
     /// break one of the two rules.
     pub fn check(
         &self,
-        node: &Node,
+        view: &View,
         peers: &[Location],
         is_forced: bool,
     ) -> Result<BTreeSet<Location>, Error> {
+        let node = &view.node;
         let (named, _) = node.resolve_peers(peers);
         let mut remembered = BTreeSet::new();
         if self.origin != Origin::OtherCluster {
@@ -134,6 +135,10 @@ impl DirectoryClaim {
         if let Some(twin) = answers.iter().find(is_twin) {
             return Err(self.already_runs_at(&twin.gossip.sender));
         }
+        let checks = parallel_map(&answers, PARALLEL, |answer| {
+            view.check_store_of(&answer.address)
+        });
+        checks.into_iter().collect::<Result<(), Error>>()?;
         if self.origin == Origin::OtherCluster {
             return Ok(BTreeSet::new());
         }

@@ -37,7 +37,6 @@ use crate::protocol::placement::{Key, Placement};
 use crate::protocol::updates::parse_number;
 use crate::protocol::versions::written_at;
 use crate::store::durable::provenance::Origin;
-use crate::store::rebalance::Doubt;
 use crate::store::replicated_write::Sum;
 use crate::sys::{Instant, random_bits};
 
@@ -111,6 +110,15 @@ impl Restart {
         };
         let recovered = Recovered::load(directory.engine(), &on_stored)
             .map_err(|e| Error::Data(format!("cannot load the data directory {path}: {e}")))?;
+        let has_values = recovered.totals.keys > 0;
+        // Without its state, the directory of a settled member would pass for the remains of an unfinished first join.
+        if has_values && directory.state().is_none() && directory.used_at().is_some() {
+            return Err(Error::Data(format!(
+                "the data directory {path} has {}, but its file node.json is missing. Put the file back, or move the \
+                 directory aside to start without these keys",
+                counted(recovered.totals.keys, "key")
+            )));
+        }
         let mut saved = Saved::default();
         if let Some(state) = directory.state() {
             let (keys, network) = (counted(recovered.totals.keys, "key"), &state.network);
@@ -153,7 +161,7 @@ impl Restart {
         if directory.origin() == Origin::OtherCluster {
             lineage.absent.clear();
         }
-        self.view.rebalance().use_lineage(lineage);
+        self.view.rebalance().use_lineage(lineage, has_values);
         self.storage.attach(&directory, recovered)?;
         self.directory = Some(directory);
         Ok(())
@@ -205,7 +213,7 @@ impl Restart {
         let mut seeds = BTreeSet::new();
         if self.is_returning() {
             let is_forced = self.view.rebalance().is_forced();
-            seeds = claim.check(&self.view.node, peers, is_forced)?;
+            seeds = claim.check(&self.view, peers, is_forced)?;
             self.view.node.set_returning();
             if self.saved_placement().is_none() {
                 info!(
@@ -288,7 +296,7 @@ impl Restart {
             self.dedup.on_restore();
         }
         match (&must_reload, &wanted) {
-            (Some(Reload::Refused(doubt)), _) => self.view.fail(refusal_to_merge(*doubt)),
+            (Some(Reload::Refused(doubt)), _) => self.view.fail((*doubt).into()),
             (Some(Reload::All), _) => {
                 let absent = self.view.rebalance().absent_before_restore();
                 for member in absent {
@@ -390,9 +398,17 @@ impl Restart {
         // placement. After a power failure before that switch, the cluster would restart with the old
         // placement and expect to find the entry here.
         let may_remove = |key: Key<'_>| has_switched || current.owns(routing.me(), key, replicas);
+        let proof = self.view.rebalance().proof();
+        let proof = proof.expect("a data directory must not give way without a proof");
         // A key that the cluster did not send may have been deleted, and its tombstone discarded, while
         // this node was down. If the key stayed on disk, a later restore would bring it back.
-        recovered.remove_unconfirmed(&self.storage, may_remove)?;
+        let removed = recovered.remove_unconfirmed(&self.storage, may_remove)?;
+        if removed > 0 {
+            let keys = counted(removed, "key");
+            info!(
+                "discarded {keys} from the data directory (deleted, or moved to other nodes), because {proof}"
+            );
+        }
         if has_switched {
             self.storage.recovered.store(None);
         }
@@ -427,16 +443,4 @@ impl Restart {
         }
         written.is_ok()
     }
-}
-
-fn refusal_to_merge(doubt: Doubt) -> Error {
-    let why = match doubt {
-        Doubt::GivenUp => "the cluster has given them up and dropped tombstones since",
-        Doubt::Forgotten => "they are from a network partition that the cluster does not remember",
-    };
-    Error::Data(format!(
-        "the data directory may have the only copies of some keys, but these may also have been deleted, because \
-         {why}. To merge them anyway, start this node once with --force-bootstrap. To look at them, open a copy with \
-         --restore-as NAME. To do without them, use an empty directory"
-    ))
 }

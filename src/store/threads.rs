@@ -1,5 +1,6 @@
 //! The background threads of a store, and the loops that they run until the store stops.
 
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -63,13 +64,20 @@ const SAMPLER: (&str, Run) = ("traffic", |store| {
 pub(super) struct Threads(Mutex<Vec<thread::JoinHandle<()>>>);
 
 impl Threads {
-    /// Starts all background threads. If a thread cannot be started, the store fails.
+    /// Starts all background threads. If a thread cannot be started or panics, the store fails.
     pub fn start(&self, store: &Arc<Store>) {
         let sampler = Traffic::is_sampled(store.view.node.endpoint()).then_some(SAMPLER);
         for (name, run) in THREADS.into_iter().chain(sampler) {
             let shared = store.clone();
             let thread = thread::Builder::new().name(name.into());
-            match thread.spawn(move || run(&shared)) {
+            let run_or_fail = move || {
+                if catch_unwind(AssertUnwindSafe(|| run(&shared))).is_err() {
+                    shared.view.fail(Error::Data(format!(
+                        "the store's {name} thread has panicked"
+                    )));
+                }
+            };
+            match thread.spawn(run_or_fail) {
                 Ok(thread) => self.0.lock().push(thread),
                 Err(e) => store.view.fail(Error::Io(e)),
             }

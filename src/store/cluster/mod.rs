@@ -8,6 +8,7 @@
 //! This module calls `rebalance`, and reads the state of `storage` and `consensus`.
 
 mod lineage_file;
+mod other_store;
 pub(super) mod peers;
 pub(super) mod throttle;
 pub(super) mod view;

@@ -60,9 +60,11 @@ pub trait Host: Send + Sync {
     /// Returns what gossip and the store currently know, or `None` if the cluster does not use
     /// `--on-split stop`.
     fn local_view(&self) -> Option<LocalView>;
+    /// Fails if the node at `peer` belongs to a store that this node must not join. May block for one call.
+    fn check_store_of(&self, peer: &Location) -> Result<(), Error>;
     /// Called after the configuration has changed.
     fn on_change(&self);
-    /// Called when promises cannot be saved. The node cannot take part in the consensus after that.
+    /// Called when the node cannot take part in the consensus any more, for example because a save has failed.
     fn fail(&self, why: Error);
 }
 
@@ -154,7 +156,7 @@ impl Consensus {
     /// says why this node does not reply with a report.
     pub fn on_request(&self, request: wire::Report) -> Result<wire::Report, String> {
         let network = self.node.network();
-        let request = from_report(request, &network)?;
+        let request = self.receive(request, &network)?;
         let reply = self
             .step(|core, now| core.on_request(now, &request, random_bits() as u64))
             .ok_or("consensus is not running on this node")?;
@@ -166,6 +168,22 @@ impl Consensus {
             return Err("the called node is out of service".into());
         }
         Ok(to_report(&reply, network))
+    }
+
+    /// Decodes another node's report. An error says why the core must not get it.
+    fn receive(&self, report: wire::Report, network: &str) -> Result<Report, String> {
+        let report = from_report(report, network)?;
+        // The era of a new store ranks above the saved era, and would replace the votes of this node's own store.
+        let is_other_era =
+            |own: Arc<LeaseStatus>| own.configuration.id.founder != report.configuration_id.founder;
+        if (report.configuration.is_some() || report.holds_store)
+            && self.agreement.lease_status().is_none_or(is_other_era)
+            && let Err(e) = self.host.check_store_of(&report.sender.node.location)
+        {
+            self.host.fail(e);
+            return Err("the two nodes belong to different stores".into());
+        }
+        Ok(report)
     }
 
     /// Records an operator's declaration that the member at `location` will never return. Returns false, and
@@ -353,7 +371,7 @@ impl Consensus {
         let reply = self
             .calls
             .call(to, |peer| peer.report(to_report(&request, network.clone())));
-        match reply.map(|reply| from_report(reply, &network)) {
+        match reply.map(|reply| self.receive(reply, &network)) {
             Ok(Ok(reply)) => {
                 let (asked, random) = ((asked_at, &request), random_bits() as u64);
                 self.step(|core, now| core.on_reply(now, asked, &reply, random));

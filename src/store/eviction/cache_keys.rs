@@ -49,6 +49,11 @@ impl CacheKeys {
         self.prefixes.is_empty()
     }
 
+    /// Returns true if `key` has one of the declared prefixes.
+    pub(super) fn covers(&self, key: &[u8]) -> bool {
+        self.prefixes.iter().any(|prefix| is_listed(key, prefix))
+    }
+
     /// Visits the values in one stripe that may be evicted, each with the time since its last use.
     pub(super) fn each_in(
         &self,

@@ -33,6 +33,7 @@ use super::rebalance::Routing;
 use super::storage::Storage;
 use super::writing::primary::Primary;
 use crate::base::parallel::parallel_map;
+use crate::base::plural::counted;
 use crate::diststore::TStoreSyncClient;
 use crate::protocol::features::Feature;
 use crate::protocol::placement::{Key, ProcessId};
@@ -222,6 +223,10 @@ impl Evictor {
             .into_iter()
             .zip(WriteIds::default().several())
         {
+            assert!(
+                self.cache.covers(&victim.key),
+                "only the keys of a cache may be evicted"
+            );
             requests.push(WriteRequest {
                 condition: Some(Condition::Evictable(victim.version)),
                 ..WriteRequest::new((victim.key.into_vec(), None), id, CALL_TIMEOUT)
@@ -284,6 +289,12 @@ impl Evictor {
             );
             status == WriteStatus::Running
         });
+        if count > 0 {
+            debug!(
+                "evicted {} from the cache, because memory is tight",
+                counted(count, "key")
+            );
+        }
         self.evicted.fetch_add(count as u64, Relaxed);
         count
     }

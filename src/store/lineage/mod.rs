@@ -9,6 +9,7 @@
 //! |---|---|
 //! | term | The period in which one placement is current. Its number tells two periods of a placement apart. |
 //! | base | The last term in which all members were synced. The node holds its keys by this placement. |
+//! | founding | The first base of a store. It identifies the store, whereas a cluster's name can be used twice. |
 //! | gap | The keys of a term of which no replica has taken part in a later term. |
 //! | branch | The terms and gaps of one side from before it took over a gap. |
 //! | imported key | A key that was copied from a returning node. Its replicas in the read placement may lack it. |
@@ -28,7 +29,8 @@
 //! 4. **Vet before sharing.** A node that has missed a clearance of some witness vets its values before it sends or
 //!    replays any, and before it is synced. Both sides of a partition do so.
 //! 5. **A directory offers what the cluster has not seen:** all its keys if it has recorded writes in an unseen term
-//!    or imported keys, and otherwise its keys in the cluster's gaps. The rest gives way to the cluster's state.
+//!    or imported keys, and otherwise its keys in the cluster's gaps. The rest gives way to the cluster's state, but
+//!    only with a proof that the cluster has seen it (`rebalance::verdict`).
 //!
 //! # Why no acknowledged write is lost
 //!
@@ -76,7 +78,7 @@ use crate::protocol::placement::{Placement, ProcessId};
 /// The number of terms that a lineage keeps, apart from those in which it lost a member.
 const MAX_TERMS: usize = 128;
 
-/// The number of absent members, and of own processes, that a lineage keeps.
+/// The number of absent members, of own processes and of foundings that a lineage keeps.
 pub(crate) const MAX_LISTED: usize = 64;
 
 /// The last term in which all members were synced.
@@ -102,6 +104,8 @@ pub(crate) struct Lineage {
     pub processes: Vec<ProcessId>,
     /// Whether this node may have imported keys since it was last settled.
     pub has_imported_keys: bool,
+    /// There are several if stores have merged. Unlike the terms, they are never folded away.
+    pub foundings: BTreeSet<TermId>,
 }
 
 impl Base {
@@ -174,6 +178,34 @@ impl Lineage {
         self.terms.keys().any(is_common)
     }
 
+    /// Returns true if both lineages go back to the same founding.
+    pub fn is_of_same_store(&self, other: &Lineage) -> bool {
+        let includes = |one: &Lineage, id: &TermId| {
+            one.foundings.contains(id) || one.knowledge(*id) > Knowledge::Heard
+        };
+        self.foundings.iter().any(|id| includes(other, id))
+            || other.foundings.iter().any(|id| includes(self, id))
+    }
+
+    /// Returns true if this lineage is of the same store as `old`, is later, and is long enough to have folded terms.
+    pub fn has_outlived(&self, old: &Lineage) -> bool {
+        self.is_of_same_store(old)
+            && self.terms.len() >= MAX_TERMS
+            && self.base_term() > old.base_term()
+    }
+
+    /// Returns true if this node has taken over keys that a release without lineages wrote.
+    pub fn has_unrecorded_past(&self) -> bool {
+        let mut terms = self.terms.values();
+        terms.any(|term| term.knowledge == Knowledge::Merged && term.writes == Some(Writes::ANY))
+    }
+
+    /// Returns true if the placement with this id has been a base.
+    pub fn has_merged_placement(&self, placement: u64) -> bool {
+        let mut terms = self.terms.iter();
+        terms.any(|(id, term)| id.placement == placement && term.knowledge == Knowledge::Merged)
+    }
+
     /// Returns true if this node has carried all keys of the gap's term into a later base.
     pub fn has_bridged(&self, gap: &Gap) -> bool {
         let Some(number) = gap.term else {
@@ -225,6 +257,8 @@ impl Lineage {
 
     /// Takes over what a witness has seen, once its keys have reached their replicas.
     pub fn merge(&mut self, witness: &Lineage) {
+        let foundings = self.foundings.union(&witness.foundings);
+        self.foundings = foundings.copied().take(MAX_LISTED).collect();
         for (id, own) in &mut self.terms {
             let Some(theirs) = witness.terms.get(id) else {
                 continue;
@@ -251,6 +285,9 @@ impl Lineage {
         let term = self.term(base.term);
         term.cleared_at = term.cleared_at.max(forgotten_before);
         (term.knowledge, term.successor) = (Knowledge::Merged, None);
+        if self.foundings.is_empty() {
+            self.foundings.insert(base.term);
+        }
         self.base = Some(base);
         self.link_to_base();
     }

@@ -1,11 +1,14 @@
 //! Encodes and decodes a lineage, for the status exchange and for the data directory.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::rebalance::{gaps, nodes};
 use crate::diststore as wire;
 use crate::protocol::wire::{DecodeError, MAX_LISTED_NODES};
-use crate::store::lineage::{Base, Knowledge, Lineage, MAX_BRANCHES, Term, TermId, Writes};
+use crate::store::lineage::{
+    Base, Knowledge, Lineage, MAX_BRANCHES, MAX_LISTED, Term, TermId, Writes,
+};
 use crate::store::rebalance::{LineageReport, Role};
 
 /// The maximum number of terms that is accepted. Lineages fold their terms long before they have this many.
@@ -94,6 +97,20 @@ fn from_base(base: wire::BaseTerm) -> Result<Base, DecodeError> {
     })
 }
 
+/// Version 0.1.3 records no foundings. Its oldest base identifies the store, or in a first join its oldest term.
+fn from_foundings(
+    ids: Option<Vec<wire::TermId>>,
+    terms: &BTreeMap<TermId, Term>,
+) -> BTreeSet<TermId> {
+    if let Some(ids) = ids {
+        return ids.into_iter().take(MAX_LISTED).map(Into::into).collect();
+    }
+    let oldest = terms
+        .iter()
+        .min_by_key(|(_, term)| term.knowledge != Knowledge::Merged);
+    oldest.into_iter().map(|(id, _)| *id).collect()
+}
+
 fn to_branch(branch: &Lineage) -> wire::Branch {
     let wire::Lineage { terms, gaps, .. } = branch.into();
     wire::Branch { terms, gaps }
@@ -103,6 +120,7 @@ fn from_branch(wire::Branch { terms, gaps }: wire::Branch) -> Result<Lineage, De
     Lineage::try_from(wire::Lineage {
         terms,
         gaps,
+        foundings: Some(Vec::new()),
         ..wire::Lineage::default()
     })
 }
@@ -119,6 +137,7 @@ impl From<&Lineage> for wire::Lineage {
             branches: Some(lineage.branches.iter().map(to_branch).collect()),
             absent: Some(absent.collect()),
             has_imported_keys: Some(lineage.has_imported_keys),
+            foundings: Some(lineage.foundings.iter().copied().map(Into::into).collect()),
             processes: Some(lineage.processes.iter().map(Into::into).collect()),
         }
     }
@@ -143,9 +162,11 @@ impl TryFrom<wire::Lineage> for Lineage {
             ))
         };
         let branches = lineage.branches.into_iter().flatten().take(MAX_BRANCHES);
+        let terms = terms.into_iter().map(from_term).collect();
         Ok(Lineage {
+            foundings: from_foundings(lineage.foundings, &terms),
             base: lineage.base.map(from_base).transpose()?,
-            terms: terms.into_iter().map(from_term).collect(),
+            terms,
             gaps: gaps(lineage.gaps.unwrap_or_default())?,
             branches: branches.map(from_branch).collect::<Result<_, _>>()?,
             absent: absent

@@ -122,7 +122,9 @@ impl Rebalance {
     /// Admits this node once it has a placement list and all other members confirm that they share that list.
     pub(super) fn admit_if_confirmed(&mut self) {
         let is_confirmed = |node: &ProcessId| *node == self.me || self.confirmed_by.contains(node);
+        // As the primary of another store, this node would overwrite the keys in its data directory.
         let is_admitted = self.read_placement.is_some()
+            && !self.awaits_verdict
             && self.current().contains(&self.me)
             && self.current().members().all(is_confirmed);
         self.routing.is_admitted |= is_admitted;

@@ -73,7 +73,7 @@ impl Rebalance {
                 // The members that are present may all be new nodes without data. They are sure to have every
                 // key only if they restart from disk and the number of absent members is below the
                 // replication factor.
-                let has_every_key = is_restore && Some(absent.len()) < self.replicas;
+                let has_every_key = is_restore && Some(absent.len()) < self.replicas_on_disk();
                 *is_member && (absent.is_empty() || has_every_key)
             }
         }

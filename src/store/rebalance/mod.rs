@@ -72,6 +72,7 @@
 //! | `gaps` | Which keys have lost all their replicas, and who may bring them back. |
 //! | `merge`, `outdated` | The rules for nodes that return from a network partition or from being out of service. |
 //! | `saved`, `restore`, `offer` | What a node saves on disk, when a cluster restarts from it, and with which keys. |
+//! | `verdict` | Whether a data directory may discard the keys that its cluster lacks. |
 //! | `routing` | The snapshot of the state that is used to route requests. |
 //! | `ticket`, `sequence` | Counting and numbering the writes in progress. |
 //!
@@ -101,6 +102,7 @@ mod terms;
 mod tests;
 mod ticket;
 mod transfer;
+mod verdict;
 mod vetting;
 mod witnesses;
 
@@ -108,7 +110,8 @@ pub use super::lineage::Gap;
 pub(crate) use progress::{LineageReport, Role};
 pub use progress::{Phase, PlacementHistory, RebalanceStatus};
 pub use routing::{ReadRoute, Routing};
-pub use saved::{Doubt, LostKeys, Reload, Restored, Saved, Used};
+pub use saved::{LostKeys, Reload, Restored, Saved, Used};
 pub use state::{AttemptId, Authority, DEFAULT_REPLICAS, MemberSnapshot, Rebalance};
 pub use ticket::WriteTicket;
 pub use transfer::{Pull, SharedKeys, TransferFilter};
+pub use verdict::Doubt;

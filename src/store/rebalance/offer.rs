@@ -8,7 +8,7 @@
 //! | any other | nothing |
 //!
 //! The offered keys are vetted first, so it does not matter how long the node was away. All other entries give way
-//! to the cluster's state, which includes the absence of a key.
+//! to the cluster's state, which includes the absence of a key. That needs a [`verdict`](super::verdict).
 //!
 //! Releases up to 0.1.2 have no lineages. If such a release wrote the directory or is a member, the directory's age
 //! stands in for its lineage, and the cluster keeps its tombstones for an hour (`rebalance_driver::roster`).
@@ -16,8 +16,9 @@
 use std::sync::Arc;
 
 use super::progress::Role;
-use super::saved::{Doubt, LostKeys, Reload, Reserve, Restored};
-use super::{Gap, Rebalance};
+use super::saved::{LostKeys, Reload, Reserve, Restored, Saved};
+use super::verdict::{Contents, Doubt, Evidence, Proof, Verdict};
+use super::{Gap, Rebalance, RebalanceStatus};
 use crate::protocol::placement::ProcessId;
 use crate::store::lineage::{Base, Lineage, TermId, Writes};
 
@@ -28,7 +29,7 @@ const MAX_ABSENCE_MS: i64 = 50 * 60_000;
 impl Rebalance {
     /// Takes over the lineage from the data directory. If an older release has used the directory since, its saved
     /// placement becomes the base of a new lineage.
-    pub(crate) fn use_lineage(&mut self, found: Lineage) {
+    pub(crate) fn use_lineage(&mut self, found: Lineage, has_values: bool) {
         let Some(storage) = &mut self.storage else {
             return;
         };
@@ -40,9 +41,10 @@ impl Rebalance {
                 processes: saved.processes.clone(),
                 ..Lineage::default()
             };
-            if let (Some(placement), Some(holder), Some(replicas)) =
-                (&saved.placement, saved.processes.first(), storage.replicas)
-            {
+            if let (Some(placement), Some(replicas)) = (&saved.placement, storage.replicas) {
+                // A node that has left has not saved which process it was.
+                let leaver = ProcessId::new(self.routing.me.location.clone(), 0);
+                let holder = saved.processes.first().cloned().unwrap_or(leaver);
                 let term = TermId {
                     number: 0,
                     placement: placement.id(),
@@ -52,7 +54,7 @@ impl Rebalance {
                     Base {
                         term,
                         members,
-                        holder: holder.clone(),
+                        holder,
                         replicas,
                     },
                     |_| false,
@@ -63,15 +65,22 @@ impl Rebalance {
         self.record.term_number = lineage.base_term().map_or(0, |base| base.number) + 1;
         self.record.lineage = Arc::new(lineage);
         // The made-up base is saved too, so it is recognized at the next start by its number.
-        if is_valid
-            && self
-                .record
-                .lineage
-                .base_term()
-                .is_none_or(|base| base.number > 0)
-        {
-            storage.opened_with = Some(self.record.lineage.clone());
+        let is_made_up = self
+            .record
+            .lineage
+            .base_term()
+            .is_some_and(|base| base.number == 0);
+        storage.contents = Contents {
+            lineage: self.record.lineage.clone(),
+            processes: saved.processes.clone(),
+            predates_lineages: !is_valid || is_made_up,
+            has_values,
+        };
+        if *saved == Saved::default() {
+            storage.proof = Some(Proof::NeverSynced);
         }
+        self.routing.awaits_verdict = has_values && storage.proof.is_none();
+        self.changes += 1;
     }
 
     /// Decides whether this node reloads all its keys for a restore, or keeps them in reserve.
@@ -90,7 +99,7 @@ impl Rebalance {
             return;
         };
         let (saved, used) = (&storage.saved, storage.used);
-        let goes_by_age = has_older_peer || storage.opened_with.is_none();
+        let goes_by_age = has_older_peer || storage.contents.predates_lineages;
         // This node counts as absent until it reaches the cluster, which can be long after its process
         // started. The cluster keeps discarding old tombstones during all that time.
         let now = heard_at.unwrap_or(self.routing.me.generation);
@@ -135,6 +144,7 @@ impl Rebalance {
         }
         if matches!(reload, Reload::All) {
             (self.offers_all, storage.is_loaded) = (true, true);
+            self.routing.awaits_verdict = false;
         }
         self.record.is_witness |=
             self.record.lineage.base.is_some() && !matches!(reload, Reload::Refused(_));
@@ -161,27 +171,106 @@ impl Rebalance {
             || (self.reserve().is_some() && !self.active_peers.iter().all(has_reported))
     }
 
-    /// Asks for a reload if the keys in reserve include some that the cluster lacks. Further replicas can be lost
-    /// while this node is copying its keys, so this is checked after every event.
+    /// Acts on the verdict about the keys in reserve. Further replicas can be lost while this node is copying its
+    /// keys, so this is repeated after every event.
     pub(super) fn offer_directory(&mut self) {
-        let Some(reserve) = self.reserve() else {
-            return;
-        };
         if self.must_reload().is_some() || self.may_yet_offer_directory() {
             return;
         }
-        let lost_keys = self.lost_keys();
-        if let Some(doubt) = self.doubt()
-            && !self.is_forced()
+        let Some(verdict) = self.verdict() else {
+            return;
+        };
+        match verdict {
+            Verdict::Refuse(doubt) if !self.is_forced() => {
+                self.request_reload(Reload::Refused(doubt))
+            }
+            Verdict::Refuse(_) | Verdict::Merge => self.request_reload(Reload::All),
+            Verdict::GiveWay(proof) => self.give_way(proof),
+        }
+    }
+
+    /// Returns None if no keys are in reserve.
+    fn verdict(&self) -> Option<Verdict> {
+        self.reserve()?;
+        let storage = self.storage.as_ref()?;
+        let is_given_up =
+            |gap: &Gap| self.was_replica_in(gap) && self.has_forgotten_deletions_in(gap);
+        if self.gaps.iter().any(is_given_up) && !self.is_forced() {
+            return Some(Verdict::Refuse(Doubt::GivenUp));
+        }
+        if self.has_older_peer() {
+            return Some(Verdict::GiveWay(Proof::Upgraded));
+        }
+        // A proof outlasts the witnesses that gave it. The keys that were lost with them are in a gap.
+        if let Some(proof) = storage.proof
+            && self.other_witnesses().next().is_none()
         {
-            self.request_reload(Reload::Refused(doubt));
-        } else if self.has_unseen_writes() {
-            self.request_reload(Reload::All);
-        } else if lost_keys != reserve.reloaded
-            && let Some(keys) = lost_keys
+            return Some(Verdict::GiveWay(proof));
+        }
+        let has_list = |node| {
+            self.statuses
+                .get(node)
+                .is_some_and(|it| it.read_placement_id.is_some())
+        };
+        let beginners = self
+            .lineages()
+            .filter(|(node, lineage)| lineage.base.is_none() && has_list(*node));
+        Some(storage.contents.verdict(&Evidence {
+            witnesses: self.other_witnesses().map(Arc::as_ref).collect(),
+            beginners: beginners.map(|(_, lineage)| &**lineage).collect(),
+            gaps: self.known_gaps(),
+            listed: self.placements.iter().map(|known| known.id()).collect(),
+            stops_on_split: self.stops_on_split(),
+        }))
+    }
+
+    /// Returns true if the sender of `status` is a witness of a store that the data directory would refuse to join.
+    pub(crate) fn is_of_other_store(&self, status: &RebalanceStatus) -> bool {
+        let (Some(storage), Some(report)) = (&self.storage, &status.report) else {
+            return false;
+        };
+        let (Role::Witness, Some(theirs)) = (report.role, &report.lineage) else {
+            return false;
+        };
+        let evidence = Evidence {
+            witnesses: vec![theirs],
+            gaps: theirs.gaps.clone(),
+            ..Evidence::default()
+        };
+        !self.is_forced()
+            && storage.contents.verdict(&evidence) == Verdict::Refuse(Doubt::OtherStore)
+    }
+
+    fn give_way(&mut self, proof: Proof) {
+        if let Some(storage) = &mut self.storage {
+            storage.proof = Some(proof);
+        }
+        if self.awaits_verdict {
+            self.routing.awaits_verdict = false;
+            self.changes += 1;
+        }
+        if let Some(keys) = self.lost_keys()
+            && self
+                .reserve()
+                .is_some_and(|it| it.reloaded.as_ref() != Some(&keys))
         {
             self.request_reload(Reload::Lost(keys));
         }
+    }
+
+    /// Returns why the entries that the cluster has not sent may be removed from the data directory.
+    pub(crate) fn proof(&self) -> Option<Proof> {
+        self.storage.as_ref()?.proof
+    }
+
+    fn known_gaps(&self) -> Vec<Gap> {
+        let brought = self.other_witnesses().flat_map(|witness| &witness.gaps);
+        self.gaps
+            .iter()
+            .chain(brought)
+            .cloned()
+            .chain(self.losses())
+            .collect()
     }
 
     fn other_witnesses(&self) -> impl Iterator<Item = &Arc<Lineage>> {
@@ -195,44 +284,8 @@ impl Rebalance {
         if self.has_older_peer() {
             return None;
         }
-        self.storage.as_ref()?.opened_with.as_deref()
-    }
-
-    /// Returns true if the members remember none of the directory's bases, because they have changed so often.
-    fn is_forgotten(&self, own: &Lineage) -> bool {
-        let witnesses = || self.other_witnesses();
-        own.base.is_some()
-            && witnesses().next().is_some()
-            && !witnesses().any(|it| own.is_related_to(it))
-    }
-
-    /// Returns true if the directory may have writes that some replica has never had.
-    fn has_unseen_writes(&self) -> bool {
-        let Some(own) = self.comparable_lineage() else {
-            return false;
-        };
-        if self.is_forgotten(own) {
-            // Unless it was a side of a partition, the members have gone on with its keys or have given them up.
-            return !self.stops_on_split() && !own.absent.is_empty();
-        }
-        (own.has_imported_keys && !self.stops_on_split())
-            || self
-                .other_witnesses()
-                .any(|witness| self.has_news_for(own, witness))
-    }
-
-    /// Returns the reason why the directory has keys that may be either deleted or the only copies.
-    fn doubt(&self) -> Option<Doubt> {
-        if self
-            .comparable_lineage()
-            .is_some_and(|own| self.is_forgotten(own))
-            && self.has_unseen_writes()
-        {
-            return Some(Doubt::Forgotten);
-        }
-        let is_given_up =
-            |gap: &Gap| self.was_replica_in(gap) && self.has_forgotten_deletions_in(gap);
-        self.gaps.iter().any(is_given_up).then_some(Doubt::GivenUp)
+        let contents = &self.storage.as_ref()?.contents;
+        (!contents.predates_lineages).then_some(&contents.lineage)
     }
 
     fn was_replica_in(&self, gap: &Gap) -> bool {
@@ -252,14 +305,7 @@ impl Rebalance {
     /// Returns the keys that the cluster has lost and that the directory may supply, if there can be any.
     fn lost_keys(&self) -> Option<LostKeys> {
         let (storage, replicas) = (self.storage.as_ref()?, self.replicas?);
-        let brought = self.other_witnesses().flat_map(|witness| &witness.gaps);
-        let mut gaps: Vec<Gap> = self
-            .gaps
-            .iter()
-            .chain(brought)
-            .cloned()
-            .chain(self.losses())
-            .collect();
+        let mut gaps = self.known_gaps();
         gaps.retain(|gap| {
             let may_have_copies = self
                 .comparable_lineage()

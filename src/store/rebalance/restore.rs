@@ -26,6 +26,7 @@ use std::sync::Arc;
 
 use super::saved::{DiskState, Restored, Saved, Used};
 use super::state::Rebalance;
+use super::verdict::Contents;
 use crate::protocol::placement::{Placement, ProcessId};
 
 impl Rebalance {
@@ -37,7 +38,8 @@ impl Rebalance {
             saved,
             used,
             replicas: None,
-            opened_with: None,
+            contents: Contents::default(),
+            proof: None,
             is_loaded: false,
             must_reload: None,
             reserve: None,
@@ -181,15 +183,9 @@ impl Rebalance {
             .filter(|node| !processes.contains(node))
             .cloned()
             .collect();
-        let mut statuses = self.statuses.values();
-        // The cluster may be restarting with a new `--replicas`, but the disks hold the former number.
-        let saved_replicas = self.storage.as_ref().and_then(|storage| storage.replicas);
-        let replicas = saved_replicas
-            .or(self.replicas)
-            .or_else(|| statuses.find_map(|status| status.replicas));
         // Every key is sure to have a replica present only if the missing members are fewer than its
         // replicas.
-        let has_all_keys = missing.len() < replicas.unwrap_or(1);
+        let has_all_keys = missing.len() < self.replicas_on_disk().unwrap_or(1);
         // Without a majority present, the missing members may have continued on their own and saved a
         // newer placement that no node here knows about.
         let has_majority = 2 * missing.len() < member_count;
@@ -198,6 +194,15 @@ impl Rebalance {
         } else {
             missing
         }
+    }
+
+    /// Returns the replication factor of the data directories. The cluster may be restarting with a new `--replicas`,
+    /// and a node with an empty disk knows the number only from its peers.
+    pub(super) fn replicas_on_disk(&self) -> Option<usize> {
+        let saved_replicas = self.storage.as_ref().and_then(|storage| storage.replicas);
+        saved_replicas
+            .or(self.replicas)
+            .or_else(|| self.statuses.values().find_map(|status| status.replicas))
     }
 
     /// Returns true if a member of `placement` has never stopped, and has only lost its placement list because two

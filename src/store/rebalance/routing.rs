@@ -83,6 +83,8 @@ pub struct Routing {
     pub(super) gaps: Vec<Gap>,
     /// Whether this node has removed the values that its peers have deleted without it.
     pub(super) is_vetted: bool,
+    /// Whether the data directory has values that are neither loaded nor proven to be known to the cluster.
+    pub(super) awaits_verdict: bool,
     /// Whether this node has rejoined or restarted, and has not merged its keys since.
     pub(super) has_returned: bool,
     /// The cluster time at which the current placement was installed.
@@ -113,6 +115,7 @@ impl Routing {
             sequence: Arc::new(WriteSequence::new(me.clone())),
             term_began_at: me.generation,
             is_vetted: false,
+            awaits_verdict: false,
             has_returned: false,
             is_between_sides: false,
             recorded_writes: None,
@@ -215,6 +218,11 @@ impl Routing {
     /// Returns true if this node has been away, and may still have values that were deleted meanwhile.
     pub(crate) fn may_have_deleted_values(&self) -> bool {
         self.has_returned && !self.is_vetted
+    }
+
+    /// Returns true if the peers may belong to another store, whose writes must not reach the data directory.
+    pub(crate) fn awaits_verdict(&self) -> bool {
+        self.awaits_verdict
     }
 
     pub(crate) fn term_began_at(&self) -> i64 {

@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
+use super::verdict::{Contents, Doubt, Proof};
 use crate::protocol::placement::{Key, Placement, ProcessId};
-use crate::store::lineage::{Knowledge, Lineage, Term, TermId};
+use crate::store::lineage::Lineage;
 
 /// The rebalancing state that a node has saved in its data directory.
 #[derive(Debug, Clone, Default)]
@@ -31,10 +32,7 @@ impl Saved {
             .base
             .as_ref()
             .is_some_and(|base| self.processes.last() == Some(&base.holder));
-        let is_saved = |(id, term): (&TermId, &Term)| {
-            id.placement == placement.id() && term.knowledge == Knowledge::Merged
-        };
-        is_ahead || lineage.terms.iter().any(is_saved)
+        is_ahead || lineage.has_merged_placement(placement.id())
     }
 
     /// Returns true if the directory holds the keys of a member of `placement`.
@@ -90,15 +88,6 @@ pub enum Reload {
     Refused(Doubt),
 }
 
-/// Why nobody can tell whether the keys of a directory were deleted or are the only copies.
-#[derive(Debug, Clone, Copy)]
-pub enum Doubt {
-    /// The cluster has given up keys of the directory, and has forgotten deletions since.
-    GivenUp,
-    /// The directory may have writes from a partition that the cluster does not remember.
-    Forgotten,
-}
-
 /// The set of keys whose replicas, as this node last knew them, are all gone.
 #[derive(Debug, Clone)]
 pub struct LostKeys {
@@ -143,8 +132,10 @@ pub(super) struct DiskState {
     /// The state that was last saved to disk.
     pub(super) saved: Saved,
     pub(super) used: Used,
-    /// The lineage of the entries that were on disk at the start. None if an older release wrote them.
-    pub(super) opened_with: Option<Arc<Lineage>>,
+    /// Describes the entries that were on disk at the start.
+    pub(super) contents: Contents,
+    /// Why those entries may be discarded. None unless the directory gives way.
+    pub(super) proof: Option<Proof>,
     /// Whether all those entries have been loaded or discarded.
     pub(super) is_loaded: bool,
     /// The replication factor with which the directory was written, if it is known.

@@ -297,9 +297,9 @@ impl Rebalance {
     /// Makes the phase transitions in order, so that one call can pass through several phases.
     fn make_transitions(&mut self) {
         self.serve_if_reconfirmed();
-        self.admit_if_confirmed();
         self.bootstrap_if_no_member_did();
         self.offer_directory();
+        self.admit_if_confirmed();
         self.routing.is_vetted = self.has_vetted_all();
         self.routing.has_returned = self
             .lineage()

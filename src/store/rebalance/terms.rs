@@ -162,6 +162,10 @@ impl Rebalance {
         self.record.update(|lineage| {
             if report.role == Role::Witness {
                 lineage.hear(theirs);
+                // A new node belongs to the store that it joins, even if the members die before it has their keys.
+                if lineage.foundings.is_empty() && status.holds_store {
+                    lineage.foundings.clone_from(&theirs.foundings);
+                }
             } else {
                 lineage.hear(&theirs.without_past());
             }
@@ -198,6 +202,9 @@ impl Rebalance {
         }
         let mut merged = Lineage::clone(self.lineage());
         if !self.record.is_witness {
+            if self.witnesses().next().is_some() {
+                merged.foundings.clear();
+            }
             let is_shared = |id: &TermId| self.witnesses().any(|(_, it)| it.terms.contains_key(id));
             merged
                 .terms

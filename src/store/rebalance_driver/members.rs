@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::base::error::Error;
+use crate::base::location::Location;
 use crate::membership::Status;
 use crate::node::Node;
 use crate::protocol::placement::ProcessId;
@@ -151,6 +152,10 @@ impl Host for Members {
             return None;
         }
         Some(local_view(&self.view, &routing))
+    }
+
+    fn check_store_of(&self, peer: &Location) -> Result<(), Error> {
+        self.view.check_store_of(peer)
     }
 
     fn on_change(&self) {

@@ -207,6 +207,10 @@ impl Sweeper {
         began: Instant,
         is_obsolete: impl Fn(Deletion) -> bool,
     ) -> bool {
+        assert!(
+            routing.is_settled() && routing.current().contains(routing.me()),
+            "keys may be dropped only by a member, and only once all their new replicas have them"
+        );
         let may_drop = || {
             let latest = self.view.routing();
             latest.is_settled()
@@ -214,7 +218,7 @@ impl Sweeper {
                 && self.is_quiet()
                 && !self.view.is_stopped()
         };
-        let mut dropped = 0;
+        let (mut values, mut tombstones, mut is_complete) = (0, 0, true);
         // The table calls `keep` under the stripe's lock, so the removals are written to disk afterwards.
         let mut removals = Vec::new();
         for stripe in 0..STRIPES {
@@ -222,10 +226,14 @@ impl Sweeper {
                 // Nobody here has seen the value that a tombstone in a gap deletes, so vetting could not remove it.
                 let is_spent = tombstone.is_some_and(&is_obsolete) && !routing.is_in_gap(key, None);
                 let is_kept = !is_spent && routing.is_current_replica(key);
-                if !is_kept && self.storage.disk().is_durable() {
+                if is_kept {
+                    return true;
+                }
+                tombstones += usize::from(tombstone.is_some());
+                if self.storage.disk().is_durable() {
                     removals.push(RowWrite::remove(key));
                 }
-                is_kept
+                false
             };
             let swept = self.storage.table.retain(stripe, began, may_drop, keep);
             let batch = FIRST_BATCH << (began.elapsed().as_secs() / DOUBLING_SECONDS).min(10);
@@ -240,14 +248,24 @@ impl Sweeper {
             }
             let Some(count) = swept else {
                 debug!("stopped sweeping old keys, because the placement may be changing");
-                return false;
+                is_complete = false;
+                break;
             };
-            dropped += count;
+            values += count;
         }
-        if dropped > 0 {
-            info!("dropped {}", counted(dropped, "key"));
+        if values > 0 {
+            info!(
+                "dropped {} that other nodes have taken over",
+                counted(values, "key")
+            );
         }
-        true
+        if tombstones > 0 {
+            debug!(
+                "dropped {} that this node no longer needs",
+                counted(tombstones, "tombstone")
+            );
+        }
+        is_complete
     }
 
     /// Returns true if the clients will soon have to wait for room, unless tombstones go.

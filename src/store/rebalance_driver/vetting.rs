@@ -77,7 +77,7 @@ impl Vetting {
                 .table
                 .page_by(&cursor, PAGE_BYTES, STRIPES, |_| true, select);
             if !page.entries.is_empty() {
-                removed += self.vet_page(witness, testimony.base, &page.entries)?;
+                removed += self.vet_page(witness, testimony, &page.entries)?;
             }
             next = page.next;
         }
@@ -102,7 +102,7 @@ impl Vetting {
     fn vet_page(
         &self,
         witness: &ProcessId,
-        base: TermId,
+        testimony: &Testimony,
         values: &[(Vec<u8>, Listed)],
     ) -> Result<usize, Error> {
         let encode = |(key, value): &(Vec<u8>, Listed)| {
@@ -111,7 +111,7 @@ impl Vetting {
         let lacking = self.peers.pull(witness, |peer| {
             peer.vet(
                 witness.generation,
-                base.into(),
+                testimony.base.into(),
                 values.iter().map(encode).collect(),
             )
         })?;
@@ -121,6 +121,11 @@ impl Vetting {
             .filter_map(|index| values.get(*index as usize))
         {
             let key = Key::new(key);
+            assert_eq!(
+                testimony.absence_of(key, value.version),
+                Absence::Deleted,
+                "a value may be removed only if the witness has seen it"
+            );
             if self.storage.table.remove(key, value.version) {
                 removals.push(RowWrite::remove(key));
             }

@@ -76,7 +76,7 @@ impl ReplicaReceiver {
     /// not fit. Also marks the sender's writes with sequence numbers below `committed_before` as committed.
     ///
     /// The whole call is rejected if this node considers the sender gone, because the cluster may have
-    /// continued without the sender.
+    /// continued without the sender. It is also rejected while the sender may belong to another store.
     pub fn apply_replicated(
         &self,
         primary: &ProcessId,
@@ -87,7 +87,7 @@ impl ReplicaReceiver {
         let is_fenced = || self.view.routing().is_gone(primary);
         // `pending.of` creates a list of pending writes for the sender if there is none. Checking the sender
         // first avoids creating lists for processes that were never members.
-        if is_fenced() {
+        if is_fenced() || self.view.routing().awaits_verdict() {
             return fenced_reply(self.view.routing().current().id());
         }
         let mut pending = self.storage.pending.of(primary);

@@ -47,6 +47,7 @@ mod redis_scripts;
 mod redis_sentinel;
 mod refusals;
 mod relays;
+mod replaced_disks;
 mod replays;
 mod replication;
 mod restores;

@@ -13,11 +13,11 @@ use crate::scene::hold_notices;
 use crate::story::has_logged;
 
 const MODES: [&str; 2] = ["--on-split continue", "--on-split stop"];
-const OUT: Host = 3;
+pub const OUT: Host = 3;
 
 /// Returns a cluster of three in which the node `OUT` is out of service, and has missed a write and a deletion.
 /// It got the old values by a rebalance if the cluster `began_with` two nodes, and as pending writes otherwise.
-fn with_outdated_node(options: &str, began_with: Host) -> Cluster {
+pub fn with_outdated_node(options: &str, began_with: Host) -> Cluster {
     let mut cluster = Cluster::of(began_with, options);
     let _no_notices = [1, 2].map(hold_notices);
     for key in ["kept", "changed", "deleted"] {
@@ -44,7 +44,7 @@ fn values_at(host: Host) -> [Option<String>; 3] {
     ["kept", "changed", "deleted"].map(|key| get(key).map(|it| String::from_utf8(it).unwrap()))
 }
 
-fn assert_current(host: Host) {
+pub fn assert_current(host: Host) {
     let current = [Some("old".into()), Some("new".into()), None];
     assert_eq!(values_at(host), current);
 }

@@ -217,12 +217,13 @@ impl Recovered {
     }
 
     /// Forgets the entries whose keys are in the table. Of the other entries, it forgets those that `may_remove`
-    /// selects, and removes them from the disk.
+    /// selects, and removes them from the disk. Returns the number of removed values.
     pub fn remove_unconfirmed(
         &self,
         storage: &Storage,
         may_remove: impl Fn(Key<'_>) -> bool + Sync,
-    ) -> io::Result<()> {
+    ) -> io::Result<usize> {
+        let values = AtomicUsize::new(0);
         self.each_stripe(|stripe| {
             let (kept, removed) = (Mutex::new(Marks::default()), Mutex::new(Vec::new()));
             let sort_out = |key: Key<'_>, entry: &Entry| {
@@ -230,6 +231,7 @@ impl Recovered {
                     return;
                 }
                 if may_remove(key) {
+                    values.fetch_add(usize::from(!entry.is_tombstone()), Relaxed);
                     removed.lock().push(RowWrite::remove(key));
                 } else {
                     kept.lock().push(mark_of(key, entry));
@@ -249,7 +251,7 @@ impl Recovered {
             storage.disk().append(removed.into_inner());
             Ok(())
         })?;
-        Ok(())
+        Ok(values.into_inner())
     }
 
     /// Calls `read` for each stripe that has recovered entries, on several threads.

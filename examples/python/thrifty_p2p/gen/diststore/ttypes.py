@@ -1392,6 +1392,7 @@ class Lineage(TBase):
      - processes
      - branches
      - has_imported_keys: True from when the node copies the keys of a returning member until it has settled.
+     - foundings: The first base of each store whose keys the node has. If it is absent, the oldest known base stands in.
 
     """
 
@@ -1403,10 +1404,11 @@ class Lineage(TBase):
         'processes',
         'branches',
         'has_imported_keys',
+        'foundings',
     )
 
 
-    def __init__(self, base=None, terms=None, gaps=None, absent=None, processes=None, branches=None, has_imported_keys=None,):
+    def __init__(self, base=None, terms=None, gaps=None, absent=None, processes=None, branches=None, has_imported_keys=None, foundings=None,):
         self.base = base
         self.terms = terms
         self.gaps = gaps
@@ -1414,6 +1416,7 @@ class Lineage(TBase):
         self.processes = processes
         self.branches = branches
         self.has_imported_keys = has_imported_keys
+        self.foundings = foundings
 
 
 class LineageReport(TBase):
@@ -2456,6 +2459,7 @@ Lineage.thrift_spec = (
     (5, TType.LIST, 'processes', (TType.STRUCT, [NodeId, None], False), None, ),  # 5
     (6, TType.LIST, 'branches', (TType.STRUCT, [Branch, None], False), None, ),  # 6
     (7, TType.BOOL, 'has_imported_keys', None, None, ),  # 7
+    (8, TType.LIST, 'foundings', (TType.STRUCT, [TermId, None], False), None, ),  # 8
 )
 all_structs.append(LineageReport)
 LineageReport.thrift_spec = (

@@ -1,0 +1,174 @@
+//! Tests that a data directory gives way only to a store that has seen its writes.
+
+use std::fs;
+
+use super::recalls::{OUT, assert_current, with_outdated_node};
+use super::sides::HOUR;
+use super::tombstones::{A_MINUTE, mode};
+use crate::cluster::{Cluster, client, location};
+use crate::defect::Defect;
+use crate::kernel::{Host, Link, ms, sleep};
+use crate::run::{simulate, simulate_seeds};
+use crate::scene::Scene;
+use crate::story::has_logged;
+
+/// Returns a named cluster of three that has lost power.
+fn after_power_cut(mode: &str) -> Scene {
+    let (scene, hosts) = Scene::of::<3>(&format!("--data --network shop {mode}"));
+    hosts.into_iter().for_each(|host| scene.cut_power(host));
+    scene
+}
+
+fn all_peers() -> String {
+    format!("-h {},{},{}", location(1), location(2), location(3))
+}
+
+fn assert_refuses(cluster: &Cluster, host: Host) {
+    assert_eq!(cluster.wait_for_end(host), 4);
+    assert!(has_logged(host, "was started without them"));
+}
+
+/// Does what the refusal advises: the intact directories start before the empty one on host 1.
+fn start_intact_disks_first(mut scene: Scene) {
+    scene.kill(1);
+    scene.replace_disk(1);
+    scene.heal();
+    for host in [2, 3, 1] {
+        scene.start_with(host, &all_peers());
+    }
+    scene.finish();
+}
+
+#[test]
+fn intact_disks_refuse_a_store_that_an_empty_disk_has_founded_under_their_name() {
+    simulate_seeds(4, |seed| {
+        let mut scene = after_power_cut(mode(seed));
+        if seed % 4 >= 2 {
+            // Releases up to 0.1.2 wrote no lineage.
+            (2..=3).for_each(|host| fs::remove_file(format!("{host}/lineage")).unwrap());
+        }
+        scene.replace_disk(1);
+        scene.start_with(1, "--bootstrap");
+        scene.settle();
+        for host in [2, 3] {
+            let read = |file| fs::read(format!("{host}/{file}")).ok();
+            let files = || ["node.json", "lineage", "promises"].map(read);
+            let before = files();
+            scene.start_with(host, &all_peers());
+            assert_refuses(&scene, host);
+            assert!(files() == before, "the directory has changed");
+        }
+        start_intact_disks_first(scene);
+    });
+}
+
+#[test]
+fn a_waiting_directory_takes_neither_writes_nor_votes_from_a_new_store() {
+    simulate_seeds(4, |seed| {
+        let mut scene = after_power_cut(mode(seed));
+        scene.replace_disk(1);
+        scene.split(&[1], Link::Rejects);
+        scene.start_with(2, &all_peers());
+        scene.start_with(1, "--bootstrap");
+        scene.settle_among(&[1]);
+        let keys = Vec::from_iter((0..8).map(|number| format!("{number}")));
+        for key in keys.iter().cloned() {
+            scene.begin(&[1], move |_, client, _| {
+                while client.put(key.as_bytes(), b"").is_ok() {
+                    sleep(ms(100));
+                }
+            });
+        }
+        scene.heal();
+        scene.split(&[1], Link::DelaysCalls("rebalance_status", ms(300)));
+        assert_refuses(&scene, 2);
+        scene.kill(1);
+        scene.wait_for_calls();
+        start_intact_disks_first(scene);
+        for key in keys {
+            assert_eq!(client(2).get(key.as_bytes()).unwrap(), None);
+        }
+    });
+}
+
+#[test]
+fn the_last_intact_disk_merges_with_two_empty_ones_only_by_force() {
+    simulate_seeds(2, |seed| {
+        let mut scene = after_power_cut(mode(seed));
+        for host in [1, 2] {
+            scene.replace_disk(host);
+            scene.start_with(host, &all_peers());
+        }
+        scene.settle();
+        // The new store forgets a deletion, which must not make the old key look deleted.
+        client(1).delete(b"other").unwrap();
+        sleep(A_MINUTE);
+        scene.start_with(3, &all_peers());
+        assert_refuses(&scene, 3);
+        scene.start_with(3, "--force-bootstrap");
+        scene.finish();
+    });
+}
+
+#[test]
+fn no_key_is_lost_if_an_outdated_node_restarts_beside_peers_without_their_volumes() {
+    simulate_seeds(8, |seed| {
+        let mut cluster = with_outdated_node(&format!("--data {}", mode(seed / 4)), 3);
+        for host in [1, 2] {
+            cluster.kill(host);
+            cluster.move_disk(host, host + 10);
+        }
+        Defect::repair(&cluster, OUT);
+        (1..=2).for_each(|host| cluster.start(host));
+        sleep(ms(20_000));
+        [Cluster::kill, Cluster::interrupt][seed as usize % 2](&cluster, OUT);
+        cluster.wait_for_end(OUT);
+        sleep(ms([0, 8_000][seed as usize / 2 % 2]));
+        cluster.start(OUT);
+        sleep(ms(10_000));
+        assert!(client(OUT).get(b"changed").is_err(), "it serves");
+        for host in [1, 2] {
+            cluster.kill(host);
+            cluster.replace_disk(host);
+            cluster.move_disk(host + 10, host);
+        }
+        cluster.kill(OUT);
+        (1..=3).for_each(|host| cluster.start(host));
+        cluster.settle();
+        assert_current(OUT);
+    });
+}
+
+#[test]
+fn a_member_rejoins_after_a_month_in_which_the_others_have_forgotten_its_terms() {
+    long_test!();
+    simulate_seeds(2, |seed| {
+        let (mut scene, _) = Scene::of::<2>(&format!("--data --network shop {}", mode(seed)));
+        scene.leave(2);
+        scene.delete(1);
+        for _ in 0..70 {
+            scene.start(3);
+            scene.settle();
+            scene.leave(3);
+        }
+        scene.skip(30 * 24 * HOUR);
+        sleep(A_MINUTE);
+        scene.start(2);
+        scene.finish();
+        assert!(has_logged(2, "discarded 1 key from the data directory"));
+    });
+}
+
+#[test]
+fn a_directory_that_has_lost_its_state_file_keeps_its_keys() {
+    simulate(1, || {
+        let (mut scene, _) = Scene::of::<1>("--data");
+        scene.leave(1);
+        fs::rename("1/node.json", "node.json").unwrap();
+        scene.start(1);
+        assert_eq!(scene.wait_for_end(1), 4);
+        fs::rename("node.json", "1/node.json").unwrap();
+        scene.start(1);
+        scene.finish();
+    });
+}
