@@ -182,6 +182,40 @@ fn a_pair_that_has_expired_deletes_its_key_if_that_is_asked_for() {
 }
 
 #[test]
+fn a_row_of_a_table_counts_as_expired_only_if_an_option_says_so() {
+    let shell = Shell::new();
+    for (date, option) in [
+        ("1600000000", "--expiry-unit seconds"),
+        ("1600000000000", "--expiry-unit milliseconds"),
+        ("1600000000000", "--delete-expired"),
+    ] {
+        shell.write("f", format!("key,value,expires_at\na,1,{date}\nb,2,0\n"));
+        shell.says(0, "storeload f", "--expiry-unit");
+        assert_eq!(shell.take(), "a\t1\nb\t2\n");
+        shell.run(0, &format!("storeload {option} f"));
+        assert_eq!(shell.take(), "b\t2\n", "{option}");
+    }
+    shell.write("f", "key,value,expires_at\na,1,4102444800\n");
+    shell.run(0, "storeload --delete-expired f");
+    assert_eq!(shell.take(), "a\t1\n");
+    shell.run(0, "storeload --expiry-unit seconds f");
+    assert!(shell.take().starts_with("a\t1\texpires=4102444"));
+}
+
+#[test]
+fn the_last_row_of_a_long_file_can_show_that_its_db_is_no_redis_database() {
+    let shell = Shell::new();
+    shell.write(
+        "f",
+        format!("key,value,db\n{}b,2,16\n", "a,1,3\n".repeat(2_500)),
+    );
+    for command in ["storeload --check f", "storeload f"] {
+        shell.says(0, command, "ignored db in 2501 rows");
+    }
+    assert_eq!(shell.take(), "a\t1\nb\t2\n");
+}
+
+#[test]
 fn what_one_command_prints_the_next_one_takes() {
     let shell = Shell::new();
     shell.write("f", AWKWARD);

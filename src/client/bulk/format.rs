@@ -18,6 +18,13 @@ pub(crate) enum Format {
     Json,
 }
 
+/// The units of the field `expires_at`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum ExpiryUnit {
+    Seconds,
+    Milliseconds,
+}
+
 /// The user's options for reading a file. An option that is `None` is detected from the file's content.
 #[derive(Debug, Default, Clone, PartialEq)]
 pub(crate) struct ReadOptions {
@@ -36,6 +43,9 @@ pub(crate) struct ReadOptions {
     pub columns: Vec<String>,
     /// Whether to store all columns except the key column as the value, in the form of a JSON object.
     pub rest_as_json: bool,
+    pub expiry_unit: Option<ExpiryUnit>,
+    /// Whether the user has asked to delete the keys of expired pairs, and so expects dates in the past.
+    pub deletes_expired: bool,
 }
 
 /// The key, the value and the expiry time that one row of a file contains.

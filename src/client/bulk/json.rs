@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use serde_json::value::RawValue;
 
-use super::attributes::OtherFields;
+use super::attributes::{Layout, OtherFields};
 use super::format::{Pair, Parsed, ReadOptions, from_hex};
 use super::lines::{NOT_UTF8, Sample};
 use super::tsv::decode_key;
@@ -102,7 +102,15 @@ impl<'a> Object<'a> {
             expiry: None,
         };
         for (attribute, name) in others.attributes(rest.map(|(name, _)| (name.as_str(), name))) {
-            others.apply(attribute, &self.required(name)?, &mut pair)?;
+            let layout = if name == "expires_at" {
+                Layout::Dump
+            } else {
+                Layout::Foreign
+            };
+            let field = self
+                .required(name)
+                .unwrap_or_else(|_| self.0[name].get().into());
+            others.apply(attribute, layout, &field, &mut pair)?;
         }
         Ok(Some(pair))
     }

@@ -8,7 +8,7 @@
 //! [`dump`] exports a store to a file, by default in the format that [`tsv`] defines. [`progress`] shows how
 //! far an import or an export has got.
 
-mod attributes;
+pub(crate) mod attributes;
 pub mod dump;
 pub(crate) mod format;
 mod gzip;

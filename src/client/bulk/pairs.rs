@@ -2,7 +2,7 @@
 
 use std::io::{BufRead, Read};
 
-use super::attributes::OtherFields;
+use super::attributes::{OtherFields, Refuted};
 use super::format::{BadRow, Format, Pair, ReadOptions};
 use super::json::{self, Object};
 use super::lines::{Lines, Sample, unreadable};
@@ -16,6 +16,15 @@ use crate::protocol::limits::{MAX_KEY, MAX_VALUE};
 enum Parser {
     TableReader(Box<TableReader>),
     Json(ReadOptions, OtherFields),
+}
+
+impl Parser {
+    fn other_fields(&mut self) -> &mut OtherFields {
+        match self {
+            Parser::TableReader(table) => table.other_fields(),
+            Parser::Json(_, others) => others,
+        }
+    }
 }
 
 /// Reads the pairs of a file.
@@ -77,7 +86,8 @@ impl<'a> Pairs<'a> {
         let mut sample = sample.map_err(|e| lines.located(unreadable(e)))?;
         sample.is_unix &= text.encoding.is_none();
         let mut warnings = Vec::new();
-        let parser = parser_of(&sample, options, &mut warnings).map_err(Error::Usage)?;
+        let mut parser = parser_of(&sample, options, &mut warnings).map_err(Error::Usage)?;
+        parser.other_fields().dismiss(refuted_by(&sample, options)?);
         let description = match &parser {
             Parser::TableReader(table) => table.describe() + &packing,
             Parser::Json(..) => format!("JSON Lines{packing}"),
@@ -103,12 +113,22 @@ impl<'a> Pairs<'a> {
         }
     }
 
-    /// Returns a warning that names the ignored fields of the rows so far, if there are any.
+    /// Returns a warning that names the ignored and the applied fields of the rows so far, if there are any.
     pub fn field_warning(&self) -> Option<String> {
         match &self.parser {
             Parser::TableReader(table) => table.field_warning(),
             Parser::Json(_, others) => others.warning(),
         }
+    }
+
+    /// Returns the fields, such as `db`, that the rows so far have shown to mean something else.
+    pub fn refuted(&mut self) -> Refuted {
+        self.parser.other_fields().refuted.clone()
+    }
+
+    /// Ignores these fields in every row.
+    pub fn dismiss(&mut self, refuted: Refuted) {
+        self.parser.other_fields().dismiss(refuted);
     }
 
     /// Returns the next pair, or a message that explains why the next row is bad. Returns `None` at the end of
@@ -192,6 +212,14 @@ impl<'a> Pairs<'a> {
             _ => why.to_string(),
         }
     }
+}
+
+/// Returns the fields that the rows of the sample show to mean something else.
+fn refuted_by(sample: &Sample, options: &ReadOptions) -> Result<Refuted, Error> {
+    let parser = parser_of(sample, options, &mut Vec::new()).map_err(Error::Usage)?;
+    let mut trial = Pairs::new(sample.lines(), parser);
+    while let Ok(Some(_)) = trial.next() {}
+    Ok(trial.refuted())
 }
 
 fn parser_of(

@@ -7,7 +7,7 @@ use encoding_rs::Encoding;
 
 use super::redis::Login;
 use crate::base::error::Error;
-use crate::client::bulk::format::{Format, ReadOptions};
+use crate::client::bulk::format::{ExpiryUnit, Format, ReadOptions};
 use crate::client::ring::RingClient;
 use crate::programs::cli::{self, ClientOptions};
 
@@ -63,6 +63,13 @@ pub(super) struct Options {
     /// With this option, --columns names only the key column.
     #[arg(long, help_heading = FILE)]
     rest_as_json: bool,
+
+    /// Unit of the field `expires_at`, which counts from 1970
+    ///
+    /// With this option, a row with a time in the past has expired, and a row with 0 or less never expires.
+    /// Without it, a row whose time is in doubt is stored without that time, with a warning.
+    #[arg(long, value_name = "UNIT", value_enum, conflicts_with_all = ["columns", "rest_as_json"], help_heading = FILE)]
+    expiry_unit: Option<ExpiryUnit>,
 
     /// Treat the first row as column names
     #[arg(long, conflicts_with = "no_header", help_heading = FILE)]
@@ -143,8 +150,10 @@ impl Options {
                 .map(|name| name.trim().to_owned())
                 .collect(),
             rest_as_json: self.rest_as_json,
+            expiry_unit: self.expiry_unit,
+            deletes_expired: self.delete_expired,
         };
-        if self.url().is_some() && (self.delete_expired || reading != ReadOptions::default()) {
+        if self.url().is_some() && reading != ReadOptions::default() {
             return Err(Error::Usage(
                 "--delete-expired and the options that describe a file cannot be used with a URL"
                     .into(),

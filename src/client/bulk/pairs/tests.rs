@@ -208,14 +208,22 @@ fn a_first_row_that_may_be_data_is_stored_with_any_line_endings() {
     }
 }
 
+/// Dates in 2020 and 2100, in milliseconds since 1970.
+const PAST: i64 = 1_600_000_000_000;
+const FUTURE: i64 = 4_102_444_800_000;
+
 #[test]
 fn attributes_take_effect_in_any_format_order_and_case() {
-    let (date, minute) = (Some(Expiry::At(7)), Some(Expiry::After(60_000)));
+    let (date, minute) = (Some(Expiry::At(FUTURE)), Some(Expiry::After(60_000)));
     let in_db_3 = "@db-k7q2x9vw4m/3/a";
     for (file, key, expiry) in [
-        ("encoding,expires_at,value,key\nhex,7,62,61\n", "a", date),
         (
-            "Key;Value;Expires At;Encoding;Note\n61;62;7.0;HEX;x\n",
+            "encoding,expires_at,value,key\nhex,4102444800000,62,61\n",
+            "a",
+            date,
+        ),
+        (
+            "Key;Value;Expires At;Encoding;Note\n61;62;4102444800000.0;HEX;x\n",
             "a",
             date,
         ),
@@ -224,7 +232,11 @@ fn attributes_take_effect_in_any_format_order_and_case() {
             in_db_3,
             minute,
         ),
-        ("key,value,expires_at,ttl\na,b,7,60\n", "a", date),
+        (
+            "key,value,expires_at,ttl\na,b,4102444800000,60\n",
+            "a",
+            date,
+        ),
         ("key,ttl\na,b\n", "a", None),
         (
             r#"{"key":"a","value":"b","ttl":60,"db":3}"#,
@@ -233,7 +245,7 @@ fn attributes_take_effect_in_any_format_order_and_case() {
         ),
         (r#"{"key":"a","value":"b","ttl":-1,"db":0}"#, "a", None),
         (
-            r#"{"key":"61","value":"62","encoding":"hex","expiresAt":"7"}"#,
+            r#"{"key":"61","value":"62","encoding":"hex","expiresAt":"4102444800000"}"#,
             "a",
             date,
         ),
@@ -249,16 +261,92 @@ fn attributes_take_effect_in_any_format_order_and_case() {
             "{file}"
         );
     }
-    for (name, field) in [
-        ("db", "16"),
-        ("encoding", "base64"),
-        ("expires_at", "1.8E+12"),
+}
+
+/// Returns the same rows as CSV, TSV and JSON Lines. Each has a key, the value `62` and the field `name`.
+fn files_with(name: &str, rows: &[(&str, &str)]) -> [String; 3] {
+    let (mut csv, mut json) = (format!("key,value,{name}\n"), String::new());
+    for (key, field) in rows {
+        csv += &format!("{key},62,{field}\n");
+        json += &format!("{{\"key\":\"{key}\",\"value\":62,\"{name}\":\"{field}\"}}\n");
+    }
+    [csv.clone(), csv.replace(',', "\t"), json]
+}
+
+fn field_warning(file: &str) -> String {
+    let mut pairs = Pairs::open(file.as_bytes(), &ReadOptions::default(), 100).unwrap();
+    while pairs.next().unwrap().is_some() {}
+    pairs.field_warning().unwrap_or_default()
+}
+
+#[test]
+fn a_row_with_a_doubtful_field_is_kept_as_it_is_with_a_warning() {
+    for (name, fields) in [
+        ("expires_at", "4102444800 0 -1 2099-01-01 NULL 1.8E+12"),
+        ("expiresAt", "1600000000000 1600000000000000"),
+        ("ttl", "0 -2 1h NULL 1800000000"),
+        ("db", "16 -1 sales 99999999999999999999"),
+        ("encoding", "base64 utf-8 hex"),
     ] {
-        let error = shown(format!("key,value,{name}\na,b,{field}\n").as_bytes());
-        assert!(
-            error.starts_with(&format!("line 2: {name} must")),
-            "{error}"
-        );
+        for file in fields
+            .split(' ')
+            .flat_map(|field| files_with(name, &[("k", field)]))
+        {
+            let kept = Pair {
+                key: "k".into(),
+                value: "62".into(),
+                expiry: None,
+            };
+            assert_eq!(
+                read(file.as_bytes(), &ReadOptions::default()),
+                Ok(vec![kept]),
+                "{file}"
+            );
+            let warning = field_warning(&file);
+            assert!(
+                warning.starts_with("ignored") && warning.contains("--columns"),
+                "{file}: {warning}"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_column_that_fits_some_rows_only_by_chance_changes_no_key() {
+    for (name, rows) in [
+        ("db", [("99", "15"), ("100", "16")]),
+        ("encoding", [("99", "hex"), ("100", "hex")]),
+    ] {
+        for file in files_with(name, &rows) {
+            assert_eq!(shown(file.as_bytes()), "99=62 100=62");
+            assert!(field_warning(&file).starts_with(&format!("ignored {name} in 2 rows")));
+        }
+    }
+}
+
+#[test]
+fn a_field_that_takes_effect_is_named_unless_it_belongs_to_a_dump() {
+    for (name, field) in [("ttl", "60"), ("db", "3"), ("encoding", "hex")] {
+        for file in files_with(name, &[("61", field), ("62", "")]) {
+            assert!(field_warning(&file).starts_with(&format!("applied {name} to 1 row")));
+        }
+    }
+    let pairs = [Pair {
+        key: vec![0xff],
+        value: vec![0],
+        expiry: Some(Expiry::At(PAST)),
+    }];
+    for format in FORMATS {
+        let file = String::from_utf8(dumped(format, &pairs, false)).unwrap();
+        assert_eq!(field_warning(&file), "");
+    }
+}
+
+#[test]
+fn a_csv_dump_with_a_damaged_encoding_is_refused() {
+    for row in ["61,6,,hex", "61,62,,he"] {
+        let error = shown((DumpFormat::Csv.header() + row).as_bytes());
+        assert!(error.starts_with("line 2: encoding must"), "{error}");
     }
 }
 
@@ -274,17 +362,17 @@ fn a_field_without_an_effect_is_named() {
         (
             "key,value,ttl\na,b,0\nc,d,1800000000\ne,f,9\n",
             "",
-            Some("ignored a field in 2 rows"),
+            Some("ignored ttl in 2 rows"),
         ),
         (
             "key,value,encoding\na,b,utf-8\n",
             "",
-            Some("ignored a field in 1 row"),
+            Some("ignored encoding in 1 row"),
         ),
         (
             r#"{"key":1,"value":2,"db":"sales"}"#,
             "",
-            Some("ignored a field in 1 row"),
+            Some("ignored db in 1 row"),
         ),
         (&late, "", Some(r#"ignored "type""#)),
         (
@@ -421,7 +509,7 @@ fn tricky(pieces: usize) -> impl Strategy<Value = Vec<u8>> {
 proptest! {
     #[test]
     fn every_dump_is_read_as_it_was_written_without_an_option(
-        pairs in btree_map(tricky(3), (tricky(4), any::<Option<i64>>()), 0..5),
+        pairs in btree_map(tricky(3), (tricky(4), proptest::option::of(prop_oneof![PAST..FUTURE, FUTURE..])), 0..5),
         is_marked in any::<bool>(),
     ) {
         let pairs = pairs.into_iter().map(|(key, (value, date))| Pair { key, value, expiry: date.map(Expiry::At) });

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::header::{CHOOSE_COLUMNS, Preamble, name_at, named};
 use super::rows::Row;
 use crate::base::plural::counted;
-use crate::client::bulk::attributes::{Attribute, OtherFields};
+use crate::client::bulk::attributes::{Attribute, Layout, OtherFields};
 use crate::client::bulk::format::ReadOptions;
 
 /// The column names of a CSV dump.
@@ -27,6 +27,7 @@ pub(super) struct Columns {
     pub key: usize,
     pub values: Values,
     pub attributes: BTreeMap<Attribute, usize>,
+    pub layout: Layout,
     pub others: OtherFields,
 }
 
@@ -38,6 +39,7 @@ impl Columns {
             key: 0,
             values: Values::Column(1),
             attributes: BTreeMap::new(),
+            layout: Layout::Foreign,
             others: OtherFields::default(),
         }
     }
@@ -80,11 +82,17 @@ impl Columns {
         let rest = (0..names.len()).filter(|at| *at != key && values != Values::Column(*at));
         let mut others = OtherFields::new(options);
         let attributes = others.attributes(rest.map(|at| (names[at].as_str(), at)));
+        let layout = if names == DUMP_HEADER {
+            Layout::Dump
+        } else {
+            Layout::Foreign
+        };
         Ok(Columns {
             names,
             key,
             values,
             attributes,
+            layout,
             others,
         })
     }
@@ -103,20 +111,10 @@ impl Columns {
             Values::Column(at) => format!("column \"{}\"", name(at)),
             Values::Rest => "all other columns, as JSON".into(),
         };
-        let mut text = format!(
+        format!(
             "keys from column \"{}\", values from {values}",
             name(self.key)
-        );
-        for (attribute, at) in &self.attributes {
-            let what = match attribute {
-                Attribute::Encoding => "encodings",
-                Attribute::Database => "databases",
-                Attribute::Ttl => "seconds to live",
-                Attribute::ExpiresAt => "expiry times",
-            };
-            text += &format!(", {what} from \"{}\"", name(*at));
-        }
-        text
+        )
     }
 }
 

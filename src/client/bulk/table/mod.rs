@@ -14,6 +14,7 @@ mod rows;
 
 use std::io;
 
+use super::attributes::OtherFields;
 use super::format::{BadRow, Expiry, Pair, Parsed, ReadOptions};
 use super::json::{object_of, quoted};
 use super::lines::{Lines, NOT_UTF8, Sample};
@@ -135,6 +136,10 @@ impl TableReader {
         self.columns.others.warning()
     }
 
+    pub fn other_fields(&mut self) -> &mut OtherFields {
+        &mut self.columns.others
+    }
+
     pub fn describe(&self) -> String {
         let top = match (&self.header, self.top) {
             (Some(_), line) => format!("header in line {line}"),
@@ -191,9 +196,12 @@ impl TableReader {
         // The header is parsed like a row, but its names are no values.
         if row.line > self.top {
             for (attribute, at) in &self.columns.attributes {
-                self.columns
-                    .others
-                    .apply(*attribute, row.field(*at), &mut pair)?;
+                self.columns.others.apply(
+                    *attribute,
+                    self.columns.layout,
+                    row.field(*at),
+                    &mut pair,
+                )?;
             }
         }
         Ok(Some(pair))
