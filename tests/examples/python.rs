@@ -253,6 +253,11 @@ fn the_package_works_under_asyncio() {
 }
 
 #[test]
+fn the_package_releases_a_lock_that_a_thread_pool_cannot_deliver() {
+    package_passes("test_thread_pools");
+}
+
+#[test]
 fn the_package_works_under_gevent() {
     package_passes("test_gevent");
 }

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from .errors import LockLost
 from .lease import RELEASE_TIMEOUT, Handle, Lease
 from .watches import deadline_after
@@ -21,10 +23,11 @@ class BaseLock:
 
     def __init__(self, lease: Lease, token: int) -> None:
         self._lease, self.token = lease, token
-        self._is_unwanted = False  # true if the caller of `lock` is known to have given up
+        # Returns true if the caller of `lock` is known to have given up.
+        self._is_unwanted: Callable[[], bool] = lambda: False
 
     def __del__(self) -> None:
-        self._lease.handle = Handle.ABANDONED if self._is_unwanted else Handle.DROPPED
+        self._lease.handle = Handle.ABANDONED if self._is_unwanted() else Handle.DROPPED
 
     def __repr__(self) -> str:
         return f"<Lock {self._lease.name!r} with token {self.token}, {self.time_left:.1f} s left>"
@@ -69,7 +72,7 @@ class Lock(BaseLock):
         return self
 
     def __exit__(self, exception: type[BaseException] | None, *_: object) -> None:
-        self._is_unwanted = True  # in case a signal interrupts the following steps
+        self._is_unwanted = lambda: True  # in case a signal interrupts the following steps
         if exception is KeyboardInterrupt:
             # A worker of `multiprocessing` is about to exit without running `atexit`.
             self._lease.release(RELEASE_TIMEOUT)
