@@ -990,6 +990,8 @@ struct Report {
     18: optional bool is_out_of_service,
     /** True if the sender does not use consensus, and has keys of the store and enough members to serve them. */
     19: optional bool holds_store,
+    /** As in `RebalanceStatus`. Nodes send it since version 0.1.4. */
+    20: optional i32 feature_level,
 }
 
 /** The contents of the file `promises` in a data directory. */

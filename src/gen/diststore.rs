@@ -8202,6 +8202,8 @@ pub struct Report {
   pub is_out_of_service: Option<bool>,
   /// True if the sender does not use consensus, and has keys of the store and enough members to serve them.
   pub holds_store: Option<bool>,
+  /// As in `RebalanceStatus`. Nodes send it since version 0.1.4.
+  pub feature_level: Option<i32>,
 }
 
 impl Report {
@@ -8226,6 +8228,7 @@ impl Report {
       grants_covered: None,
       is_out_of_service: None,
       holds_store: None,
+      feature_level: None,
     }
   }
 }
@@ -8252,6 +8255,7 @@ impl TSerializable for Report {
     let mut f_17: Option<bool> = None;
     let mut f_18: Option<bool> = None;
     let mut f_19: Option<bool> = None;
+    let mut f_20: Option<i32> = None;
     loop {
       let field_ident = i_prot.read_field_begin()?;
       if field_ident.field_type == TType::Stop {
@@ -8365,6 +8369,10 @@ impl TSerializable for Report {
           let val = i_prot.read_bool()?;
           f_19 = Some(val);
         },
+        20 => {
+          let val = i_prot.read_i32()?;
+          f_20 = Some(val);
+        },
         _ => {
           i_prot.skip(field_ident.field_type)?;
         },
@@ -8392,6 +8400,7 @@ impl TSerializable for Report {
       grants_covered: f_17,
       is_out_of_service: f_18,
       holds_store: f_19,
+      feature_level: f_20,
     };
     Ok(ret)
   }
@@ -8513,6 +8522,11 @@ impl TSerializable for Report {
       o_prot.write_bool(fld_var)?;
       o_prot.write_field_end()?
     }
+    if let Some(fld_var) = self.feature_level {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I32, 20))?;
+      o_prot.write_i32(fld_var)?;
+      o_prot.write_field_end()?
+    }
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
   }
@@ -8540,6 +8554,7 @@ impl Default for Report {
       grants_covered: Some(false),
       is_out_of_service: Some(false),
       holds_store: Some(false),
+      feature_level: Some(0),
     }
   }
 }

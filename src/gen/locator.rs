@@ -522,6 +522,8 @@ pub struct Gossip {
   pub review: Option<Location>,
   /// In a reply, the fault for which the examiners want the caller to go out of service (see `health_verdict`).
   pub verdict: Option<String>,
+  /// The feature level of the sender's service. Store nodes send it since version 0.1.4.
+  pub feature_level: Option<i32>,
 }
 
 impl Gossip {
@@ -536,6 +538,7 @@ impl Gossip {
       joins: joins.into(),
       review: None,
       verdict: None,
+      feature_level: None,
     }
   }
 }
@@ -552,6 +555,7 @@ impl TSerializable for Gossip {
     let mut f_7: Option<Location> = None;
     let mut f_8: Option<Location> = None;
     let mut f_9: Option<String> = None;
+    let mut f_10: Option<i32> = None;
     loop {
       let field_ident = i_prot.read_field_begin()?;
       if field_ident.field_type == TType::Stop {
@@ -601,6 +605,10 @@ impl TSerializable for Gossip {
           let val = i_prot.read_string()?;
           f_9 = Some(val);
         },
+        10 => {
+          let val = i_prot.read_i32()?;
+          f_10 = Some(val);
+        },
         _ => {
           i_prot.skip(field_ident.field_type)?;
         },
@@ -618,6 +626,7 @@ impl TSerializable for Gossip {
       joins: f_7,
       review: f_8,
       verdict: f_9,
+      feature_level: f_10,
     };
     Ok(ret)
   }
@@ -673,6 +682,11 @@ impl TSerializable for Gossip {
       o_prot.write_string(fld_var)?;
       o_prot.write_field_end()?
     }
+    if let Some(fld_var) = self.feature_level {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I32, 10))?;
+      o_prot.write_i32(fld_var)?;
+      o_prot.write_field_end()?
+    }
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
   }
@@ -690,6 +704,7 @@ impl Default for Gossip {
       joins: None,
       review: None,
       verdict: Some("".to_owned()),
+      feature_level: Some(0),
     }
   }
 }

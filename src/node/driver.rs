@@ -12,7 +12,7 @@ use super::health::HealthNews;
 use crate::base::error::Error;
 use crate::base::location::Location;
 use crate::locator::TLocatorSyncClient;
-use crate::membership::{Action, Event, Failure, Gossip, Outcome, Reply, Request, config};
+use crate::membership::{Action, Event, Failure, Outcome, Reply, Request, config};
 use crate::sys::thread;
 
 /// After this long without contact, a node compares clocks before it serves again, because a machine
@@ -162,8 +162,10 @@ impl Node {
                 activity.add_sent(&gossip);
                 let reply = client.exchange(gossip)?;
                 activity.add_received(&reply);
-                *news = HealthNews::of_reply(&reply);
-                Ok(Reply::Gossip(Gossip::try_from(reply)?))
+                let health = HealthNews::of_reply(&reply);
+                let reply = self.decode_gossip(reply)?;
+                *news = health;
+                Ok(Reply::Gossip(reply))
             }
             Request::PingReq(target) => client.ping_req(target.into()).map(Reply::PingReq),
             Request::GetAll => {

@@ -12,12 +12,12 @@ impl Node {
     /// the sender for it, which blocks for one call.
     ///
     /// # Errors
-    /// Fails if the gossip is malformed or the request for the time fails.
+    /// Fails if the gossip is malformed or refused, or if the request for the time fails.
     pub(crate) fn on_exchange(&self, gossip: locator::Gossip) -> thrift::Result<locator::Gossip> {
         let activity = &self.shared.activity;
         activity.add_received(&gossip);
         let news = HealthNews::of(&gossip);
-        let gossip = Gossip::try_from(gossip)?;
+        let gossip = self.decode_gossip(gossip)?;
         let sender = gossip.sender.clone();
         self.take_time(&gossip.sender).map_err(|e| e.to_string())?;
         let reply = self.decide(|membership, now| membership.on_exchange(now, gossip));

@@ -37,6 +37,7 @@ mod local_peers;
 mod log;
 pub(crate) mod redis_errors;
 mod reports;
+mod screen;
 mod seeds;
 mod shared;
 mod time;
@@ -47,6 +48,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+pub(crate) use self::screen::Screen;
 use self::shared::{Shared, State};
 use crate::base::error::Error;
 use crate::base::location::Location;

@@ -15,23 +15,17 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::cluster::peers::Peers;
+use super::cluster::survey::{Answer, check_releases, survey};
 use super::cluster::view::View;
 use super::durable::directory::Directory;
 use super::durable::provenance::Origin;
 use crate::base::error::Error;
 use crate::base::location::Location;
 use crate::base::parallel::parallel_map;
-use crate::diststore::{NodeStats, StoreSyncClient, TStoreSyncClient};
-use crate::locator::TLocatorSyncClient;
-use crate::membership::Gossip;
+use crate::diststore::{NodeStats, TStoreSyncClient};
 use crate::node::Node;
 use crate::protocol::placement::ProcessId;
-use crate::rpc::dialer::Timeouts;
 use crate::sys::Instant;
-
-/// The timeouts for asking a node before the join. They are short, because a member that is down delays the
-/// start by this long.
-const TIMEOUTS: Timeouts = Timeouts::of_millis(500, 500);
 
 /// The number of nodes that are asked in parallel.
 const PARALLEL: usize = 32;
@@ -52,14 +46,6 @@ pub(crate) struct DirectoryClaim {
     former_address: Option<Location>,
     /// The members of the placement that the directory has saved.
     former_members: BTreeSet<Location>,
-}
-
-/// What a running node said when it was asked before the join.
-struct Answer {
-    /// The address that was called.
-    address: Location,
-    gossip: Gossip,
-    stats: Option<NodeStats>,
 }
 
 impl DirectoryClaim {
@@ -107,7 +93,7 @@ impl DirectoryClaim {
     ///
     /// # Errors
     /// Returns [`Error::Data`] if a peer belongs to a different cluster, and [`Error::Usage`] if the node would
-    /// break one of the two rules.
+    /// break one of the two rules, or if the cluster runs a retired release.
     pub fn check(
         &self,
         view: &View,
@@ -131,6 +117,7 @@ impl DirectoryClaim {
             self.check_cluster(answer)?;
         }
         answers.retain(|answer| *answer.gossip.network == self.network);
+        check_releases(&answers)?;
         let is_twin = |answer: &&Answer| answer.stats.as_ref().is_some_and(|it| self.is_in(it));
         if let Some(twin) = answers.iter().find(is_twin) {
             return Err(self.already_runs_at(&twin.gossip.sender));
@@ -253,47 +240,4 @@ impl DirectoryClaim {
             self.path.display()
         ))
     }
-}
-
-/// Asks the nodes at `addresses`, and then the other members that those in the cluster `network` know.
-fn survey(node: &Node, network: &str, addresses: &BTreeSet<Location>) -> Vec<Answer> {
-    let ask_all = |addresses: Vec<&Location>| -> Vec<Answer> {
-        let answers = parallel_map(&addresses, PARALLEL, |address| ask(node, address));
-        answers.into_iter().flatten().collect()
-    };
-    let own = node.location();
-    let mut answers = ask_all(addresses.iter().filter(|it| *it != own).collect());
-    let is_unasked = |location: &&Location| {
-        if *location == own {
-            // A process on another host may advertise the same address as this one.
-            !node.endpoint().holds_address()
-        } else {
-            !addresses.contains(*location)
-        }
-    };
-    let others: BTreeSet<&Location> = answers
-        .iter()
-        .filter(|answer| *answer.gossip.network == *network)
-        .flat_map(|answer| &answer.gossip.members)
-        .filter(|member| member.status.is_live() && !member.is_legacy())
-        .map(|member| &member.location)
-        .filter(is_unasked)
-        .collect();
-    let more = ask_all(others.into_iter().collect());
-    answers.extend(more);
-    answers
-}
-
-/// Asks one node. Returns `None` if it does not reply, or if it is a legacy node.
-fn ask(node: &Node, address: &Location) -> Option<Answer> {
-    let dialer = node.dialer();
-    let replies = dialer.call_with_timeouts(TIMEOUTS, StoreSyncClient::new, address, |peer| {
-        Ok((peer.members()?, peer.stats(false).ok()))
-    });
-    let (gossip, stats) = replies.ok()?;
-    Some(Answer {
-        address: address.clone(),
-        gossip: Gossip::try_from(gossip).ok()?,
-        stats,
-    })
 }

@@ -8,6 +8,7 @@ use super::client_reads::fetch::Fetcher;
 use super::client_reads::scan::Scanner;
 use super::client_reads::turn_taker::TurnTaker;
 use super::cluster::peers::Peers;
+use super::cluster::releases::Releases;
 use super::cluster::throttle::Throttle;
 use super::cluster::view::View;
 use super::consensus::Consensus;
@@ -97,6 +98,7 @@ impl Store {
         // Each component receives only the components that it may call. None of them refers back to the store.
         let (throttle, losses, stopped) = (Arc::default(), Arc::default(), Shutdown::new());
         node.keep_out_of_reach();
+        node.set_screen(Arc::new(Releases::new(&node)));
         let storage = Storage::new(limits.clone());
         let view = View::new(node.clone(), &storage, replicas, stopped.clone());
         let peers = Peers::new(&view);

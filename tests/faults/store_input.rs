@@ -17,6 +17,7 @@ use thrifty_p2p::endpoint::BindOptions;
 use thrifty_p2p::error::Error;
 use thrifty_p2p::locator::Location;
 use thrifty_p2p::node::Node;
+use thrifty_p2p::protocol::features::FEATURE_LEVEL;
 use thrifty_p2p::rpc::dialer::{self, Input, call};
 use thrifty_p2p::store::handler::{SERVICE, StoreHandler};
 use thrifty_p2p::store::limits::StoreLimits;
@@ -137,7 +138,7 @@ fn a_pull_that_cannot_be_answered_is_refused() {
 /// The status of a process that is not a member. It claims to be admitted, and to be ahead of all
 /// members.
 fn status_of(sender: impl Into<Option<NodeId>>, placement_ids: Vec<i64>) -> RebalanceStatus {
-    RebalanceStatus::new(
+    let status = RebalanceStatus::new(
         sender,
         5,
         Phase::SETTLED,
@@ -153,7 +154,11 @@ fn status_of(sender: impl Into<Option<NodeId>>, placement_ids: Vec<i64>) -> Reba
         None,
         None,
         None,
-    )
+    );
+    RebalanceStatus {
+        feature_level: Some(FEATURE_LEVEL),
+        ..status
+    }
 }
 
 #[test]

@@ -189,6 +189,7 @@ fn report() -> Report {
         relayed: Some(Relayed::new(vec![9902], 100, 500)),
         grants_covered: Some(true),
         is_out_of_service: Some(false),
+        feature_level: None,
         holds_store: Some(true),
     }
 }

@@ -3,6 +3,8 @@
 //! * [`view`] publishes the routing snapshot, decides whether this node may serve with it, and lets threads
 //!   wait for the next snapshot.
 //! * [`peers`] holds the connections to other nodes, and the [`watchdog`] detects calls that hang on them.
+//! * [`releases`] and `other_store` recognize the nodes with which this node must not form a cluster, and a [`survey`]
+//!   asks the members before the join.
 //! * [`throttle`] detects whether clients are keeping this node busy, so that a rebalance can slow down.
 //!
 //! This module calls `rebalance`, and reads the state of `storage` and `consensus`.
@@ -10,6 +12,8 @@
 mod lineage_file;
 mod other_store;
 pub(super) mod peers;
+pub(super) mod releases;
+pub(super) mod survey;
 pub(super) mod throttle;
 pub(super) mod view;
 pub(super) mod watchdog;

@@ -172,7 +172,12 @@ impl Consensus {
 
     /// Decodes another node's report. An error says why the core must not get it.
     fn receive(&self, report: wire::Report, network: &str) -> Result<Report, String> {
+        let has_level = report.feature_level.is_some();
         let report = from_report(report, network)?;
+        if !has_level {
+            self.node
+                .screen(&report.sender.node.location, Some(report.gossip_generation))?;
+        }
         // The era of a new store ranks above the saved era, and would replace the votes of this node's own store.
         let is_other_era =
             |own: Arc<LeaseStatus>| own.configuration.id.founder != report.configuration_id.founder;

@@ -18,10 +18,11 @@ use crate::base::plural::counted;
 use crate::base::retry::jittered;
 use crate::diststore::{self as wire, TStoreSyncClient};
 use crate::membership::Member;
-use crate::protocol::features::Feature;
+use crate::protocol::features::{FEATURE_LEVEL, Feature};
 use crate::protocol::placement::ProcessId;
 use crate::protocol::wire::{invalid, refused};
 use crate::store::cluster::peers::Peers;
+use crate::store::cluster::releases::dismissal;
 use crate::store::cluster::view::View;
 use crate::store::consensus::waits_for;
 use crate::store::rebalance::{Phase, PlacementHistory, RebalanceStatus, Role};
@@ -126,7 +127,14 @@ impl StatusExchange {
         status: wire::RebalanceStatus,
         wants_history: bool,
     ) -> thrift::Result<wire::StatusReply> {
+        let is_retired = status.feature_level < Some(FEATURE_LEVEL);
         let status = self.receive(status).map_err(invalid)?;
+        if is_retired {
+            return Ok(dismissal(
+                self.view.routing().me().into(),
+                status.stops_on_split,
+            ));
+        }
         let sender = status.sender.clone();
         self.view.node.report_call(&sender.location);
         // The rebalance must first catch up with the latest membership changes. Otherwise the reply could
@@ -248,7 +256,11 @@ impl StatusExchange {
         &self,
         reply: wire::StatusReply,
     ) -> Result<(RebalanceStatus, Option<PlacementHistory>), String> {
-        let status = self.receive(reply.status.unwrap_or_default())?;
+        let status = reply.status.unwrap_or_default();
+        if status.feature_level < Some(FEATURE_LEVEL) {
+            return Err("the peer runs a retired release".into());
+        }
+        let status = self.receive(status)?;
         let history = reply.history.map(PlacementHistory::try_from);
         let heard_at = self.view.node.time();
         let mut history = history.transpose()?;

@@ -29,6 +29,7 @@ use crate::protocol::placement::ProcessId;
 use crate::rpc::dispatch::FastPath;
 use crate::service::handler::{BaseHandler, LocatorHandler, service_chain};
 use crate::service::http::Source;
+use crate::store::cluster::survey::{check_releases, survey};
 use crate::store::rebalance_driver::handoff::leave_and_hand_off;
 use crate::store::store::Store;
 use crate::store::threads::Threads;
@@ -139,11 +140,16 @@ impl LocatorHandler for StoreHandler {
         let dialer = self.view.node.dialer();
         // A failure is ignored here: joining detects an unreachable peer later, and legacy nodes have no `stats`.
         let stats = dialer.call(StoreSyncClient::new, peer, |peer| peer.stats(false));
-        stats.map_or(Ok(()), |stats| {
-            let replicas = stats.replicas.map(|replicas| replicas as usize);
-            self.exchange
-                .check_network(peer, replicas, stats.stops_on_split)
-        })
+        let Ok(stats) = stats else {
+            return Ok(());
+        };
+        // A peer of another release may have members that this release refuses.
+        if stats.program.as_deref() != Some(env!("CARGO_PKG_VERSION")) {
+            check_releases(&survey(&self.view.node, SERVICE, &[peer.clone()].into()))?;
+        }
+        let replicas = stats.replicas.map(|replicas| replicas as usize);
+        self.exchange
+            .check_network(peer, replicas, stats.stops_on_split)
     }
 
     fn vitals(&self) -> Vitals {

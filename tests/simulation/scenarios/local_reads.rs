@@ -282,37 +282,3 @@ fn every_replica_finds_what_was_put_at_a_legacy_member() {
         }
     });
 }
-
-#[test]
-fn reads_are_forwarded_beside_a_member_of_an_older_release() {
-    simulate(1, || {
-        end_random_delays();
-        let (scene, [primary, next]) = quiet_scene(0, "");
-        assert!(!forwards(&scene, next, Judge::read));
-        // The primary's status is passed on with the feature level of the last release.
-        let exchange = |host, status| {
-            call(host, |node| node.rebalance_status(status, false))
-                .unwrap()
-                .status
-                .unwrap()
-        };
-        let mut members = call(next, |node| node.topology())
-            .unwrap()
-            .members
-            .unwrap()
-            .into_iter();
-        let outdated = RebalanceStatus {
-            sender: members.find(|it| it.location == Some((&location(next)).into())),
-            phase: stats(next).unwrap().phase,
-            replicas: None,
-            ..RebalanceStatus::default()
-        };
-        let older = RebalanceStatus {
-            feature_level: Some(2),
-            sequence: Some(i64::MAX),
-            ..exchange(primary, outdated)
-        };
-        exchange(next, older);
-        assert!(forwards(&scene, next, Judge::read));
-    });
-}

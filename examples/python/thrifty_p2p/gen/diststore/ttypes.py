@@ -2016,6 +2016,7 @@ class Report(TBase):
      - grants_covered: In a reply to the relay, true if the grant also applies to every member that the request covers.
      - is_out_of_service: True if the sender is out of service, so that it only votes. Unset if it knows no tie-breaker.
      - holds_store: True if the sender does not use consensus, and has keys of the store and enough members to serve them.
+     - feature_level: As in `RebalanceStatus`. Nodes send it since version 0.1.4.
 
     """
 
@@ -2039,10 +2040,11 @@ class Report(TBase):
         'grants_covered',
         'is_out_of_service',
         'holds_store',
+        'feature_level',
     )
 
 
-    def __init__(self, network=None, sender=None, gossip_generation=None, is_goodbye=None, stamp=None, configuration=None, vote=None, vote_counts=None, unheard=None, exited=None, lost=None, declared=None, served=None, grants=None, is_resting=None, relayed=None, grants_covered=None, is_out_of_service=None, holds_store=None,):
+    def __init__(self, network=None, sender=None, gossip_generation=None, is_goodbye=None, stamp=None, configuration=None, vote=None, vote_counts=None, unheard=None, exited=None, lost=None, declared=None, served=None, grants=None, is_resting=None, relayed=None, grants_covered=None, is_out_of_service=None, holds_store=None, feature_level=None,):
         self.network = network
         self.sender = sender
         self.gossip_generation = gossip_generation
@@ -2062,6 +2064,7 @@ class Report(TBase):
         self.grants_covered = grants_covered
         self.is_out_of_service = is_out_of_service
         self.holds_store = holds_store
+        self.feature_level = feature_level
 
 
 class Promises(TBase):
@@ -2653,6 +2656,7 @@ Report.thrift_spec = (
     (17, TType.BOOL, 'grants_covered', None, None, ),  # 17
     (18, TType.BOOL, 'is_out_of_service', None, None, ),  # 18
     (19, TType.BOOL, 'holds_store', None, None, ),  # 19
+    (20, TType.I32, 'feature_level', None, None, ),  # 20
 )
 all_structs.append(Promises)
 Promises.thrift_spec = (

@@ -191,6 +191,7 @@ class Gossip(TBase):
      - review: In the reply to `exchange`: asks the caller to have the health of this member reviewed. The
     member is the sender of the reply. Version 0.1.1 may also name the caller.
      - verdict: In a reply, the fault for which the examiners want the caller to go out of service (see `health_verdict`).
+     - feature_level: The feature level of the sender's service. Store nodes send it since version 0.1.4.
 
     """
 
@@ -204,10 +205,11 @@ class Gossip(TBase):
         'joins',
         'review',
         'verdict',
+        'feature_level',
     )
 
 
-    def __init__(self, sender=None, network=None, membership_digest=None, members=None, full=None, learned=None, joins=None, review=None, verdict=None,):
+    def __init__(self, sender=None, network=None, membership_digest=None, members=None, full=None, learned=None, joins=None, review=None, verdict=None, feature_level=None,):
         self.sender = sender
         self.network = network
         self.membership_digest = membership_digest
@@ -217,6 +219,7 @@ class Gossip(TBase):
         self.joins = joins
         self.review = review
         self.verdict = verdict
+        self.feature_level = feature_level
 
 
 class Event(TBase):
@@ -391,6 +394,7 @@ Gossip.thrift_spec = (
     (7, TType.STRUCT, 'joins', [Location, None], None, ),  # 7
     (8, TType.STRUCT, 'review', [Location, None], None, ),  # 8
     (9, TType.STRING, 'verdict', 'UTF8', None, ),  # 9
+    (10, TType.I32, 'feature_level', None, None, ),  # 10
 )
 all_structs.append(Event)
 Event.thrift_spec = (

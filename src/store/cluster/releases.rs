@@ -1,0 +1,143 @@
+//! `Releases`: keeps store nodes of version 0.1.2 or earlier out of the cluster.
+//!
+//! Such a node has no lineage, and would bring deleted keys back. Its messages are refused before they change
+//! anything. Since version 0.1.4, gossip and consensus reports state the sender's feature level. Those of 0.1.3 look
+//! like the older ones, so each process that states no level is asked once for its version.
+
+use std::collections::BTreeMap;
+
+use log::error;
+
+use crate::base::error::Error;
+use crate::base::location::Location;
+use crate::diststore::{self as wire, NodeStats, StoreSyncClient, TStoreSyncClient};
+use crate::locator::{Gossip, TLocatorSyncClient};
+use crate::node::{Node, Screen};
+use crate::protocol::features::FEATURE_LEVEL;
+use crate::protocol::types::Client;
+use crate::rpc::dialer::{Dialer, Timeouts};
+use crate::sys::Mutex;
+
+const ADVICE: &str = "Either upgrade through version 0.1.3 (e285748), or stop all nodes and start them with the new version";
+
+/// They are short, because the peer may be waiting for a reply.
+const TIMEOUTS: Timeouts = Timeouts::of_millis(500, 500);
+
+/// With more peers than this, all are asked again.
+const MAX_PEERS: usize = 4_096;
+
+/// Shared between threads.
+pub(crate) struct Releases {
+    me: Location,
+    dialer: Dialer,
+    /// The last process that was asked at each address. The lock is not held during a call.
+    asked: Mutex<BTreeMap<Location, Asked>>,
+}
+
+#[derive(Clone, Copy)]
+struct Asked {
+    generation: Option<i64>,
+    is_retired: bool,
+}
+
+/// Returns true if `stats` are from a release that cannot share a cluster with this one.
+pub(crate) fn is_retired(stats: &NodeStats) -> bool {
+    matches!(stats.program.as_deref(), Some("0.1.0" | "0.1.1" | "0.1.2"))
+}
+
+/// Returns the error with which this node refuses `peer`.
+pub(crate) fn refusal_of(peer: &Location) -> Error {
+    Error::Usage(format!(
+        "the store node at {peer} runs version 0.1.2 or earlier, which cannot share a cluster with version {}. {ADVICE}",
+        env!("CARGO_PKG_VERSION")
+    ))
+}
+
+impl Releases {
+    pub fn new(node: &Node) -> Releases {
+        Releases {
+            me: node.location().clone(),
+            dialer: node.member_dialer(),
+            asked: Mutex::default(),
+        }
+    }
+
+    /// Asks `peer` for its version, and returns true if that is retired. If it does not reply, its status decides later.
+    fn ask(&self, peer: &Location, generation: Option<i64>) -> bool {
+        let stats = self.call(peer, |client| client.stats(false));
+        let is_retired = stats.is_ok_and(|stats| is_retired(&stats));
+        if is_retired {
+            error!("{}", refusal_of(peer));
+        }
+        let mut asked = self.asked.lock();
+        if asked.len() >= MAX_PEERS {
+            asked.clear();
+        }
+        asked.insert(
+            peer.clone(),
+            Asked {
+                generation,
+                is_retired,
+            },
+        );
+        is_retired
+    }
+
+    /// Puts the reason into the peer's log. A retired release logs no failed call, but it does log the name of a
+    /// foreign cluster that calls it.
+    fn explain_to(&self, peer: &Location) {
+        let gossip = Gossip {
+            sender: Some((&self.me).into()),
+            network: Some(format!(
+                "its version refuses store nodes older than 0.1.3, whatever their options. {ADVICE}"
+            )),
+            ..Gossip::default()
+        };
+        let _ = self.call(peer, |client| client.exchange(gossip));
+    }
+
+    fn call<T>(
+        &self,
+        peer: &Location,
+        body: impl FnOnce(&mut Client) -> thrift::Result<T>,
+    ) -> Result<T, Error> {
+        self.dialer
+            .call_with_timeouts(TIMEOUTS, StoreSyncClient::new, peer, body)
+    }
+}
+
+impl Screen for Releases {
+    fn feature_level(&self) -> i32 {
+        FEATURE_LEVEL
+    }
+
+    fn check_peer(&self, peer: &Location, generation: Option<i64>) -> Result<(), String> {
+        let known = self.asked.lock().get(peer).copied();
+        let is_retired = match known {
+            Some(known) if generation.is_none() || generation == known.generation => {
+                known.is_retired
+            }
+            _ => self.ask(peer, generation),
+        };
+        if !is_retired {
+            return Ok(());
+        }
+        self.explain_to(peer);
+        Err(refusal_of(peer).to_string())
+    }
+}
+
+/// Returns the reply from `me` that makes a retired node exit, given that node's own setting.
+///
+/// Such a node takes itself for a member if it has been called at a former member's address, or if a node of 0.1.3
+/// has let it in. It would then serve alone, or stall the rebalance. Only settings that differ from its own end it.
+pub(crate) fn dismissal(me: wire::NodeId, stops_on_split: Option<bool>) -> wire::StatusReply {
+    let reply = wire::RebalanceStatus {
+        sender: Some(me),
+        admitted: Some(true),
+        replicas: Some(0),
+        stops_on_split: Some(stops_on_split != Some(true)),
+        ..wire::RebalanceStatus::default()
+    };
+    wire::StatusReply::new(reply, None)
+}
