@@ -89,10 +89,9 @@ struct Options {
 
     /// Tell all nodes that the data directories of the former members will never be used again
     ///
-    /// For an hour after a member of version 0.1.2 or earlier has gone with its directory, and after an upgrade from
-    /// 0.1.1 or earlier, the cluster remembers every deleted, expired and evicted key. This option frees that memory.
-    /// If such a directory is used anyway, deleted keys can come back. The cluster also stops accepting the keys that
-    /// it has given up with --declare-gone or --force-bootstrap.
+    /// The cluster stops accepting the keys that it has given up with --declare-gone or --force-bootstrap. The option
+    /// also frees the memory of the deletions that the cluster remembers for an hour after a legacy node has gone. If
+    /// that node returns anyway, deleted keys can come back.
     #[arg(long)]
     forget_directories: bool,
 

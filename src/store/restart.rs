@@ -25,8 +25,7 @@ use super::dedup::deduplicator::Deduplicator;
 use super::directory_claim::DirectoryClaim;
 use super::durable::directory::{Directory, State};
 use super::durable::row::Stored;
-use super::partitions::guard::PartitionGuard;
-use super::rebalance::{DEFAULT_REPLICAS, LostKeys, Reload, Saved, Used};
+use super::rebalance::{DEFAULT_REPLICAS, LostKeys, Reload, Saved};
 use super::storage::Storage;
 use super::storage::recovered::Recovered;
 use crate::base::error::Error;
@@ -51,7 +50,6 @@ const PARALLEL: usize = 16;
 pub(crate) struct Restart {
     view: Arc<View>,
     storage: Arc<Storage>,
-    guard: Arc<PartitionGuard>,
     dedup: Arc<Deduplicator>,
     consensus: Arc<Consensus>,
     directory: Option<Directory>,
@@ -66,14 +64,12 @@ impl Restart {
     pub fn new(
         view: &Arc<View>,
         storage: &Arc<Storage>,
-        guard: &Arc<PartitionGuard>,
         dedup: &Arc<Deduplicator>,
         consensus: &Arc<Consensus>,
     ) -> Restart {
         Restart {
             view: view.clone(),
             storage: storage.clone(),
-            guard: guard.clone(),
             dedup: dedup.clone(),
             consensus: consensus.clone(),
             directory: None,
@@ -153,9 +149,7 @@ impl Restart {
                  written again before they return"
             );
         }
-        let at = directory.used_at();
-        let used = Used { is_forced, at };
-        self.view.rebalance().use_storage(saved, used);
+        self.view.rebalance().use_storage(saved, is_forced);
         self.view.rebalance().set_saved_replicas(replicas);
         let mut lineage = self.view.open_lineage(directory.path())?;
         if directory.origin() == Origin::OtherCluster {
@@ -340,13 +334,8 @@ impl Restart {
     }
 
     /// Records in the data directory that this node is a member of a settled cluster at the current time. A later
-    /// restart uses that time to judge how stale the directory is.
+    /// restart resumes the cluster's clock from that time.
     pub fn save_use(&self) {
-        // On the minority side of a partition, the directory must not be marked as fresh. The majority may
-        // delete keys and later discard the tombstones, and this directory could then bring those keys back.
-        if self.guard.is_smaller_side() {
-            return;
-        }
         if let Some(directory) = &self.directory {
             directory.save_use(self.view.node.time());
             directory.save_skew(self.view.node.host_skew());

@@ -135,11 +135,11 @@ impl Store {
             bus: Bus::new(&view, &peers, &guard),
             vetting: Vetting::new(&view, &peers, &storage),
             lister: Lister::new(&view, &peers, &guard),
-            exchange: StatusExchange::new(&view, &peers, &members, &clearance.roster),
+            exchange: StatusExchange::new(&view, &peers, &members),
             puller: Puller::new(&view, &peers, &storage, &throttle, &losses, &dedup),
             source: PageSource::new(&view, &storage, &throttle, &lookup),
             sweeper: Sweeper::new(&view, &storage, &legacy, &lookup, &receiver, &clearance),
-            restart: Restart::new(&view, &storage, &guard, &dedup, &consensus),
+            restart: Restart::new(&view, &storage, &dedup, &consensus),
             traffic: Traffic::default(),
             storage,
             view,
@@ -217,15 +217,7 @@ impl Store {
     /// Returns [`Error::Data`] if a file is damaged or cannot be read, and [`Error::Io`] if a thread cannot be
     /// started.
     pub fn use_directory(&mut self, directory: Directory, is_forced: bool) -> Result<(), Error> {
-        let (roster, path) = (&self.clearance.roster, directory.path().to_owned());
-        self.restart.use_directory(directory, is_forced)?;
-        if let Some(claim) = self.restart.claim() {
-            roster.use_directory(claim.id(), &path);
-        }
-        if self.restart.is_returning() {
-            roster.load(&path);
-        }
-        Ok(())
+        self.restart.use_directory(directory, is_forced)
     }
 
     /// Looks for `peers`, and for the members that this node knew before it restarted. Call this before the

@@ -101,7 +101,6 @@ fn move_keys(store: &Store) {
     let view = &store.view;
     let (mut last_sweep, mut reported_missing) = (LastSweep::default(), Vec::new());
     let mut was_outdated = false;
-    store.clearance.roster.create_file();
     while view.wait_until_in_service() {
         // The counter is read first, so that a change during this iteration ends the wait below at once.
         let changes = view.changes();

@@ -70,7 +70,7 @@ impl StoreStatus {
         }
     }
 
-    /// Returns a warning if tombstones pile up for missing data directories.
+    /// Returns a warning if tombstones pile up for a member that cannot vet its keys.
     fn tombstones(&self) -> String {
         let times = self
             .nodes
@@ -78,8 +78,8 @@ impl StoreStatus {
             .filter_map(|node| node.stat(|stats| stats.keeps_tombstones_for));
         times.filter(|millis| *millis > 0).max().map_or_else(String::new, |millis| {
             format!(
-                "tombstones pile up for another {}, because a former member may return with its data directory; \
-                 start that member, or see --forget-directories\n",
+                "tombstones pile up for another {}, because a legacy node or an older release may return with old \
+                 keys; see --forget-directories\n",
                 counted(millis / 60_000 + 1, "minute")
             )
         })

@@ -6,7 +6,7 @@
 //! | `node.json` | The format, the cluster, the provenance and the node's role ([`Saved`]). Replaced atomically. |
 //! | `promises` | With `--on-split stop`, the agreed members and this node's vote on the next change. |
 //! | `lineage` | Which writes the entries reflect, and which members are away (`lineage`). |
-//! | `roster` | The ids of the directories of older releases (`rebalance_driver::roster`). |
+//! | `roster` | Only versions 0.1.2 and 0.1.3 use this file. It stays for a downgrade. |
 //! | `rows` | The database that holds the entries. |
 //! | `rows.synced` | With `--sync interval`, how much of the database's journal has been synced. |
 //!
@@ -252,7 +252,7 @@ impl Directory {
     /// this every few seconds.
     #[doc(hidden)]
     pub fn save_use(&self, unix_millis: i64) {
-        // If the write fails, the directory looks stale after a restart, and the node does not offer its keys.
+        // If the write fails, a restart resumes the clock from an earlier time.
         let _ = self.lock.write_all_at(&unix_millis.to_be_bytes(), 0);
     }
 

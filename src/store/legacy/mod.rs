@@ -9,6 +9,7 @@
 //! * It resends writes that the legacy node may have missed ([`sync`]). Legacy nodes never acknowledge a put,
 //!   and they miss puts while they hang or restart.
 //! * Until the resend is complete, it trusts our own entry for the affected keys ([`lag_tracker`]).
+//! * It keeps tombstones for longer ([`retention`]).
 //!
 //! When a legacy node hands a key over, it sends a one-way `put` to the new owner and deletes the key
 //! immediately. A put that arrives before this node is serving must therefore be queued ([`puts`]).
@@ -18,8 +19,10 @@
 mod calls;
 mod lag_tracker;
 mod puts;
+mod retention;
 mod sync;
 
 pub(super) use calls::LegacyNodes;
 pub(super) use puts::WaitingPut;
+pub(super) use retention::{LEGACY_RETENTION, Retention};
 pub(super) use sync::{Checker, SYNC_INTERVAL};

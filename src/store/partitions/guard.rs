@@ -115,11 +115,6 @@ impl PartitionGuard {
         ))
     }
 
-    /// Returns true if more than half of the members are out of reach.
-    pub fn is_smaller_side(&self) -> bool {
-        self.view.node.silent_count() > self.view.node.ring().len()
-    }
-
     /// Logs the members that must start before the cluster can be restored from disk. `reported` is the list
     /// that was logged last. The members are logged again only if the list has changed.
     pub fn log_missing_members(&self, reported: &mut Vec<ProcessId>) {

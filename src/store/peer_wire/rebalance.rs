@@ -95,10 +95,10 @@ impl From<&RebalanceStatus> for wire::RebalanceStatus {
             feature_level: Some(status.feature_level),
             holds_store: Some(status.holds_store),
             brings_writes: Some(status.brings_writes),
-            recurrences: status.recurrences,
+            recurrences: Some(status.recurrences),
             node_id: None,
             older_members: None,
-            report: status.report.as_ref().map(Into::into),
+            report: Some((&status.report).into()),
             missing_directories: None,
             synced_as: Some(status.synced_as.iter().map(Into::into).collect()),
         }
@@ -139,8 +139,8 @@ impl TryFrom<wire::RebalanceStatus> for RebalanceStatus {
             holds_store: status.holds_store.unwrap_or(true),
             brings_writes: status.brings_writes.unwrap_or(false),
             synced_as: nodes(synced_as)?,
-            recurrences: status.recurrences,
-            report: status.report.map(TryInto::try_into).transpose()?,
+            recurrences: status.recurrences.unwrap_or(0),
+            report: status.report.unwrap_or_default().try_into()?,
         })
     }
 }

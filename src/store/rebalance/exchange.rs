@@ -38,8 +38,8 @@ impl Rebalance {
             holds_store: self.holds_store(),
             brings_writes: self.brings_writes(),
             synced_as: self.synced_as.clone(),
-            recurrences: Some(self.recurrences),
-            report: Some(self.report_for(receiver)),
+            recurrences: self.recurrences,
+            report: self.report_for(receiver),
         }
     }
 

@@ -98,11 +98,9 @@ impl Rebalance {
     /// Returns the gap that the absent members of a node's base leave.
     fn gap_of_base(&self, lineage: &Lineage) -> Option<Gap> {
         let base = lineage.base.as_ref()?;
-        // An older release does not record that it has carried the keys of a base on.
+        // Nobody has recorded what became of the made-up base of a directory from before lineages.
         let is_real = |it: &Lineage| it.base_term().is_some_and(|term| term.number > 0);
-        if self.has_older_peer()
-            || (!is_real(lineage) && self.witnesses().any(|(_, it)| is_real(it)))
-        {
+        if !is_real(lineage) && self.witnesses().any(|(_, it)| is_real(it)) {
             return None;
         }
         let is_lost = |node: &&ProcessId| self.is_gone(node) && !self.is_inherited(node);

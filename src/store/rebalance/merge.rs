@@ -89,7 +89,6 @@ impl Rebalance {
                 if !self.is_fellow(node)
                     && theirs.is_related_to(self.lineage())
                     && self.has_news_for(theirs, self.lineage())
-                    && !self.has_older_peer()
                 {
                     nodes.push(node.clone());
                 }

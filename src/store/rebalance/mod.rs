@@ -110,7 +110,7 @@ pub use super::lineage::Gap;
 pub(crate) use progress::{LineageReport, Role};
 pub use progress::{Phase, PlacementHistory, RebalanceStatus};
 pub use routing::{ReadRoute, Routing};
-pub use saved::{LostKeys, Reload, Restored, Saved, Used};
+pub use saved::{LostKeys, Reload, Restored, Saved};
 pub use state::{AttemptId, Authority, DEFAULT_REPLICAS, MemberSnapshot, Rebalance};
 pub use ticket::WriteTicket;
 pub use transfer::{Pull, SharedKeys, TransferFilter};

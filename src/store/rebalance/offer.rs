@@ -9,9 +9,6 @@
 //!
 //! The offered keys are vetted first, so it does not matter how long the node was away. All other entries give way
 //! to the cluster's state, which includes the absence of a key. That needs a [`verdict`](super::verdict).
-//!
-//! Releases up to 0.1.2 have no lineages. If such a release wrote the directory or is a member, the directory's age
-//! stands in for its lineage, and the cluster keeps its tombstones for an hour (`rebalance_driver::roster`).
 
 use std::sync::Arc;
 
@@ -22,9 +19,8 @@ use super::{Gap, Rebalance, RebalanceStatus};
 use crate::protocol::placement::ProcessId;
 use crate::store::lineage::{Base, Lineage, TermId, Writes};
 
-/// The longest absence, in milliseconds, after which a directory offers keys that cannot be vetted. It is safely
-/// below the hour for which the cluster then remembers deletions.
-const MAX_ABSENCE_MS: i64 = 50 * 60_000;
+/// For this many milliseconds after a restore, a directory of the restored placement still offers all its keys.
+const LATECOMER_MS: i64 = 50 * 60_000;
 
 impl Rebalance {
     /// Takes over the lineage from the data directory. If an older release has used the directory since, its saved
@@ -94,18 +90,11 @@ impl Rebalance {
         heard_at: Option<i64>,
     ) {
         self.restored = restored;
-        let has_older_peer = self.has_older_peer();
         let Some(storage) = &mut self.storage else {
             return;
         };
-        let (saved, used) = (&storage.saved, storage.used);
-        let goes_by_age = has_older_peer || storage.contents.predates_lineages;
-        // This node counts as absent until it reaches the cluster, which can be long after its process
-        // started. The cluster keeps discarding old tombstones during all that time.
+        let saved = &storage.saved;
         let now = heard_at.unwrap_or(self.routing.me.generation);
-        // If a clock was set back, the difference is negative and the directory counts as recent. Deleted
-        // keys may then reappear, which is better than losing other keys.
-        let is_recent = goes_by_age && used.at.is_some_and(|at| now - at < MAX_ABSENCE_MS);
         let mut reloads_all = false;
         if let Some(from) = &self.restored
             && (saved.placement.is_some() || saved.holds_keys_of(&from.placement))
@@ -118,17 +107,14 @@ impl Rebalance {
             // An unfinished restore may need any key, however long it has waited. Soon after its end, a directory can
             // still add the last writes that the other disks had not synced. Much later, the lineage decides.
             let is_in_time =
-                from.is_unfinished || (predates_restore && now - from.at < MAX_ABSENCE_MS);
-            let is_forced = used.is_forced && heard_at.is_none();
-            reloads_all = is_in_time && (is_up_to_date || is_recent || is_forced);
+                from.is_unfinished || (predates_restore && now - from.at < LATECOMER_MS);
+            let is_forced = storage.is_forced && heard_at.is_none();
+            reloads_all = is_in_time && (is_up_to_date || is_forced);
         }
         if storage.is_loaded {
             return;
         }
-        storage.reserve = Some(Reserve {
-            is_recent,
-            reloaded: None,
-        });
+        storage.reserve = Some(Reserve { reloaded: None });
         if reloads_all {
             self.request_reload(Reload::All);
         }
@@ -162,9 +148,8 @@ impl Rebalance {
         let has_reported = |peer| {
             self.statuses.get(peer).is_some_and(|status| {
                 let has_list = status.read_placement_id.is_some();
-                status.report.as_ref().is_none_or(|it| {
-                    it.lineage.is_some() && (has_list || it.role != Role::Undecided)
-                })
+                status.report.lineage.is_some()
+                    && (has_list || status.report.role != Role::Undecided)
             })
         };
         self.read_placement.is_none()
@@ -198,9 +183,6 @@ impl Rebalance {
         if self.gaps.iter().any(is_given_up) && !self.is_forced() {
             return Some(Verdict::Refuse(Doubt::GivenUp));
         }
-        if self.has_older_peer() {
-            return Some(Verdict::GiveWay(Proof::Upgraded));
-        }
         // A proof outlasts the witnesses that gave it. The keys that were lost with them are in a gap.
         if let Some(proof) = storage.proof
             && self.other_witnesses().next().is_none()
@@ -226,10 +208,9 @@ impl Rebalance {
 
     /// Returns true if the sender of `status` is a witness of a store that the data directory would refuse to join.
     pub(crate) fn is_of_other_store(&self, status: &RebalanceStatus) -> bool {
-        let (Some(storage), Some(report)) = (&self.storage, &status.report) else {
-            return false;
-        };
-        let (Role::Witness, Some(theirs)) = (report.role, &report.lineage) else {
+        let (Some(storage), Role::Witness, Some(theirs)) =
+            (&self.storage, status.report.role, &status.report.lineage)
+        else {
             return false;
         };
         let evidence = Evidence {
@@ -279,15 +260,6 @@ impl Rebalance {
             .map(|(_, lineage)| lineage)
     }
 
-    /// Returns the lineage with which the directory was opened, if the members can compare it with theirs.
-    fn comparable_lineage(&self) -> Option<&Lineage> {
-        if self.has_older_peer() {
-            return None;
-        }
-        let contents = &self.storage.as_ref()?.contents;
-        (!contents.predates_lineages).then_some(&contents.lineage)
-    }
-
     fn was_replica_in(&self, gap: &Gap) -> bool {
         self.synced_as
             .iter()
@@ -307,23 +279,9 @@ impl Rebalance {
         let (storage, replicas) = (self.storage.as_ref()?, self.replicas?);
         let mut gaps = self.known_gaps();
         gaps.retain(|gap| {
-            let may_have_copies = self
-                .comparable_lineage()
-                .is_some_and(|own| !own.shares(gap));
+            let may_have_copies = !storage.contents.lineage.shares(gap);
             self.was_replica_in(gap) || (may_have_copies && !self.has_forgotten_deletions_in(gap))
         });
-        if self.reserve()?.is_recent
-            && let Some(placement) = &storage.saved.placement
-        {
-            // A member counts as gone even if a new process runs at its address, because the new process may
-            // have started with an empty disk.
-            let gone = placement.members().filter(|node| self.is_gone(node));
-            gaps.push(Gap::new(
-                placement.clone(),
-                gone.cloned().collect(),
-                self.now,
-            ));
-        }
         let gaps = gaps.into_iter().filter(|gap| gap.may_have_keys(replicas));
         let mut lost: Vec<_> = gaps
             .map(|gap| (gap.placement, Vec::from_iter(gap.lost)))

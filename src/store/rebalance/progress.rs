@@ -65,10 +65,9 @@ pub struct RebalanceStatus {
     pub brings_writes: bool,
     /// The latest processes whose keys the sender holds. They include the sender once it is synced.
     pub synced_as: Vec<ProcessId>,
-    /// The sender's count of [recurrences](super::recurrence). None if it runs a release that does not count them.
-    pub(crate) recurrences: Option<i64>,
-    /// None if the sender runs a release without lineages.
-    pub(crate) report: Option<LineageReport>,
+    /// The sender's count of [recurrences](super::recurrence).
+    pub(crate) recurrences: i64,
+    pub(crate) report: LineageReport,
 }
 
 /// What a node brings to a rebalance.

@@ -5,8 +5,7 @@
 //! cannot tell that member's status from a new one.
 //!
 //! Nodes therefore count the recurrences in a logical clock. A node that hears of a higher count restarts its phases,
-//! and the phase in a status with a lower count is ignored. Older releases keep no count, but beside them only a key's
-//! first replica answers reads.
+//! and the phase in a status with a lower count is ignored.
 
 use super::progress::RebalanceStatus;
 use super::state::Rebalance;
@@ -23,10 +22,8 @@ impl Rebalance {
 
     /// Restarts the phases if the sender of `status` knows of a recurrence that this node has missed.
     pub(super) fn hear_recurrences(&mut self, status: &RebalanceStatus) {
-        if let Some(theirs) = status.recurrences
-            && theirs > self.recurrences
-        {
-            self.recurrences = theirs;
+        if status.recurrences > self.recurrences {
+            self.recurrences = status.recurrences;
             self.end_term();
             self.restart_phases();
         }

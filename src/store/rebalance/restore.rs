@@ -24,19 +24,19 @@
 
 use std::sync::Arc;
 
-use super::saved::{DiskState, Restored, Saved, Used};
+use super::saved::{DiskState, Restored, Saved};
 use super::state::Rebalance;
 use super::verdict::Contents;
 use crate::protocol::placement::{Placement, ProcessId};
 
 impl Rebalance {
     /// Records that this node has a data directory, and the state that was saved in it.
-    pub fn use_storage(&mut self, saved: Saved, used: Used) {
+    pub fn use_storage(&mut self, saved: Saved, is_forced: bool) {
         self.switch_number = self.switch_number.max(saved.switch_number);
         self.synced_as.clone_from(&saved.processes);
         self.storage = Some(DiskState {
             saved,
-            used,
+            is_forced,
             replicas: None,
             contents: Contents::default(),
             proof: None,
@@ -74,7 +74,7 @@ impl Rebalance {
     pub(crate) fn is_forced(&self) -> bool {
         self.storage
             .as_ref()
-            .is_some_and(|storage| storage.used.is_forced)
+            .is_some_and(|storage| storage.is_forced)
     }
 
     /// Returns true if this node or any peer was started with `--force-bootstrap`.

@@ -67,16 +67,6 @@ pub struct Restored {
     pub is_unfinished: bool,
 }
 
-/// Describes when a data directory was last in use, and how the operator wants to restart from it.
-#[derive(Debug, Clone, Copy, Default)]
-pub struct Used {
-    /// Whether the operator has told the node to start without waiting for missing members.
-    pub is_forced: bool,
-    /// The last time that the node was a member of a settled cluster, in milliseconds since 1970, or None if
-    /// unknown. Time spent on the minority side of a network partition does not count.
-    pub at: Option<i64>,
-}
-
 /// Selects the keys that a node must load from its data directory into its table.
 #[derive(Debug, Clone)]
 pub enum Reload {
@@ -120,8 +110,6 @@ impl PartialEq for LostKeys {
 /// reloaded only if they have no other replica.
 #[derive(Debug)]
 pub(super) struct Reserve {
-    /// Whether the directory goes by its age, and the cluster remembers all deletions since it was in use.
-    pub(super) is_recent: bool,
     /// The keys for which the last reload was requested.
     pub(super) reloaded: Option<LostKeys>,
 }
@@ -131,7 +119,8 @@ pub(super) struct Reserve {
 pub(super) struct DiskState {
     /// The state that was last saved to disk.
     pub(super) saved: Saved,
-    pub(super) used: Used,
+    /// Whether the operator has told the node to start without waiting for missing members.
+    pub(super) is_forced: bool,
     /// Describes the entries that were on disk at the start.
     pub(super) contents: Contents,
     /// Why those entries may be discarded. None unless the directory gives way.

@@ -275,7 +275,7 @@ impl Rebalance {
     pub(super) fn has_reached(&self, node: &ProcessId, phase: Phase) -> bool {
         let current = self.current().id();
         self.statuses.get(node).is_some_and(|status| {
-            let is_stale = status.recurrences.is_some_and(|it| it < self.recurrences);
+            let is_stale = status.recurrences < self.recurrences;
             status.placement_id == current && status.phase >= phase && !is_stale
         })
     }

@@ -139,9 +139,7 @@ impl Rebalance {
 
     /// Takes in the lineage of a peer's status, or fills it in from the previous status if it has not changed.
     pub(super) fn hear_lineage(&mut self, status: &mut RebalanceStatus) {
-        let Some(report) = &mut status.report else {
-            return;
-        };
+        let report = &mut status.report;
         if status.placement_id == self.current().id() {
             self.record.term_number = self.record.term_number.max(report.term_number);
         }
@@ -216,9 +214,6 @@ impl Rebalance {
         }
         for (_, witness) in self.witnesses() {
             merged.merge(witness);
-        }
-        if self.has_older_peer() {
-            merged.term(term).add_writes(&Writes::ANY);
         }
         merged.gaps = self.merged_gaps(replicas);
         self.merge_branches(&mut merged, term);

@@ -37,18 +37,16 @@ impl Rebalance {
         }
     }
 
-    /// Returns true if `peer` has heard of this node, and has said whether it is a witness. A node of an older release
-    /// is never a witness.
+    /// Returns true if `peer` has heard of this node, and has said whether it is a witness.
     pub(super) fn knows_role_of(&self, peer: &ProcessId) -> bool {
-        let is_clear =
-            |report: &LineageReport| report.lineage.is_some() && report.role != Role::Undecided;
         self.is_fellow(peer)
             || self.statuses.get(peer).is_some_and(|status| {
                 // In an earlier placement, the peer may have dropped tombstones since it sent the status.
                 status.placement_id == self.current().id()
                     // If this node is leaving, a peer can have the same placement without knowing of it.
                     && self.is_counted_on_by(status)
-                    && status.report.as_ref().is_none_or(is_clear)
+                    && status.report.lineage.is_some()
+                    && status.report.role != Role::Undecided
             })
     }
 

@@ -18,11 +18,7 @@ impl Rebalance {
     }
 
     pub(super) fn report_of(&self, peer: &ProcessId) -> Option<&LineageReport> {
-        self.statuses.get(peer)?.report.as_ref()
-    }
-
-    pub(super) fn has_older_peer(&self) -> bool {
-        self.statuses.values().any(|status| status.report.is_none())
+        Some(&self.statuses.get(peer)?.report)
     }
 
     /// Returns the lineages of this node and of its peers.

@@ -24,8 +24,7 @@
 //! | in a delayed message | Every member rejects the writes below the numbers, and writes from former members. |
 //! | about to be replayed | A member agrees only if it has no pending write of a former member. |
 //! | with a member that is away | That member [vets](super::vetting) its values before it shares them. |
-//! | with an older release that is away | A member agrees only if its [`roster`](super::roster) is complete. |
-//! | at a legacy node | Such a node counts as a missing directory. |
+//! | at a legacy node | The sweeper keeps cleared tombstones for an hour if such a node may return. |
 //!
 //! A tombstone also makes the key's next version higher than its last one. It is therefore cleared only if the clocks
 //! of all members have passed its version.
@@ -37,15 +36,14 @@ use std::time::Duration;
 
 use log::debug;
 
-use super::roster::Roster;
 use crate::base::parallel::parallel_map;
 use crate::diststore::{FinishedWrites, TStoreSyncClient};
-use crate::protocol::features::Feature;
 use crate::protocol::placement::ProcessId;
 use crate::protocol::types::Client;
 use crate::protocol::wire::{invalid, refused};
 use crate::store::cluster::peers::Peers;
 use crate::store::cluster::view::View;
+use crate::store::legacy::Retention;
 use crate::store::rebalance::{AttemptId, Routing};
 use crate::store::replication::receiver::ReplicaReceiver;
 use crate::store::storage::Storage;
@@ -70,7 +68,7 @@ pub(crate) struct Clearance {
     peers: Arc<Peers>,
     storage: Arc<Storage>,
     receiver: Arc<ReplicaReceiver>,
-    pub roster: Arc<Roster>,
+    pub(super) retention: Retention,
     /// The causes from before the last sweep that removed all leftover keys. The lock is held only briefly.
     swept: Mutex<Option<LeftoverCauses>>,
 }
@@ -87,7 +85,7 @@ impl Clearance {
             peers: peers.clone(),
             storage: storage.clone(),
             receiver: receiver.clone(),
-            roster: Arc::default(),
+            retention: Retention::default(),
             swept: Mutex::default(),
         })
     }
@@ -210,57 +208,32 @@ impl Clearance {
                 "this node is not settled; try again after `storestatus --wait`",
             ));
         }
-        self.roster.forget_missing(routing.current());
+        self.retention.end();
         self.view.rebalance().forget_abandoned_gaps();
         Ok(())
     }
 
-    /// If tombstones pile up for missing directories, returns for how many more milliseconds they are kept.
+    /// If tombstones pile up for a former legacy node, returns for how many more milliseconds they are kept.
     pub fn holdup(&self) -> Option<i64> {
-        if !self
-            .storage
-            .memory
-            .has_many_tombstones(self.storage.table.usage())
-        {
+        let (time_left, usage) = (self.retention.time_left(), self.storage.table.usage());
+        if time_left.is_zero() || !self.storage.memory.has_many_tombstones(usage) {
             return None;
         }
-        let placement = self.view.routing().current().clone();
-        let missing = self.roster.missing(&placement, Instant::now());
-        missing
-            .iter()
-            .filter_map(|directory| directory.time_left)
-            .max()
+        Some(time_left.as_millis() as i64)
     }
 
-    /// Returns the routing if this node is settled in the given placement, and no older release can have other keys.
+    /// Returns the routing if this node is settled in the given placement.
     fn check_members(&self, placement_id: i64) -> thrift::Result<Arc<Routing>> {
         let routing = self.view.routing().clone();
         let current = routing.current();
         if !routing.is_settled()
             || current.id() != placement_id as u64
             || !current.contains(routing.me())
+            || !self.view.knows_members()
         {
             return Err(refused("this node is not settled in that placement"));
         }
-        let older = self.roster.older_members(&self.view.node);
-        if older
-            .iter()
-            .any(|node| current.member_at(&node.location).is_none())
-            || !self.view.knows_members()
-            || self.view.require(Feature::Reclaiming).is_err()
-            || !self.roster.is_complete(current)
-        {
-            return Err(refused("a member is missing or runs an older release"));
-        }
         Ok(routing)
-    }
-
-    /// Returns true if a member may return with older entries after an absence of any length. If the rebalance lags
-    /// behind the membership, such a member may just have returned.
-    pub(super) fn awaits_member(&self, routing: &Routing) -> bool {
-        !self.view.node.out_of_reach().is_empty()
-            || routing.gap_members().next().is_some()
-            || !self.view.knows_members()
     }
 
     pub(super) fn leftover_causes(&self) -> LeftoverCauses {

@@ -17,7 +17,6 @@ pub(super) mod clearance;
 pub(super) mod handoff;
 pub(super) mod members;
 pub(super) mod puller;
-pub(super) mod roster;
 pub(super) mod source;
 pub(super) mod status_exchange;
 pub(super) mod sweeper;

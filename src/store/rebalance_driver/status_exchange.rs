@@ -10,7 +10,6 @@ use std::time::Duration;
 use log::{debug, warn};
 
 use super::members::Members;
-use super::roster::Roster;
 use crate::base::error::Error;
 use crate::base::location::Location;
 use crate::base::parallel::parallel_map;
@@ -18,7 +17,7 @@ use crate::base::plural::counted;
 use crate::base::retry::jittered;
 use crate::diststore::{self as wire, TStoreSyncClient};
 use crate::membership::Member;
-use crate::protocol::features::{FEATURE_LEVEL, Feature};
+use crate::protocol::features::FEATURE_LEVEL;
 use crate::protocol::placement::ProcessId;
 use crate::protocol::wire::{invalid, refused};
 use crate::store::cluster::peers::Peers;
@@ -57,21 +56,14 @@ pub(crate) struct StatusExchange {
     view: Arc<View>,
     peers: Arc<Peers>,
     members: Arc<Members>,
-    roster: Arc<Roster>,
 }
 
 impl StatusExchange {
-    pub fn new(
-        view: &Arc<View>,
-        peers: &Arc<Peers>,
-        members: &Arc<Members>,
-        roster: &Arc<Roster>,
-    ) -> StatusExchange {
+    pub fn new(view: &Arc<View>, peers: &Arc<Peers>, members: &Arc<Members>) -> StatusExchange {
         StatusExchange {
             view: view.clone(),
             peers: peers.clone(),
             members: members.clone(),
-            roster: roster.clone(),
         }
     }
 
@@ -128,7 +120,7 @@ impl StatusExchange {
         wants_history: bool,
     ) -> thrift::Result<wire::StatusReply> {
         let is_retired = status.feature_level < Some(FEATURE_LEVEL);
-        let status = self.receive(status).map_err(invalid)?;
+        let status = RebalanceStatus::try_from(status).map_err(invalid)?;
         if is_retired {
             return Ok(dismissal(
                 self.view.routing().me().into(),
@@ -154,26 +146,19 @@ impl StatusExchange {
         }
         let is_down = self.view.node.is_down(&sender.location);
         let mut rebalance = self.view.rebalance();
-        let is_older = status.report.is_none();
         rebalance.on_status(None, status, None);
-        let mut history = if wants_history {
+        let history = if wants_history {
             rebalance.history()
         } else {
             None
         };
-        // An older release takes every gap for one in which all tombstones are kept.
-        if is_older && let Some(history) = &mut history {
-            history
-                .gaps
-                .retain(|gap| gap.term.is_none() || !gap.awaited.is_empty());
-        }
         let mut reply = rebalance.status_for(&sender);
         if is_down && !rebalance.is_agreed() {
             // A sender that was declared down may stay on the ring for a while, but it must not be confirmed.
             reply.seen_generation = None;
         }
         Ok(wire::StatusReply::new(
-            self.encode(&reply),
+            wire::RebalanceStatus::from(&reply),
             history.as_ref().map(Into::into),
         ))
     }
@@ -196,59 +181,13 @@ impl StatusExchange {
             (status, rebalance.wants_history(), rebalance.isolations())
         };
         let reply = self.peers.call(peer, |client| {
-            client.rebalance_status(self.encode(&status), wants_history)
+            client.rebalance_status((&status).into(), wants_history)
         });
         let reply = reply.map_err(|e| e.to_string());
         match reply.and_then(|reply| self.decode_reply(reply)) {
             Ok((status, history)) => self.on_status_reply(peer, asked_at, status, history),
             Err(e) => debug!("status exchange with {} failed: {e}", peer.location),
         }
-    }
-
-    fn encode(&self, status: &RebalanceStatus) -> wire::RebalanceStatus {
-        let placement = self.view.routing().current().clone();
-        let older = self.roster.older_members(&self.view.node);
-        wire::RebalanceStatus {
-            missing_directories: Some(self.roster.missing(&placement, Instant::now())),
-            node_id: self.roster.own_id(),
-            older_members: Some(older.iter().map(Into::into).collect()),
-            ..status.into()
-        }
-    }
-
-    /// Decodes a peer's status, and adds the older members and the data directories that it names to the roster.
-    fn receive(&self, mut status: wire::RebalanceStatus) -> Result<RebalanceStatus, String> {
-        let (node_id, missing) = (
-            status.node_id,
-            status.missing_directories.take().unwrap_or_default(),
-        );
-        let older = status.older_members.take().unwrap_or_default().into_iter();
-        let mut older: Vec<ProcessId> = older.map(ProcessId::try_from).collect::<Result<_, _>>()?;
-        let status = RebalanceStatus::try_from(status)?;
-        if status.report.is_none() {
-            // The sender does not say which release the absent members run.
-            let out_of_reach = self.view.out_of_reach();
-            let mut members = self.view.node.members();
-            members.retain(|it| {
-                it.location == status.sender.location || out_of_reach.contains(&it.location)
-            });
-            older.extend(members.iter().map(ProcessId::from));
-        }
-        self.roster.add_older(older, &self.view.node);
-        self.roster.add_missing(&missing, Instant::now());
-        if let Some(id) = node_id
-            && status.report.is_some()
-        {
-            // Until its first switch, the directory would still go by its age after a crash.
-            if status.phase >= Phase::Switched {
-                self.roster.add_upgraded(id);
-            }
-        } else if let Some(id) = node_id {
-            self.roster.add(id, &status.sender);
-        } else if !Feature::Reclaiming.is_in(status.feature_level) {
-            self.roster.add_unknown();
-        }
-        Ok(status)
     }
 
     /// Decodes a peer's reply, and marks the placement history in it with the time of its arrival.
@@ -260,7 +199,7 @@ impl StatusExchange {
         if status.feature_level < Some(FEATURE_LEVEL) {
             return Err("the peer runs a retired release".into());
         }
-        let status = self.receive(status)?;
+        let status = RebalanceStatus::try_from(status)?;
         let history = reply.history.map(PlacementHistory::try_from);
         let heard_at = self.view.node.time();
         let mut history = history.transpose()?;

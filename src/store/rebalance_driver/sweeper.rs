@@ -11,8 +11,8 @@
 //! | after about a minute | The members have given their [`clearance`](super::clearance). |
 //! | within seconds | The same, and the tombstones are filling their share of the memory. |
 //! | once they take some memory | The same, but another side or a lost directory may bring values never seen here. |
-//! | after an hour | There is no clearance, because of an older release, and no member is out of reach. |
-//! | not at all | Its key is in a gap that awaits a member, or an older release is out of reach. |
+//! | after an hour | The same, but a legacy node has been a member within the last hour. |
+//! | not at all | Its key is in a gap that awaits a member. |
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,14 +20,12 @@ use std::time::Duration;
 use log::{debug, info};
 
 use super::clearance::Clearance;
-use super::roster::LONG_RETENTION;
 use crate::base::plural::counted;
-use crate::protocol::features::Feature;
 use crate::protocol::placement::{Key, ProcessId};
 use crate::protocol::stripes::STRIPES;
 use crate::store::cluster::view::View;
 use crate::store::durable::row::RowWrite;
-use crate::store::legacy::LegacyNodes;
+use crate::store::legacy::{LEGACY_RETENTION, LegacyNodes};
 use crate::store::rebalance::Routing;
 use crate::store::replica_reads::Lookup;
 use crate::store::replication::receiver::ReplicaReceiver;
@@ -57,6 +55,11 @@ const HURRIED: Pace = Pace {
     age: Duration::from_secs(2),
 };
 
+const BESIDE_LEGACY: Pace = Pace {
+    interval: Duration::from_secs(60),
+    age: LEGACY_RETENTION,
+};
+
 /// For how long after a clearance the node counts on the next one, and lets writes wait for it.
 const PROMISE: Duration = Duration::from_secs(35);
 
@@ -69,18 +72,12 @@ const MAX_KEPT: usize = 32 << 20;
 const FIRST_BATCH: usize = 16;
 const DOUBLING_SECONDS: u64 = 15;
 
-/// The interval between sweeps while there is no clearance.
-const SLOW_INTERVAL: Duration = Duration::from_secs(60);
-
 /// The state that the mover thread keeps between sweeps.
 #[derive(Default)]
 pub(crate) struct LastSweep {
-    /// When this node was first settled.
-    first: Option<Instant>,
-    /// When it last asked for a clearance, and when it last got one.
+    /// When this node last asked for a clearance, and when it last got one.
     asked: Option<Instant>,
     cleared: Option<Instant>,
-    swept: Option<Instant>,
 }
 
 /// Drops entries that this node does not need from the table. Only the mover thread uses it.
@@ -115,7 +112,14 @@ impl Sweeper {
     /// Sweeps the table if it may have anything to drop. Call this at least every few seconds while the node is
     /// settled. Returns the time after which the next call is due.
     pub fn sweep_if_due(&self, last: &mut LastSweep) -> Duration {
-        let pace = if self.is_hurried() { HURRIED } else { NORMAL };
+        let awaits_legacy = self.clearance.retention.update(&self.view.node);
+        let pace = if awaits_legacy {
+            BESIDE_LEGACY
+        } else if self.is_hurried() {
+            HURRIED
+        } else {
+            NORMAL
+        };
         // The causes are read before the routing, so that a rebalance in between leads to another sweep.
         let (began, causes) = (Instant::now(), self.clearance.leftover_causes());
         let routing = self.view.routing().clone();
@@ -123,13 +127,8 @@ impl Sweeper {
         if !routing.is_settled() || !routing.current().contains(routing.me()) {
             return pace.interval;
         }
-        if self.view.require(Feature::Reclaiming).is_err() {
-            self.clearance.roster.add_unknown();
-        }
-        self.clearance.roster.update(routing.current(), began);
-        let settled_for = began - *last.first.get_or_insert(began);
         let has_tombstones = self.storage.table.usage().tombstones > self.kept_bytes(&routing);
-        if !has_tombstones && self.clearance.is_likely(&routing) {
+        if !has_tombstones && !awaits_legacy && self.clearance.is_likely(&routing) {
             self.storage.memory.promise(Relief::Sweep, PROMISE);
         }
         if !self.is_quiet() {
@@ -149,27 +148,18 @@ impl Sweeper {
         }
         if cleared_before.is_some() {
             last.cleared = Some(began);
-            self.storage.memory.promise(Relief::Sweep, PROMISE);
-        }
-        if cleared_before.is_none()
-            && !self.clearance.may_have_leftovers()
-            && !is_due(last.swept, SLOW_INTERVAL)
-        {
+            if !awaits_legacy {
+                self.storage.memory.promise(Relief::Sweep, PROMISE);
+            }
+        } else if !self.clearance.may_have_leftovers() {
             return pace.interval;
         }
-        last.swept = Some(began);
 
-        // The hour starts again with a restore, because a missing directory may then offer all its keys.
-        let may_expire = settled_for >= LONG_RETENTION
-            && !self.clearance.is_likely(&routing)
-            && !self.clearance.awaits_member(&routing);
         // A legacy node that has missed a deletion still holds the old value, so the tombstone must stay.
         let oldest_missed = self.legacy.doubts.lock().oldest().unwrap_or(i64::MAX);
         let is_obsolete = |Deletion { age, deleted_at }: Deletion| {
             let is_cleared = cleared_before.is_some_and(|time| deleted_at < time);
-            let is_old_enough =
-                (is_cleared && age >= pace.age) || (may_expire && age >= LONG_RETENTION);
-            is_old_enough && deleted_at < oldest_missed
+            is_cleared && age >= pace.age && deleted_at < oldest_missed
         };
         // The coordinators send this node no more writes of the keys that have moved away.
         let coordinators = self.storage.pending.coordinators();
@@ -283,8 +273,8 @@ impl Sweeper {
         self.resolve_pending_writes(coordinators, |_| self.view.routing().is_settled());
     }
 
-    /// Asks for the results of the selected pending writes, in case their coordinator's notice was lost or an
-    /// older release sent none. Returns false at the first write that is still pending.
+    /// Asks for the results of the selected pending writes, in case their coordinator's notice was lost.
+    /// Returns false at the first write that is still pending.
     fn resolve_pending_writes(
         &self,
         coordinators: Vec<ProcessId>,

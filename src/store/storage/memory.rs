@@ -177,7 +177,7 @@ impl MemoryBudget {
             0 => Err(refusal),
             bytes => Err(RefusalKind::OutOfSpace.because(format!(
                 "{}; the tombstones of deleted keys take {bytes} of these bytes, because they must be \
-                 kept while keys move or are lost, or a member runs an older release (see storestatus)",
+                 kept while keys move or are lost, or a legacy node may return (see storestatus)",
                 refusal.reason()
             ))),
         }

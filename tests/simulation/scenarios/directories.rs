@@ -5,9 +5,10 @@ use std::fs;
 use thrifty_p2p::rpc::dialer::Dialer;
 use thrifty_p2p::status::store::StoreStatus;
 
+use super::tombstones::{A_MINUTE, mode};
 use crate::churn::{CACHE, forget_deletions};
 use crate::cluster::{Cluster, location};
-use crate::kernel::Link::{DelaysCalls, Drops, Rejects};
+use crate::kernel::Link::DelaysCalls;
 use crate::kernel::{Health, Link, ms, sleep};
 use crate::run::{simulate, simulate_seeds};
 use crate::scene::{NO_PULLS, Scene, next_call};
@@ -59,42 +60,42 @@ fn a_directory_that_was_given_up_brings_its_keys_back_unless_deletions_were_forg
     });
 }
 
+/// Stops the running nodes, and starts them with directories as a release without lineages leaves them.
+fn upgrade(cluster: &mut Cluster) {
+    let running = cluster.running();
+    running.iter().for_each(|host| cluster.kill(*host));
+    for host in 1..cluster.new_host() {
+        fs::remove_file(format!("{host}/lineage")).unwrap();
+    }
+    running.iter().for_each(|host| cluster.start(*host));
+    cluster.settle();
+}
+
 #[test]
-fn an_older_directory_that_was_cut_off_for_an_hour_after_its_start_offers_nothing() {
-    simulate(1, || {
-        let (mut scene, [owner, other]) = Scene::of("--data --replicas 1");
-        sleep(ms(3_000));
-        scene.kill(owner);
+fn a_directory_that_has_missed_an_upgrade_rejoins_without_the_deleted_keys() {
+    simulate_seeds(4, |seed| {
+        let (mut scene, [away, stays, _]) = Scene::of(&format!("--data {}", mode(seed)));
+        [Cluster::kill, Cluster::leave][seed as usize / 2 % 2](&scene, away);
         scene.settle();
-        scene.declare_gone(owner);
-        StoreStatus::forget_directories(&Dialer::default(), &location(other)).unwrap();
-        fs::remove_file(format!("{owner}/lineage")).unwrap();
-        scene.split(&[owner], Rejects);
-        scene.start_with(owner, "");
-        sleep(ms(4_000));
-        scene.stop(other);
-        scene.suspend(owner, ms(3_600_000));
-        scene.resume(other);
-        scene.heal();
-        scene.settle();
-        assert!(!has_logged(
-            owner,
-            "because all other known replicas are gone"
-        ));
+        scene.delete(stays);
+        upgrade(&mut scene);
+        sleep(A_MINUTE);
+        scene.start(away);
+        scene.finish();
     });
 }
 
 #[test]
-fn directories_stay_recent_only_on_the_larger_side_of_a_split() {
+fn a_directory_that_has_missed_an_upgrade_keeps_the_keys_that_had_no_other_replica() {
     simulate(1, || {
-        let cluster = Cluster::of(3, "--data");
-        sleep(ms(3_000));
-        cluster.split(&[3], Drops);
-        sleep(ms(12_000));
-        let used_at = || [1, 3].map(|host| fs::read(format!("{host}/lock")).unwrap()[..8].to_vec());
-        let before = used_at();
-        sleep(ms(10_000));
-        assert!(used_at()[0] > before[0] && used_at()[1] == before[1]);
+        let (mut scene, [owner, _]) = Scene::of("--data --replicas 1");
+        scene.kill(owner);
+        scene.settle();
+        upgrade(&mut scene);
+        scene.start(owner);
+        assert_eq!(scene.wait_for_end(owner), 4);
+        scene.start_with(owner, "--force-bootstrap");
+        scene.finish();
     });
 }
 
@@ -117,7 +118,7 @@ fn a_node_whose_sync_fails_does_not_save_that_it_has_its_keys() {
         let (mut scene, [joins, old]) = Scene::before_join("--data --sync interval");
         scene.spoil(&[joins], &[old], DelaysCalls("pull", ms(100)));
         scene.start(joins);
-        // By the end of its first pull, the node has saved its roster. The next sync is then the one for its keys.
+        // By the end of its first pull, the node has saved its lineage. The next sync is then the one for its keys.
         while next_call("pull_writes") != (joins, old) {}
         scene.set_disk(joins, Health::Stalled);
         let state = || fs::read(format!("{joins}/node.json")).ok();

@@ -4,8 +4,6 @@ use std::time::Duration;
 
 use thrifty_p2p::diststore::{Copy, TStoreSyncClient};
 use thrifty_p2p::protocol::versions::{next_version, written_at};
-use thrifty_p2p::rpc::dialer::Dialer;
-use thrifty_p2p::status::store::StoreStatus;
 
 use crate::cluster::{Cluster, call, client, location, stats};
 use crate::judge::Judge;
@@ -48,7 +46,7 @@ fn put_with_late_message(scene: &Scene, primary: Host, replica: Host, delay: Dur
 }
 
 /// Leaves so many tombstones of 64 kB each.
-fn delete_long_keys(host: Host, count: u32) {
+pub fn delete_long_keys(host: Host, count: u32) {
     let client = client(host);
     for number in 0..count {
         client.delete(&number.to_be_bytes().repeat(16_000)).unwrap();
@@ -167,7 +165,7 @@ fn a_missing_directory_is_remembered_through_a_restart_of_everything() {
 }
 
 #[test]
-fn members_that_have_never_seen_a_missing_directory_keep_tombstones_for_it() {
+fn a_directory_brings_no_deleted_key_back_to_members_that_have_never_seen_it() {
     simulate_seeds(2, |seed| {
         let (mut scene, [away, first, second]) = Scene::before_join(mode(seed));
         let with_directory = format!("--data {away} -h {}", location(first));
@@ -187,32 +185,6 @@ fn members_that_have_never_seen_a_missing_directory_keep_tombstones_for_it() {
 }
 
 #[test]
-fn an_operator_is_told_of_tombstones_that_pile_up_and_can_let_them_go() {
-    simulate_seeds(2, |seed| {
-        let mut cluster = Cluster::of(1, &format!("--data --max-memory 1000000 {}", mode(seed)));
-        // This is the roster of an older release that has lost a member.
-        cluster.kill(1);
-        std::fs::write("1/roster", r#"{"format":1,"directories":[7]}"#).unwrap();
-        cluster.start(1);
-        cluster.settle();
-        // The next node knows of the directory only from the first.
-        cluster.start(2);
-        cluster.settle();
-        cluster.leave(1);
-        delete_long_keys(2, 540);
-        sleep(ms(15_000));
-        let (dialer, peer) = (Dialer::default(), location(2));
-        let table = StoreStatus::ask(&dialer, &peer).unwrap().table();
-        assert!(
-            table.contains("tombstones pile up for another 60 minutes"),
-            "{table}"
-        );
-        StoreStatus::forget_directories(&dialer, &peer).unwrap();
-        assert!(eventually(ms(10_000), || bytes(2) == 0));
-    });
-}
-
-#[test]
 fn a_former_replica_that_is_slow_to_sweep_does_not_bring_a_deleted_key_back() {
     long_test!();
     simulate_seeds(2, |seed| {
@@ -222,7 +194,7 @@ fn a_former_replica_that_is_slow_to_sweep_does_not_bring_a_deleted_key_back() {
         scene.start(joins);
         sleep(ms(18_000));
         assert!(!holders(&scene).contains(&former));
-        let trap = Trap::set(former, "mover", "roster::List");
+        let trap = Trap::set(former, "mover", "retention::End");
         trap.catch();
         sleep(ms(8_000));
         scene.delete(stays);
@@ -246,7 +218,7 @@ fn a_deletion_that_one_disk_has_not_synced_keeps_its_tombstone() {
         cluster.settle();
         client(1).put(b"key", b"value").unwrap();
         sleep(ms(11_000));
-        let trap = Trap::set(1, "mover", "roster::List");
+        let trap = Trap::set(1, "mover", "retention::End");
         trap.catch();
         delete_long_keys(1, 540);
         // The disk must stall while it is idle. A stalled sync of those keys would block the deletion.

@@ -22,7 +22,7 @@ fn saved(process: &ProcessId, placement: &[&ProcessId], switch_number: u64) -> S
 /// Returns a node that has restarted with the given saved state and sees the given live members.
 fn started(me: &ProcessId, live: &[&ProcessId], saved: Option<Saved>) -> Rebalance {
     let mut rebalance = Rebalance::new(me.clone(), Some(3));
-    rebalance.use_storage(saved.unwrap_or_default(), Used::default());
+    rebalance.use_storage(saved.unwrap_or_default(), false);
     rebalance.update_members(MemberSnapshot {
         me: me.clone(),
         live: live.iter().copied().cloned().collect(),
