@@ -96,13 +96,6 @@ impl Node {
         Gossip::try_from(gossip).map_err(Error::NoPeer)
     }
 
-    /// Asks the node at `location` for its cluster name. Returns `None` if it does not reply with one.
-    pub(crate) fn network_of(&self, location: &Location) -> Option<String> {
-        let timeout = config::CALL_TIMEOUT;
-        let gossip = self.call(timeout, location, |peer| peer.members()).ok()?;
-        gossip.network
-    }
-
     /// Returns true if `location` replies and does not deny this node. Blocks for up to the timeout of an indirect
     /// probe.
     ///

@@ -55,10 +55,6 @@ pub(crate) const PEER_TIMEOUTS: Timeouts = Timeouts::of_millis(500, 1_000);
 /// The timeouts for pulling a page during a rebalance. A page times out only if it stalls for this long.
 pub(crate) const PAGE_TIMEOUTS: Timeouts = Timeouts::of_millis(500, 10_000);
 
-/// The timeouts for quorum confirmations. They are short, so that several calls fit into the time for which
-/// one confirmation is valid.
-pub(crate) const QUORUM_TIMEOUTS: Timeouts = Timeouts::of_millis(400, 400);
-
 /// The timeouts for calls that a primary answers only after calling the other replicas. The caller must
 /// therefore wait longer for a reply than the primary does with [`PEER_TIMEOUTS`].
 pub(crate) const PRIMARY_TIMEOUTS: Timeouts = Timeouts::of_millis(500, 3_000);

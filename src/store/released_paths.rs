@@ -4,7 +4,6 @@
 
 use crate::sys::Instant;
 
-pub use super::partitions::quorum;
 pub use super::rebalance::sequence as write_sequence;
 pub use super::replication as copies;
 pub use super::replication::key_writes;
@@ -31,7 +30,7 @@ pub mod recent_writes {
 
 /// The old name of `partitions`.
 pub mod splits {
-    pub use crate::store::released_paths::{quorum, split_losses as losses};
+    pub use crate::store::released_paths::split_losses as losses;
 }
 
 /// The old name of `partitions::losses`.

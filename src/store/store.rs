@@ -16,7 +16,6 @@ use super::dedup::deduplicator::Deduplicator;
 use super::durable::directory::Directory;
 use super::eviction::{CacheKeys, Evictor};
 use super::legacy::LegacyNodes;
-use super::partitions::confirmations::Confirmations;
 use super::partitions::guard::PartitionGuard;
 use super::partitions::losses::PartitionLosses;
 use super::rebalance_driver::clearance::Clearance;
@@ -60,7 +59,6 @@ pub struct Store {
     pub(super) peers: Arc<Peers>,
     pub(super) throttle: Arc<Throttle>,
     pub(super) losses: Arc<PartitionLosses>,
-    pub(super) confirmations: Arc<Confirmations>,
     pub(super) guard: Arc<PartitionGuard>,
     pub(super) legacy: Arc<LegacyNodes>,
     pub(super) lookup: Arc<Lookup>,
@@ -102,8 +100,7 @@ impl Store {
         let storage = Storage::new(limits.clone());
         let view = View::new(node.clone(), &storage, replicas, stopped.clone());
         let peers = Peers::new(&view);
-        let confirmations = Confirmations::new(&view);
-        let guard = PartitionGuard::new(&view, &throttle, &confirmations);
+        let guard = PartitionGuard::new(&view, &throttle);
         let legacy = LegacyNodes::new(&view, &storage);
         let lookup = Lookup::new(&view, &peers, &storage, &throttle, &legacy);
         let dedup = Deduplicator::new(&view, &peers, &storage, &lookup);
@@ -122,7 +119,7 @@ impl Store {
         let writer = Writer::new(&view, &peers, &guard, &lookup, &inbox, limits);
         let expiry = Expiry::new(&view, &storage, &writer);
         let fetcher = Fetcher::new(&view, &throttle, &guard, &lookup, &expiry);
-        let members = Members::new(&view, &peers, &confirmations, &losses);
+        let members = Members::new(&view, &peers, &losses);
         let consensus = Consensus::new(node, view.agreement.clone(), members.clone(), stopped);
         let clearance = Clearance::new(&view, &peers, &storage, &receiver);
         Store {
@@ -146,7 +143,6 @@ impl Store {
             peers,
             throttle,
             losses,
-            confirmations,
             guard,
             legacy,
             lookup,

@@ -31,7 +31,7 @@ const BUSY_ROOM_INTERVAL: Duration = Duration::from_millis(20);
 /// The main function of a background thread. It returns when the store stops.
 type Run = fn(&Store);
 
-const THREADS: [(&str, Run); 11] = [
+const THREADS: [(&str, Run); 10] = [
     ("status", |store| store.exchange.run()),
     ("mover", move_keys),
     ("stalled writes", |store| {
@@ -47,7 +47,6 @@ const THREADS: [(&str, Run); 11] = [
         watch_calls(&store.view, &store.peers, &store.storage)
     }),
     ("consensus", |store| store.consensus.run()),
-    ("confirmations", |store| store.confirmations.run()),
     ("identity", |store| {
         if let Some(claim) = store.restart.claim() {
             claim.watch_members(&store.view, &store.peers);

@@ -55,9 +55,6 @@ pub(crate) struct View {
     rebalanced_revision: AtomicU64,
     routing: ArcSwap<Routing>,
     changes: ChangeSignal,
-    /// The time, on [`clock_ms`](View::clock_ms), until which confirmations from other members allow this
-    /// node to serve. Without `--on-split stop` it is `u64::MAX`.
-    quorum_until: AtomicU64,
     stopped: Shutdown,
     /// The error that forced the store to shut down, if any. The lock is held only briefly.
     failure: Mutex<Option<Error>>,
@@ -85,7 +82,6 @@ impl View {
             rebalance: UnfairMutex::new(state),
             rebalanced_revision: AtomicU64::new(revision),
             changes: ChangeSignal::default(),
-            quorum_until: AtomicU64::new(u64::MAX),
             stopped,
             failure: Mutex::default(),
         })
@@ -114,31 +110,32 @@ impl View {
         // contact, so in this order an isolation that ends between the two checks cannot be missed.
         self.node.has_contact()
             && self.storage.disk().failure().is_none()
-            && self.is_confirmed()
+            && !routing.lacks_founder()
             && self.node.isolations() == routing.isolations()
             && self.node.generation() == routing.me().generation
     }
 
-    /// Returns true if this node has the lease or the confirmations that `--on-split stop` requires. Without
+    /// Returns true if this node has the lease or the members that `--on-split stop` requires. Without
     /// that option it always returns true. Never blocks.
     pub fn has_quorum(&self) -> bool {
         let routing = self.routing();
         if routing.is_agreed() {
             self.agreement.has_lease(routing.me())
         } else {
-            self.is_confirmed()
+            !routing.lacks_founder()
         }
     }
 
-    /// Returns true if this node has the confirmations that it needs. Reads the clock only if it needs any.
-    fn is_confirmed(&self) -> bool {
-        let until = self.quorum_until.load(Relaxed);
-        until == u64::MAX || self.clock_ms() < until
-    }
-
-    /// Sets the time, on [`clock_ms`](View::clock_ms), until which confirmations allow this node to serve.
-    pub fn set_quorum_until(&self, until: u64) {
-        self.quorum_until.store(until, Relaxed);
+    /// Returns the unreachable members if this node has stopped serving because of `--on-split stop`.
+    pub fn awaited_for_quorum(&self) -> Vec<Location> {
+        let routing = self.routing();
+        if routing.is_agreed() {
+            self.agreement.awaited()
+        } else if routing.lacks_founder() {
+            self.out_of_reach()
+        } else {
+            Vec::new()
+        }
     }
 
     /// Checks that all members support `feature`. Never blocks.

@@ -42,8 +42,6 @@ pub struct Core {
     rest: Rest,
     /// What gossip and the store knew at the last tick.
     view: LocalView,
-    /// The nodes that run a version without consensus.
-    older_nodes: BTreeSet<Location>,
     /// The placement in which this node last served requests. Empty while consensus is in use.
     served_placement: BTreeSet<ProcessId>,
     /// The last time at which this node was in contact with a quorum.
@@ -90,7 +88,6 @@ impl Core {
             peers: PeerReports::default(),
             rest: Rest::new(now),
             view,
-            older_nodes: BTreeSet::new(),
             served_placement: BTreeSet::new(),
             had_quorum_at: now,
             lacked_quorum_at: now,
@@ -113,7 +110,7 @@ impl Core {
             .reports()
             .map(|report| &report.sender.node.location);
         let all = known.chain(heard).chain(&self.view.ring);
-        all.filter(|at| **at != self.me.node.location && !self.older_nodes.contains(at))
+        all.filter(|at| **at != self.me.node.location)
             .cloned()
             .collect()
     }
@@ -222,7 +219,7 @@ impl Core {
             is_resting: self.rest.is_resting,
             relayed: None,
             grants_covered: false,
-            is_out_of_service: Some(self.view.is_out_of_service),
+            is_out_of_service: self.view.is_out_of_service,
             holds_store: self.configuration.is_dormant() && self.view.holds_store,
         }
     }
@@ -274,11 +271,6 @@ impl Core {
         let Some((_, next)) = &self.paxos.accepted else {
             return false;
         };
-        // A dormant (empty) configuration removes nobody. It only makes the store take its members from
-        // gossip.
-        if next.is_dormant() {
-            return true;
-        }
         self.configuration.members.iter().all(|member| {
             // There is no need to wait for a voter that stays. If it stays under a new generation, it has already
             // stopped serving under the old generation.

@@ -160,11 +160,8 @@ impl Consensus {
         let reply = self
             .step(|core, now| core.on_request(now, &request, random_bits() as u64))
             .ok_or("consensus is not running on this node")?;
-        // A node that is out of service must not appear to be in service. Its reply would give that impression in
-        // two cases: the caller runs an older release that ignores `is_out_of_service`, or the core does not know
-        // yet, because it is told only with the next tick.
-        let would_mislead = request.is_out_of_service.is_none() || reply.is_in_service();
-        if would_mislead && self.node.is_out_of_service() {
+        // A node that is out of service must not appear to be in service. The core learns of it only with the next tick.
+        if reply.is_in_service() && self.node.is_out_of_service() {
             return Err("the called node is out of service".into());
         }
         Ok(to_report(&reply, network))
@@ -382,13 +379,6 @@ impl Consensus {
                 self.step(|core, now| core.on_reply(now, asked, &reply, random));
             }
             Ok(Err(why)) => debug!("ignoring an invalid consensus reply from {to}: {why}"),
-            Err(e) if e.is_unknown_method() => {
-                // An unknown method suggests a version without consensus, but an unrelated Thrift service
-                // would give the same error. So first check that the node belongs to this cluster.
-                if self.node.network_of(to) == Some(network) {
-                    self.step(|core, now| core.on_older_release(now, to));
-                }
-            }
             // Tell the membership layer, which looks for a route around the broken link or proof of an exit.
             Err(e) if e.is_unreachable() => self.node.report_unreachable(to, &e),
             Err(e) => debug!("cannot exchange consensus reports with {to}: {e}"),
@@ -453,8 +443,8 @@ impl Consensus {
                 debug!("the new configuration is {configuration:?}");
             } else {
                 warn!(
-                    "consensus is suspended, because a node is not taking part in it; placements follow \
-                     gossip until all nodes take part"
+                    "consensus is suspended, because its configuration is outdated; it starts again once the \
+                     store has settled"
                 );
             }
         }

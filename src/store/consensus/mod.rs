@@ -80,13 +80,12 @@
 //! [`ProcessId`](crate::protocol::placement::ProcessId), which lasts until the process exits or is removed from the
 //! configuration. A removed node has missed writes, so it joins again under a new `ProcessId`.
 //!
-//! # Nodes that do not support consensus
+//! # Before the first configuration
 //!
-//! A node is *dormant* if it has no configuration, or a configuration without members. Its store then
-//! follows gossip, and uses the simpler [`quorum`](super::partitions::quorum) protocol of older versions.
-//! Consensus starts once the store has finished rebalancing and all of its nodes send reports. Those nodes
-//! form the first configuration of a new era. When a node that does not support consensus joins, the members
-//! vote to become dormant again.
+//! A node is *dormant* if it has no configuration, or a configuration without members. That is so for a moment in a
+//! new cluster, and during a restart from directories without votes. Its store then follows gossip, and serves only
+//! while no member is out of reach. Consensus starts once the store has finished rebalancing and all of its nodes
+//! send reports. Those nodes form the first configuration of a new era.
 //!
 //! # Why not Raft
 //!

@@ -5,9 +5,8 @@
 use std::collections::BTreeSet;
 
 use super::configuration::{
-    Configuration, ConfigurationId, ExitStatus, MAX_VOTING_MEMBERS, Voter, VotingMember,
+    Configuration, ConfigurationId, ExitStatus, MAX_VOTING_MEMBERS, VotingMember,
 };
-use super::peer_reports::PeerReports;
 use super::report::Report;
 use crate::base::location::Location;
 use crate::protocol::placement::ProcessId;
@@ -23,14 +22,10 @@ pub(super) struct Plan<'a> {
     /// The reports of the nodes that have the same configuration and can vote, but cannot hold keys. Such a node is
     /// out of service, or calls between it and this node succeed in only one direction.
     pub impaired: Vec<&'a Report>,
-    /// The latest report of every other node, however old it is.
-    pub peers: &'a PeerReports,
     /// The nodes that are on the ring according to gossip.
     pub ring: &'a BTreeSet<Location>,
     /// The nodes that hold the keys. It is set only while this node's store is settled and serves clients.
     pub settled: Option<&'a BTreeSet<ProcessId>>,
-    /// True if a node on the ring runs a version without consensus.
-    pub has_older_nodes: bool,
 }
 
 impl Plan<'_> {
@@ -47,7 +42,6 @@ impl Plan<'_> {
         }
         let mut members = Vec::new();
         for node in settled {
-            // A node that has sent no report may not support consensus.
             let report = self
                 .reports
                 .iter()
@@ -109,12 +103,7 @@ impl Plan<'_> {
             && absent == current.absent
             && tie_breaker == current.tie_breaker
         {
-            if !self.has_older_nodes {
-                return None;
-            }
-            // An older node cannot vote, so propose an empty list of members, which turns consensus off. Removals
-            // must be finished first, because they wait for leases to expire and this step does not.
-            members.clear();
+            return None;
         }
         Some(Configuration {
             id: self.next_id(),
@@ -129,21 +118,12 @@ impl Plan<'_> {
     /// A majority of four voters is three, and so is a majority of five. Adding a voter to an even number of
     /// members therefore costs nothing, and lets the cluster survive one more failure.
     fn tie_breaker(&self, members: &[VotingMember]) -> Option<VotingMember> {
-        // An older release does not know the tie-breaker, and would miscount the quorums.
-        let is_older = |voter: Voter| {
-            let report = self.peers.report_of(voter);
-            report.is_some_and(|report| report.is_out_of_service.is_none())
-        };
-        if members.len() % 2 == 1
-            || self.has_older_nodes
-            || members.iter().any(|member| is_older(member.voter))
-        {
+        if members.len() % 2 == 1 {
             return None;
         }
         let is_eligible = |node: &VotingMember| {
             members.iter().all(|member| member.voter != node.voter)
                 && self.exit_status(node).is_none()
-                && !is_older(node.voter)
         };
         if let Some(present) = &self.current.tie_breaker
             && is_eligible(present)
@@ -154,13 +134,6 @@ impl Plan<'_> {
             let mut senders = self.impaired.iter().map(|report| &report.sender);
             let reported = senders.find(|sender| sender.voter == present.voter);
             return Some(reported.unwrap_or(present).clone());
-        }
-        // A member that has not reported yet may run an older release.
-        let has_reported = |member: &VotingMember| {
-            member.voter == self.own.sender.voter || self.peers.report_of(member.voter).is_some()
-        };
-        if !members.iter().all(has_reported) {
-            return None;
         }
         // A healthy node that is joining seems impaired for a moment, because it calls before it is called. So a
         // candidate must be a current member, or must say that it is out of service.

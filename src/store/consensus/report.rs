@@ -41,9 +41,8 @@ pub struct Report {
     pub relayed: Option<Relayed>,
     /// True in a reply to the relay if the sender also gives a grant to every member that the relay covers.
     pub grants_covered: bool,
-    /// True if the sender is out of service: it serves no keys, but can vote to break a tie. `None` if the sender's
-    /// release is too old to report this.
-    pub is_out_of_service: Option<bool>,
+    /// True if the sender is out of service: it serves no keys, but can vote to break a tie.
+    pub is_out_of_service: bool,
     /// True if the store is running on the sender without consensus: the sender holds keys, and has enough members
     /// to serve those keys.
     pub holds_store: bool,
@@ -51,7 +50,7 @@ pub struct Report {
 
 impl Report {
     pub(super) fn is_in_service(&self) -> bool {
-        self.is_out_of_service != Some(true)
+        !self.is_out_of_service
     }
 }
 

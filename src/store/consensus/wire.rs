@@ -176,7 +176,7 @@ pub(super) fn to_report(report: &Report, network: String) -> wire::Report {
         is_resting: Some(report.is_resting),
         relayed: report.relayed.as_ref().map(to_relayed),
         grants_covered: Some(report.grants_covered),
-        is_out_of_service: report.is_out_of_service,
+        is_out_of_service: Some(report.is_out_of_service),
         holds_store: Some(report.holds_store),
         feature_level: Some(FEATURE_LEVEL),
     }
@@ -197,10 +197,6 @@ pub(super) fn from_report(report: wire::Report, network: &str) -> Decoded<Report
         with_status(report.lost, ExitStatus::Lost)?,
         with_status(report.declared, ExitStatus::Declared)?,
     ];
-    let has_served = report
-        .served
-        .as_ref()
-        .is_some_and(|nodes| !nodes.is_empty());
     Ok(Report {
         sender: from_member(report.sender.ok_or("the report does not name its sender")?)?,
         gossip_generation: report.gossip_generation.unwrap_or(0),
@@ -218,8 +214,8 @@ pub(super) fn from_report(report: wire::Report, network: &str) -> Decoded<Report
         is_resting: report.is_resting.unwrap_or(false),
         relayed: report.relayed.map(from_relayed).transpose()?,
         grants_covered: report.grants_covered.unwrap_or(false),
-        is_out_of_service: report.is_out_of_service,
-        holds_store: report.holds_store.unwrap_or(has_served),
+        is_out_of_service: report.is_out_of_service.unwrap_or(false),
+        holds_store: report.holds_store.unwrap_or(false),
     })
 }
 

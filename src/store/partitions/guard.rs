@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use log::warn;
 
-use super::confirmations::Confirmations;
 use super::hidden_keys::HiddenKeys;
 use crate::base::location::Location;
 use crate::base::refusal::{RefusalKind, StoreError};
@@ -33,23 +32,17 @@ const SEARCH_TIME: Duration = Duration::from_secs(3);
 pub(crate) struct PartitionGuard {
     view: Arc<View>,
     throttle: Arc<Throttle>,
-    confirmations: Arc<Confirmations>,
     pub hidden: HiddenKeys,
     /// The deadline after which silent members are reported as missing. It is set on first use.
     search_deadline: OnceLock<Instant>,
 }
 
 impl PartitionGuard {
-    pub fn new(
-        view: &Arc<View>,
-        throttle: &Arc<Throttle>,
-        confirmations: &Arc<Confirmations>,
-    ) -> Arc<PartitionGuard> {
+    pub fn new(view: &Arc<View>, throttle: &Arc<Throttle>) -> Arc<PartitionGuard> {
         Arc::new(PartitionGuard {
             view: view.clone(),
             hidden: HiddenKeys::new(view),
             throttle: throttle.clone(),
-            confirmations: confirmations.clone(),
             search_deadline: OnceLock::default(),
         })
     }
@@ -82,21 +75,14 @@ impl PartitionGuard {
         if let Some(reason) = self.outdated_reason() {
             return Err(RefusalKind::Unavailable.because(reason));
         }
-        // The two quorum checks only spare the client a wait that would end in a refusal. Safety does not
-        // depend on them, because each read and write checks `View::is_current` itself.
-        let uses_consensus = self.view.routing().is_agreed();
-        if uses_consensus {
-            let awaited = self.view.agreement.awaited();
-            if !awaited.is_empty() {
-                let reason = format!("{NO_QUORUM}; {}", waits_for(&awaited));
-                return Err(RefusalKind::Unavailable.because(reason));
-            }
+        // The quorum check only spares the client a wait that would end in a refusal. Safety does not
+        // depend on it, because each read and write checks `View::is_current` itself.
+        let awaited = self.view.awaited_for_quorum();
+        if !awaited.is_empty() {
+            let reason = format!("{NO_QUORUM}; {}", waits_for(&awaited));
+            return Err(RefusalKind::Unavailable.because(reason));
         }
-        self.check_restore()?;
-        if !uses_consensus && self.confirmations.are_lost() {
-            return Err(RefusalKind::Unavailable.because(NO_QUORUM));
-        }
-        Ok(())
+        self.check_restore()
     }
 
     /// Explains why this node does not serve, if it has missed writes that no running member has.

@@ -11,14 +11,11 @@
 //! the sides merge (`rebalance::merge`).
 //!
 //! With `--on-split stop`, a node serves only while it holds a lease from the
-//! [`consensus`](super::consensus). If any member runs a version without consensus, nodes need confirmations
-//! from a majority instead. [`quorum`] has the rules for those, and `confirmations` makes the calls.
+//! [`consensus`](super::consensus). Until the consensus has started, every member must be in reach instead.
 //!
 //! In both modes, `guard` refuses the calls that this node may not serve, and `hidden_keys` recognizes the keys that
 //! absent members may hold. This module depends on `cluster`.
 
-pub(super) mod confirmations;
 pub(super) mod guard;
 pub(super) mod hidden_keys;
 pub mod losses;
-pub mod quorum;

@@ -64,10 +64,10 @@ impl Rebalance {
     pub(super) fn may_start_list(&self) -> bool {
         let is_restore = self.newest_saved().is_some();
         match &self.authority {
-            Authority::Gossip { has_out_of_reach } => {
+            Authority::Gossip { .. } => {
                 // A restart from disk may always proceed here, because `missing` checks separately that
                 // enough members are present.
-                !(self.stops_on_split() && *has_out_of_reach) || is_restore
+                !self.lacks_founder() || is_restore
             }
             Authority::Consensus { is_member, absent } => {
                 // The members that are present may all be new nodes without data. They are sure to have every

@@ -40,6 +40,8 @@ pub struct Routing {
     pub(super) stops_on_split: Option<bool>,
     /// Whether the members are chosen by consensus instead of gossip.
     pub(super) is_agreed: bool,
+    /// Whether the members come from gossip, and some are down but may still be running.
+    pub(super) has_out_of_reach: bool,
     /// The placement list, from the last settled placement to the current placement. It is never empty.
     pub(super) placements: Arc<Vec<Arc<Placement>>>,
     /// The entry of `placements` that is used to route reads. None until this node has adopted or started
@@ -123,6 +125,7 @@ impl Routing {
             replicas,
             stops_on_split: None,
             is_agreed: false,
+            has_out_of_reach: false,
             placements: Arc::new(vec![alone]),
             read_placement: None,
             holds_read_placement: false,
@@ -236,6 +239,12 @@ impl Routing {
     /// Returns true if the members are chosen by consensus.
     pub fn is_agreed(&self) -> bool {
         self.is_agreed
+    }
+
+    /// Returns true if this node must stop, because a member is out of reach before the consensus has started. Nobody
+    /// can be voted out yet, so no side of a partition may go on without the other.
+    pub(crate) fn lacks_founder(&self) -> bool {
+        self.stops_on_split() && self.has_out_of_reach
     }
 
     /// Returns the phase that this node has reached in its current placement.

@@ -79,9 +79,6 @@ pub struct Rebalance {
     /// Whether requests can see a routing snapshot that has the current write counter. From then on, new
     /// writes use that counter, so the older counters only have to run down to zero.
     pub(super) is_published: bool,
-    /// Whether this node has the support of a majority of the members. This is always true in a cluster that
-    /// keeps serving during network partitions.
-    pub(super) has_quorum: bool,
     /// The write counters of earlier placements, which may still have writes in progress.
     pub(super) draining: Vec<Arc<WriteCounter>>,
     /// The id of the current attempt to copy keys.
@@ -142,7 +139,6 @@ impl Rebalance {
             recurrences: 0,
             changes: 0,
             is_published: false,
-            has_quorum: true,
             draining: Vec::new(),
             attempt_id: 0,
             sources: BTreeMap::new(),

@@ -40,18 +40,6 @@ impl Rebalance {
         self.advance();
     }
 
-    /// Records whether a majority of the members supports this node, and returns true if that has changed.
-    /// The call has no effect if the members are chosen by consensus.
-    pub fn set_quorum(&mut self, has_quorum: bool) -> bool {
-        let is_changed = self.has_quorum != has_quorum && !self.is_agreed;
-        if is_changed {
-            self.has_quorum = has_quorum;
-            self.changes += 1;
-            self.advance();
-        }
-        is_changed
-    }
-
     /// Records the members that are down and may still be serving clients, and whether any other member is out of
     /// service.
     pub fn set_down_members(&mut self, silent: BTreeSet<Location>, has_out_of_service: bool) {
@@ -178,9 +166,14 @@ impl Rebalance {
         if is_agreed {
             // Under consensus, a lease decides whether this node may serve. Confirmations are not needed.
             self.routing.reconfirmed_by = None;
-            self.has_quorum = true;
         }
         self.routing.is_agreed = is_agreed;
+        self.routing.has_out_of_reach = matches!(
+            authority,
+            Authority::Gossip {
+                has_out_of_reach: true
+            }
+        );
         if self.authority != authority {
             self.changes += 1;
         }
@@ -334,9 +327,8 @@ impl Rebalance {
         }
         let all_switched = self.all_peers_have_switched();
         // Settling drops keys and stops replication to the old placements, so it waits until no peer reads by
-        // them. It also needs a quorum. Otherwise a minority would forget the members that it cannot reach,
-        // and consider itself the whole cluster.
-        if self.phase == Phase::Switched && all_switched && self.has_quorum {
+        // them. A minority must not forget the members that it cannot reach either.
+        if self.phase == Phase::Switched && all_switched && !self.lacks_founder() {
             let current = self.current().clone();
             self.routing.replace_list(vec![current.clone()]);
             // Replacing the list cleared `synced`. If a new placement arrives, peers that still read by
@@ -362,10 +354,9 @@ impl Rebalance {
                     && self.is_vetted
             }
             (Phase::Synced, Phase::Switched) => {
-                // All members must be synced, or a read could reach a member that lacks the key. A quorum is
-                // needed because the new placement is saved to disk. A minority that saved a placement of its
-                // own could later restart from disk without waiting for the other members.
-                self.all_have_reached(Phase::Synced) && self.has_quorum
+                // All members must be synced, or a read could reach a member that lacks the key. A minority that
+                // saved a placement of its own could later restart from disk without waiting for the other members.
+                self.all_have_reached(Phase::Synced) && !self.lacks_founder()
             }
             _ => false,
         }

@@ -3,10 +3,9 @@
 
 use std::collections::BTreeSet;
 
-use super::{MemberSnapshot, Phase, Rebalance};
+use super::{Authority, MemberSnapshot, Phase, Rebalance};
 use crate::base::location::Location;
 use crate::protocol::placement::{Key, ProcessId};
-use crate::store::partitions::quorum::Quorum;
 
 fn node(port: u16, generation: i64) -> ProcessId {
     ProcessId::new(Location::new("127.0.0.1", port).unwrap(), generation)
@@ -391,24 +390,30 @@ fn a_minority_keeps_the_placement_by_which_it_is_one() {
     assert!(minority.is_settled() && minority.stops_on_split());
     let before = minority.current().id();
 
-    let silent = [other.location.clone(), third.location.clone()];
-    let (mut quorum, now) = (Quorum::default(), 60_000);
-    let until = quorum.until(now, &minority.routing(), &silent);
-    assert!(
-        minority.set_quorum(now < until),
-        "no peer confirms the node"
+    let alone = MemberSnapshot {
+        live: BTreeSet::from([one.clone()]),
+        ..minority.members.clone()
+    };
+    minority.follow(
+        Authority::Gossip {
+            has_out_of_reach: true,
+        },
+        alone.clone(),
     );
-    update(minority, one, &[one]);
+    minority.on_published();
     assert_eq!(minority.phase(), Phase::Synced);
     assert!(minority.routing().knows(before) && !minority.is_settled());
-    let until = quorum.until(now, &minority.routing(), &silent);
-    assert_eq!(
-        until, 0,
+    assert!(
+        minority.lacks_founder(),
         "the node must not count itself as the whole cluster"
     );
 
     // The other two processes have exited, so they do not count towards the quorum.
-    let until = quorum.until(now, &minority.routing(), &[]);
-    assert!(minority.set_quorum(now < until));
+    minority.follow(
+        Authority::Gossip {
+            has_out_of_reach: false,
+        },
+        alone,
+    );
     assert!(minority.is_settled() && !minority.routing().knows(before));
 }

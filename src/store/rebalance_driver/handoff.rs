@@ -16,7 +16,6 @@ use crate::membership::Status;
 use crate::protocol::placement::{Placement, ProcessId};
 use crate::store::cluster::view::View;
 use crate::store::legacy::LegacyNodes;
-use crate::store::partitions::confirmations::Confirmations;
 use crate::store::rebalance::Phase;
 use crate::store::storage::Storage;
 use crate::sys::Instant;
@@ -46,7 +45,6 @@ struct Handoff<'a> {
     storage: &'a Storage,
     legacy: &'a LegacyNodes,
     source: &'a PageSource,
-    confirmations: &'a Confirmations,
     /// The number of keys that `source` had sent in earlier rebalances.
     sent_before: u64,
     /// The number of keys that this node held when it left.
@@ -72,7 +70,6 @@ pub(crate) fn leave_and_hand_off(
     legacy: &LegacyNodes,
     members: &Members,
     source: &PageSource,
-    confirmations: &Confirmations,
 ) {
     // Leaving waits for silent members, and the placement list may have dropped them by the time it returns.
     let placed = view.routing().placements().to_vec();
@@ -91,7 +88,6 @@ pub(crate) fn leave_and_hand_off(
         storage,
         legacy,
         source,
-        confirmations,
         sent_before,
         keys: storage.table.keys(),
         successors: view.rebalance().current().clone(),
@@ -136,8 +132,7 @@ impl Handoff<'_> {
                 return self.give_up("this node has gone out of service");
             }
             let is_useless = self.view.node.is_unheard() && !self.may_have_only_copy();
-            let has_quorum =
-                self.view.agreement.awaited().is_empty() && !self.confirmations.are_lost();
+            let has_quorum = self.view.awaited_for_quorum().is_empty();
             if has_quorum && !is_useless {
                 contact_at = Instant::now();
             } else if contact_at.elapsed() > CONTACT_TIMEOUT {

@@ -11,7 +11,6 @@ use crate::protocol::placement::ProcessId;
 use crate::store::cluster::peers::Peers;
 use crate::store::cluster::view::View;
 use crate::store::consensus::{Host, LeaseStatus, LocalView};
-use crate::store::partitions::confirmations::Confirmations;
 use crate::store::partitions::losses::PartitionLosses;
 use crate::store::rebalance::{Authority, MemberSnapshot, Rebalance, Routing};
 
@@ -19,7 +18,6 @@ use crate::store::rebalance::{Authority, MemberSnapshot, Rebalance, Routing};
 pub(crate) struct Members {
     view: Arc<View>,
     peers: Arc<Peers>,
-    confirmations: Arc<Confirmations>,
     losses: Arc<PartitionLosses>,
 }
 
@@ -27,13 +25,11 @@ impl Members {
     pub fn new(
         view: &Arc<View>,
         peers: &Arc<Peers>,
-        confirmations: &Arc<Confirmations>,
         losses: &Arc<PartitionLosses>,
     ) -> Arc<Members> {
         Arc::new(Members {
             view: view.clone(),
             peers: peers.clone(),
-            confirmations: confirmations.clone(),
             losses: losses.clone(),
         })
     }
@@ -53,7 +49,6 @@ impl Members {
         }
         // A partition must be known before the new routing lets writes commit without the other side.
         self.losses.update(&self.view);
-        self.confirmations.update_quorum();
         let mut rebalance = self.view.rebalance();
         let has_changed = self.view.members_revision() != revision;
         let has_out_of_service = !self.view.node.members_out_of_service().is_empty();
@@ -91,7 +86,6 @@ impl Members {
             self.peers.close_connections(&node.location);
         }
         if has_changed {
-            self.confirmations.update_quorum();
             self.view.set_members_revision(revision);
         }
     }
@@ -133,12 +127,6 @@ impl Members {
             // The node may have gone out of service, and left its own ring, since the caller checked.
             if self.view.node.is_out_of_service() {
                 return;
-            }
-            if rebalance.stops_on_split() {
-                // A quorum of the previous members may not be a quorum of the new members. The node must not
-                // serve or switch until the quorum has been computed again.
-                self.view.set_quorum_until(0);
-                rebalance.set_quorum(false);
             }
             rebalance.follow(authority, members);
         }

@@ -508,7 +508,9 @@ impl StoreSyncHandler for StoreHandler {
 
     fn handle_confirm(&self, member: wire::NodeId, placement_id: i64) -> thrift::Result<bool> {
         let member = ProcessId::try_from(member).map_err(invalid)?;
-        Ok(self.confirmations.confirm(&member, placement_id as u64))
+        let routing = self.view.routing();
+        let is_same = routing.current().id() == placement_id as u64 && !routing.is_gone(&member);
+        Ok(is_same && !routing.is_agreed() && !routing.lacks_founder())
     }
 
     fn handle_report(&self, report: wire::Report) -> thrift::Result<wire::Report> {

@@ -213,7 +213,6 @@ impl LocatorHandler for StoreHandler {
             &self.legacy,
             &self.members,
             &self.source,
-            &self.confirmations,
         );
     }
 

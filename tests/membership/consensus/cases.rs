@@ -140,31 +140,6 @@ fn consensus_does_not_begin_with_a_placement_that_members_have_left_behind() {
 }
 
 #[test]
-fn the_members_agree_to_follow_gossip_when_an_older_release_joins() {
-    let mut cluster = Cluster::serving(1, 3, true);
-    let (now, process) = (cluster.clock(0), &mut cluster.processes[0]);
-    process.view.ring.insert(location(3));
-    process.core.on_older_release(now, &location(3));
-    assert!(cluster.run_until(RECOVERY, |cluster| {
-        (0..3).all(|at| cluster.lease_status(at).is_none())
-    }));
-}
-
-#[test]
-fn a_node_follows_gossip_if_older_releases_have_replaced_the_members_that_it_knew() {
-    let mut cluster = Cluster::serving(1, 3, true);
-    cluster.restart(0);
-    for other in 1..3 {
-        assert!(cluster.lease_status(0).is_some());
-        let now = cluster.clock(0);
-        cluster.processes[0]
-            .core
-            .on_older_release(now, &location(other));
-    }
-    assert_eq!(cluster.lease_status(0), None);
-}
-
-#[test]
 fn a_majority_serves_after_restarting_at_the_addresses_of_other_members() {
     let is_stuck = |seed: &u64| {
         let mut cluster = Cluster::serving(*seed, 3, true);

@@ -29,9 +29,7 @@ impl Core {
         let has_given_up = self.refuses_at.is_some_and(|at| now >= at);
         let runs_without_it =
             |report: &Report| report.holds_store || self.is_competing_era(report.configuration_id);
-        !self.is_confirmed
-            && has_given_up
-            && (!self.older_nodes.is_empty() || self.peers.fresh(now).any(runs_without_it))
+        !self.is_confirmed && has_given_up && self.peers.fresh(now).any(runs_without_it)
     }
 
     /// Returns true if `theirs` belongs to an era that has the same number as this node's era, but another founder.

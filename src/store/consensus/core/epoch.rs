@@ -19,7 +19,7 @@ const MAX_TURNS: u64 = 8;
 
 impl Core {
     /// Turns the consensus off without a vote, by adopting a dormant (empty) configuration. This is used when
-    /// the current members are unable to choose a next configuration.
+    /// the first configuration turns out to be outdated.
     pub(super) fn become_dormant(&mut self, now: u64) {
         // The higher epoch makes the other nodes adopt the dormant configuration when they see it.
         let mut id = self.configuration.id;
@@ -166,10 +166,8 @@ impl Core {
             own: own_report,
             reports,
             impaired,
-            peers: &self.peers,
             ring: &self.view.ring,
             settled,
-            has_older_nodes: !self.older_nodes.is_empty(),
         }
     }
 

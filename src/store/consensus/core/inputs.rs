@@ -35,8 +35,6 @@ impl Core {
             }
         }
         self.note_proven_exits(&view);
-        self.older_nodes
-            .retain(|location| view.ring.contains(location));
         self.peers.prune(now, &self.configuration);
         self.view = view;
         self.note_contact(now);
@@ -118,21 +116,6 @@ impl Core {
             }
         }
         self.advance(now, random);
-    }
-
-    /// Records that the node at `location` runs a version without consensus. This node stops sending reports
-    /// to that address until a report arrives from there.
-    pub fn on_older_release(&mut self, now: u64, location: &Location) {
-        self.older_nodes.insert(location.clone());
-        let members = &self.configuration.members;
-        let downgraded = members
-            .iter()
-            .filter(|member| self.older_nodes.contains(&member.node.location));
-        // Normally the members vote to turn the consensus off. If half of them now run older versions, no
-        // majority is left to vote or to grant leases. The store would stop forever, so skip the vote.
-        if !members.is_empty() && 2 * downgraded.count() >= members.len() {
-            self.become_dormant(now);
-        }
     }
 
     /// Records an operator's declaration that the member at `location` will never return. Returns false, and
@@ -221,7 +204,6 @@ impl Core {
         // Check for lost contact before recording the report. Otherwise the first reports after a pause would
         // restore contact, and this node would never notice that it had been cut off.
         self.note_contact(now);
-        self.older_nodes.remove(&sender.node.location);
         self.peers.record(now, report, direction);
         if let Some(newer) = &report.configuration
             && newer.id > self.configuration.id

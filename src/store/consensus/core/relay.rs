@@ -8,7 +8,6 @@
 //!
 //! The relay is only a shortcut. A member stops resting as soon as the relay no longer covers it, its relayed
 //! lease runs low, or a decision is due. It then calls all members, and its report makes them call it too.
-//! A node of an earlier release never reports that it is resting, so all members keep calling it.
 //!
 //! # Why a relayed lease is safe
 //!

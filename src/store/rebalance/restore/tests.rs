@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::*;
 use crate::base::location::Location;
-use crate::store::rebalance::{MemberSnapshot, Phase, Reload};
+use crate::store::rebalance::{Authority, MemberSnapshot, Phase, Reload};
 
 fn node(port: u16, generation: i64) -> ProcessId {
     ProcessId::new(Location::new("127.0.0.1", port).unwrap(), generation)
@@ -125,15 +125,27 @@ fn a_node_switches_only_when_that_is_saved() {
 }
 
 #[test]
-fn a_node_without_confirmations_does_not_forget_the_others() {
+fn a_node_that_is_cut_off_before_consensus_does_not_forget_the_others() {
     let [one, two] = [node(1, 1), node(2, 1)];
     let mut cut_off = started(&one, &[&one], Some(saved(&one, &[&one, &two], 1)));
-    cut_off.set_quorum(false);
+    let alone = cut_off.members.clone();
+    cut_off.require_stop_on_split(true);
+    cut_off.follow(
+        Authority::Gossip {
+            has_out_of_reach: true,
+        },
+        alone.clone(),
+    );
     cut_off.bootstrap(3);
     cut_off.on_published();
     assert_eq!(cut_off.phase(), Phase::Synced);
     assert_eq!(cut_off.wanted_save(), None);
-    cut_off.set_quorum(true);
+    cut_off.follow(
+        Authority::Gossip {
+            has_out_of_reach: false,
+        },
+        alone,
+    );
     let saved = cut_off.wanted_save().unwrap();
     assert_eq!(saved.placement.unwrap().members().len(), 1);
 }
