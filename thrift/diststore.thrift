@@ -741,9 +741,8 @@ struct RebalanceStatus {
      */
     15: optional Saved saved_in_join,
     /**
-     * Says which operations the sender supports. It is 0 if it is absent. Level 1 adds updates and watches.
-     * Level 2 adds databases, turns, `deliver`, the clearance of tombstones and eviction.
-     * Level 3 adds reads at every replica, with `mark_committed` and `idle_times`.
+     * Says which operations the sender supports. It is 4 since version 0.1.3, and nodes refuse a peer with less.
+     * For clients, level 1 has updates, watches and locks, level 2 databases and lock queues, and 4 collections.
      */
     16: optional i32 feature_level,
     /**
@@ -755,17 +754,16 @@ struct RebalanceStatus {
     18: optional bool brings_writes,
     /** The latest processes whose keys the sender holds. They include the sender once it is synced. */
     19: optional list<NodeId> synced_as,
-    /** The id in the sender's data directory, as in `NodeStats.node_id`. Nodes below level 2 do not send it. */
+    /** Unused since version 0.1.4. */
     20: optional i64 node_id,
-    /** The directories for which the sender keeps its tombstones. */
+    /** Unused since version 0.1.4. */
     21: optional list<MissingDirectory> missing_directories,
-    /** Releases up to 0.1.2 do not send this field. */
     22: optional LineageReport report,
-    /** The members, present or out of reach, that may run such a release. */
+    /** Unused since version 0.1.4. */
     23: optional list<NodeId> older_members,
     /**
      * A logical clock that advances when an earlier placement returns. A receiver whose clock is behind adopts this
-     * value and restarts its phases. Releases up to 0.1.2 do not send this field.
+     * value and restarts its phases.
      */
     24: optional i64 recurrences,
 }
@@ -793,7 +791,7 @@ struct PlacementHistory {
     /** The generation of the process that began the restore, which doubles as a timestamp. */
     8: optional i64 restored_at,
     9: optional list<Gap> gaps,
-    /** True until the sender has settled after that restore. Releases up to 0.1.2 do not send this field. */
+    /** True until the sender has settled after that restore. */
     10: optional bool is_restore_unfinished,
 }
 
@@ -986,7 +984,7 @@ struct Report {
     16: optional Relayed relayed,
     /** In a reply to the relay, true if the grant also applies to every member that the request covers. */
     17: optional bool grants_covered,
-    /** True if the sender is out of service, so that it only votes. Unset if it knows no tie-breaker. */
+    /** True if the sender is out of service, so that it only votes. */
     18: optional bool is_out_of_service,
     /** True if the sender does not use consensus, and has keys of the store and enough members to serve them. */
     19: optional bool holds_store,
@@ -1076,7 +1074,7 @@ service Store extends locator.Locator {
      *
      * The call waits for at most `timeout` milliseconds, and never for more than five seconds. It also
      * returns early when the members change. Call it again if the version is still the same. This
-     * method and the next are refused as UNSUPPORTED while the cluster has older or legacy nodes, and
+     * method and the next are refused as UNSUPPORTED while the cluster has legacy nodes, and
      * as OVER_LIMIT if the node has too many watchers.
      */
     ReadResult wait_for_change(1: binary key, 2: i64 version, 3: i32 timeout) throws (1: Refused refused),
@@ -1167,9 +1165,8 @@ service Store extends locator.Locator {
      */
     CommittedKeys wait_for_commits(1: binary prefix, 2: i64 log, 3: i64 position) throws (1: Refused refused),
     /**
-     * Returns true if this node has the given placement and `member` is in it. The node then confirms
-     * no placement without `member` for two seconds. With `--on-split stop`, this takes the place of
-     * `report` while some member is too old to know that method.
+     * Returns true if this node has the given placement, counts on `member`, and may serve without consensus.
+     * Only version 0.1.3 calls this method, with `--on-split stop` and before the consensus has started.
      */
     bool confirm(1: NodeId member, 2: i64 placement_id) throws (1: Refused refused),
     /** Exchanges votes and leases in a cluster that runs with `--on-split stop`. */

@@ -5778,9 +5778,8 @@ pub struct RebalanceStatus {
   /// Sent instead of `saved` if the directory has no placement yet. It is a separate field because
   /// an older node could mistake such a state for the newest one.
   pub saved_in_join: Option<Saved>,
-  /// Says which operations the sender supports. It is 0 if it is absent. Level 1 adds updates and watches.
-  /// Level 2 adds databases, turns, `deliver`, the clearance of tombstones and eviction.
-  /// Level 3 adds reads at every replica, with `mark_committed` and `idle_times`.
+  /// Says which operations the sender supports. It is 4 since version 0.1.3, and nodes refuse a peer with less.
+  /// For clients, level 1 has updates, watches and locks, level 2 databases and lock queues, and 4 collections.
   pub feature_level: Option<i32>,
   /// False if the sender has no keys yet, or has missed writes while it was out of service. It counts as
   /// true if it is absent.
@@ -5789,16 +5788,15 @@ pub struct RebalanceStatus {
   pub brings_writes: Option<bool>,
   /// The latest processes whose keys the sender holds. They include the sender once it is synced.
   pub synced_as: Option<Vec<NodeId>>,
-  /// The id in the sender's data directory, as in `NodeStats.node_id`. Nodes below level 2 do not send it.
+  /// Unused since version 0.1.4.
   pub node_id: Option<i64>,
-  /// The directories for which the sender keeps its tombstones.
+  /// Unused since version 0.1.4.
   pub missing_directories: Option<Vec<MissingDirectory>>,
-  /// Releases up to 0.1.2 do not send this field.
   pub report: Option<LineageReport>,
-  /// The members, present or out of reach, that may run such a release.
+  /// Unused since version 0.1.4.
   pub older_members: Option<Vec<NodeId>>,
   /// A logical clock that advances when an earlier placement returns. A receiver whose clock is behind adopts this
-  /// value and restarts its phases. Releases up to 0.1.2 do not send this field.
+  /// value and restarts its phases.
   pub recurrences: Option<i64>,
 }
 
@@ -6299,7 +6297,7 @@ pub struct PlacementHistory {
   /// The generation of the process that began the restore, which doubles as a timestamp.
   pub restored_at: Option<i64>,
   pub gaps: Option<Vec<Gap>>,
-  /// True until the sender has settled after that restore. Releases up to 0.1.2 do not send this field.
+  /// True until the sender has settled after that restore.
   pub is_restore_unfinished: Option<bool>,
 }
 
@@ -8198,7 +8196,7 @@ pub struct Report {
   pub relayed: Option<Relayed>,
   /// In a reply to the relay, true if the grant also applies to every member that the request covers.
   pub grants_covered: Option<bool>,
-  /// True if the sender is out of service, so that it only votes. Unset if it knows no tie-breaker.
+  /// True if the sender is out of service, so that it only votes.
   pub is_out_of_service: Option<bool>,
   /// True if the sender does not use consensus, and has keys of the store and enough members to serve them.
   pub holds_store: Option<bool>,
@@ -8749,7 +8747,7 @@ pub trait TStoreSyncClient : locator::TLocatorSyncClient {
   /// 
   /// The call waits for at most `timeout` milliseconds, and never for more than five seconds. It also
   /// returns early when the members change. Call it again if the version is still the same. This
-  /// method and the next are refused as UNSUPPORTED while the cluster has older or legacy nodes, and
+  /// method and the next are refused as UNSUPPORTED while the cluster has legacy nodes, and
   /// as OVER_LIMIT if the node has too many watchers.
   #[allow(unused_variables)]
   fn wait_for_change(&mut self, key: Vec<u8>, version: i64, timeout: i32) -> thrift::Result<ReadResult> {
@@ -8829,9 +8827,8 @@ pub trait TStoreSyncClient : locator::TLocatorSyncClient {
   fn wait_for_commits(&mut self, prefix: Vec<u8>, log: i64, position: i64) -> thrift::Result<CommittedKeys> {
     Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method wait_for_commits"))
   }
-  /// Returns true if this node has the given placement and `member` is in it. The node then confirms
-  /// no placement without `member` for two seconds. With `--on-split stop`, this takes the place of
-  /// `report` while some member is too old to know that method.
+  /// Returns true if this node has the given placement, counts on `member`, and may serve without consensus.
+  /// Only version 0.1.3 calls this method, with `--on-split stop` and before the consensus has started.
   fn confirm(&mut self, member: NodeId, placement_id: i64) -> thrift::Result<bool>;
   /// Exchanges votes and leases in a cluster that runs with `--on-split stop`.
   fn report(&mut self, report: Report) -> thrift::Result<Report>;
@@ -10260,7 +10257,7 @@ pub trait StoreSyncHandler : locator::LocatorSyncHandler {
   /// 
   /// The call waits for at most `timeout` milliseconds, and never for more than five seconds. It also
   /// returns early when the members change. Call it again if the version is still the same. This
-  /// method and the next are refused as UNSUPPORTED while the cluster has older or legacy nodes, and
+  /// method and the next are refused as UNSUPPORTED while the cluster has legacy nodes, and
   /// as OVER_LIMIT if the node has too many watchers.
   #[allow(unused_variables)]
   fn handle_wait_for_change(&self, key: Vec<u8>, version: i64, timeout: i32) -> thrift::Result<ReadResult> {
@@ -10340,9 +10337,8 @@ pub trait StoreSyncHandler : locator::LocatorSyncHandler {
   fn handle_wait_for_commits(&self, prefix: Vec<u8>, log: i64, position: i64) -> thrift::Result<CommittedKeys> {
     Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method wait_for_commits"))
   }
-  /// Returns true if this node has the given placement and `member` is in it. The node then confirms
-  /// no placement without `member` for two seconds. With `--on-split stop`, this takes the place of
-  /// `report` while some member is too old to know that method.
+  /// Returns true if this node has the given placement, counts on `member`, and may serve without consensus.
+  /// Only version 0.1.3 calls this method, with `--on-split stop` and before the consensus has started.
   fn handle_confirm(&self, member: NodeId, placement_id: i64) -> thrift::Result<bool>;
   /// Exchanges votes and leases in a cluster that runs with `--on-split stop`.
   fn handle_report(&self, report: Report) -> thrift::Result<Report>;

@@ -241,17 +241,6 @@ impl WriteRequest {
         }
     }
 
-    /// Replaces an exact expiry or condition, which travels only in an update, by the nearest thing that a plain
-    /// write can say. Older primaries need this.
-    pub fn approximate(&mut self) {
-        if let Some(Lifetime::Exactly(_, end)) = self.lifetime {
-            self.lifetime = Some(Lifetime::Until(end));
-        }
-        if self.condition == Some(Condition::NoEntry) {
-            self.condition = Some(Condition::Version(0));
-        }
-    }
-
     /// Returns true if the result of this write depends on the key's current entry. This is the case for a
     /// conditional write, for an update, and for a deletion, which reports whether the key had a value.
     pub fn depends_on_value(&self) -> bool {
@@ -277,7 +266,7 @@ impl WriteRequest {
     }
 
     /// Adapts the refusal of one attempt to the whole write. An attempt at another process may have taken effect,
-    /// and only an older node or an absent member may know of it.
+    /// and only an absent member may know of it.
     pub fn refusal_of_attempt(&self, refusal: StoreError) -> StoreError {
         if !self.is_retry {
             return refusal;
@@ -309,7 +298,7 @@ pub enum Condition {
     /// a deleted key. Clients use this condition.
     Version(i64),
     /// The key must have no entry, not even a tombstone. It has then not been created and deleted again since it
-    /// was found without an entry. An older primary checks only that the key has no value.
+    /// was found without an entry.
     NoEntry,
     /// The key must not have been written since it had this version. A node uses this condition when it copies
     /// a value from a legacy node.

@@ -14,7 +14,7 @@ use super::writing::writer::{OpenWrite, Writer, Written};
 use crate::base::batches::fitting;
 use crate::base::collector::Collector;
 use crate::base::refusal::{RefusalKind, StoreError};
-use crate::diststore::{KeyPage, KeyRange, ListedKey, RingKeys};
+use crate::diststore::{KeyPage, RingKeys};
 use crate::node::Node;
 use crate::protocol::databases::DATABASES;
 use crate::protocol::features::Feature;
@@ -22,10 +22,7 @@ use crate::protocol::lifetime::Lifetime;
 use crate::protocol::limits::MAX_VALUE;
 use crate::protocol::placement::{Key, KeyBytes};
 use crate::protocol::request::{Terms, WriteId, WriteRequest};
-use crate::protocol::scan::network_scan::NetworkScan;
 use crate::protocol::scan::pages::Priority;
-use crate::protocol::stripes::STRIPES;
-use crate::protocol::types::call_deadline;
 use crate::protocol::versions::{Entry, Value};
 use crate::rpc::batcher::SendMode;
 use crate::sys::Instant;
@@ -348,34 +345,6 @@ impl Store {
         Ok(Walk::new(&self.lister, prefix, priority))
     }
 
-    /// Lists a part of the keys that start with `prefix`, and returns the position of the next part, if there
-    /// is one. The first position is 0. A position means the same at every node and at any time, so a key that
-    /// exists throughout a walk over all parts is listed exactly once. An empty prefix covers all databases.
-    pub(crate) fn list_part(
-        &self,
-        prefix: &[u8],
-        position: usize,
-    ) -> Result<(Vec<ListedKey>, Option<usize>), StoreError> {
-        self.guard.admit_call()?;
-        let range = KeyRange::new(prefix.to_vec(), Vec::new(), None);
-        let mut scan = NetworkScan::new(&self.lister, range, false);
-        scan.skip_to(position.min(STRIPES));
-        match scan.next_chunk(call_deadline()) {
-            Ok(Some(chunk)) => {
-                let next = position + chunk.stripes;
-                Ok((chunk.keys, (next < STRIPES).then_some(next)))
-            }
-            Ok(None) => Ok((Vec::new(), None)),
-            Err(e) => Err(RefusalKind::Unavailable.because(e.to_string())),
-        }
-    }
-
-    /// Returns true if [`list_sorted`](Store::list_sorted) finds the keys with `prefix` faster than a walk over all
-    /// parts does.
-    pub(crate) fn has_index_for(&self, prefix: &[u8]) -> bool {
-        !prefix.is_empty() && self.lister.has_index()
-    }
-
     /// Returns the first `limit` keys that start with `prefix` and are not smaller than `first`, in byte order.
     pub(crate) fn list_sorted(
         &self,
@@ -398,11 +367,10 @@ impl Store {
 
     /// Counts the keys of each database in the whole cluster, without a scan.
     pub(crate) fn count_keys(&self, deadline: Instant) -> Result<[Count; DATABASES], StoreError> {
-        self.require_databases()?;
         self.lister.count_keys(deadline)
     }
 
-    /// Checks that all members keep the databases apart, and support the two methods above. Never blocks.
+    /// Checks that all members keep the databases apart. Never blocks.
     pub(crate) fn require_databases(&self) -> Result<(), StoreError> {
         self.view.require(Feature::Databases)
     }

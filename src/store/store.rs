@@ -302,7 +302,7 @@ impl Store {
     ///
     /// # Errors
     /// Fails in the same cases as [`try_write`](Store::try_write), if the value is not a number, if the result
-    /// would overflow, and if the cluster has older or legacy nodes. [`StoreError::kind`] tells these apart.
+    /// would overflow, and if the cluster has legacy nodes. [`StoreError::kind`] tells these apart.
     pub fn increment(&self, key: &[u8], by: i64, ttl: Option<Duration>) -> Result<i64, StoreError> {
         self.writer
             .execute(key, None, Terms::increment(by, ttl))?
@@ -314,7 +314,7 @@ impl Store {
     /// [`try_write`](Store::try_write).
     ///
     /// # Errors
-    /// Fails in the same cases as [`try_write`](Store::try_write), and if the cluster has older or legacy nodes.
+    /// Fails in the same cases as [`try_write`](Store::try_write), and if the cluster has legacy nodes.
     pub fn touch(
         &self,
         key: &[u8],

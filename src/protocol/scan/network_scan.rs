@@ -177,11 +177,6 @@ impl<'a, N: Network> NetworkScan<'a, N> {
         self.next
     }
 
-    /// Makes the scan continue at this stripe.
-    pub(crate) fn skip_to(&mut self, stripe: usize) {
-        self.next = stripe;
-    }
-
     /// Reads the next stripes from all members, or returns None if all stripes have been read. The chunk has at
     /// least one stripe, and as many more as every member has returned completely. Waits until the cluster is
     /// settled.

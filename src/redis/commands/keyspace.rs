@@ -14,7 +14,6 @@ use crate::diststore::{BusTopic, ListedKey};
 use crate::protocol::databases::{DATABASES, Database};
 use crate::protocol::placement::{Key, KeyBytes};
 use crate::protocol::scan::pages::Priority;
-use crate::protocol::stripes::stripe_at;
 use crate::redis::state::client::Client;
 use crate::redis::state::cursors;
 use crate::redis::state::service::Service;
@@ -144,7 +143,7 @@ fn scan_page(
     let store = &service.store;
     let keys_of = |listed: Vec<ListedKey>| listed.into_iter().map(|listed| listed.key).collect();
     // A walk around the ring visits all keys. If few keys have the prefix, one sorted page replaces the walk.
-    if cursor == 0 && store.has_index_for(prefix) {
+    if cursor == 0 && !prefix.is_empty() {
         let page = store.list_sorted(
             prefix,
             b"",
@@ -157,11 +156,6 @@ fn scan_page(
     let Some(point) = cursors::point_of(cursor) else {
         return Ok((Vec::new(), 0));
     };
-    // An older member lists only whole stripes, and would not understand any other cursor.
-    if store.require_databases().is_err() {
-        let (keys, next) = store.list_part(prefix, stripe_at(point))?;
-        return Ok((keys_of(keys), next.unwrap_or(0) as u64));
-    }
     let mut key = service.cursors.key_of(cursor);
     if key.is_none() && cursors::stands_for_key(cursor) {
         key = service.find(BusTopic::FIND_CURSOR, &cursor.to_be_bytes());
@@ -239,21 +233,9 @@ fn size(client: &Client, _: &[&[u8]]) -> Outcome {
     ))
 }
 
-/// Counts the keys of each database. That takes a scan only while the cluster has an older member.
+/// Counts the keys of each database.
 pub(crate) fn count(store: &Store) -> Result<[Count; DATABASES], Reply> {
-    if store.require_databases().is_ok() {
-        return Ok(store.count_keys(Instant::now() + OPERATION_TIMEOUT)?);
-    }
-    let mut counts = [Count::default(); DATABASES];
-    let mut walk = store.walk(b"", Priority::Low)?;
-    while let Some(part) = walk.next_part()? {
-        for listed in part {
-            if let Some(database) = Database::of(&listed.key) {
-                counts[database.number()].add(Count::of_value(listed.expires_at, 1));
-            }
-        }
-    }
-    Ok(counts)
+    Ok(store.count_keys(Instant::now() + OPERATION_TIMEOUT)?)
 }
 
 /// Returns the names that `SCAN` visits with these options, of which the last `MATCH` counts.

@@ -198,7 +198,6 @@ fn calls(times: &Times) -> u64 {
 
 /// Counts the keys if the members can do so at once, and otherwise returns the last counts.
 fn recent_counts(service: &Service) -> Option<[Count; DATABASES]> {
-    service.store.require_databases().ok()?;
     let counts = service
         .store
         .count_keys(Instant::now() + COUNT_TIMEOUT)

@@ -12,7 +12,7 @@ use crate::protocol::request::WriteIds;
 use crate::store::access::Turn;
 use crate::sys::{Instant, Mutex, thread};
 
-/// The time that a turn allows for its messages, and the pause that replaces a turn at an older primary. Both double
+/// The time that a turn allows for its messages, and the pause that replaces a turn that was not granted. Both double
 /// with each lost round.
 const FIRST_TURN: Duration = Duration::from_millis(50);
 const FIRST_PAUSE: Duration = Duration::from_micros(100);

@@ -62,7 +62,7 @@ pub(crate) fn point_of(cursor: u64) -> Option<u32> {
     if stands_for_key(cursor) {
         return start_of_stripe((cursor - KEY) >> HASH_BITS);
     }
-    // The cursors of older nodes are stripes.
+    // A scan begins at stripe 0. Version 0.1.3 also hands out the other stripes beside legacy nodes.
     if cursor < STRIPES as u64 {
         return start_of_stripe(cursor);
     }

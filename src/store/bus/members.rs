@@ -1,6 +1,5 @@
 //! Says to whom this node must send its messages.
 
-use crate::protocol::features::Feature;
 use crate::protocol::placement::ProcessId;
 use crate::store::cluster::view::View;
 use crate::store::rebalance::Routing;
@@ -10,13 +9,12 @@ pub(super) fn is_in_contact(view: &View, routing: &Routing) -> bool {
     routing.is_serving() && view.is_current(routing)
 }
 
-/// Returns the other members, except for those that are known to be too old for the bus.
+/// Returns the other members.
 pub(super) fn recipients(routing: &Routing) -> impl Iterator<Item = &ProcessId> {
-    routing.current().members().filter(|member| {
-        let level = routing.feature_levels().get(member);
-        member.location != routing.me().location
-            && level.is_none_or(|level| Feature::Bus.is_in(*level))
-    })
+    routing
+        .current()
+        .members()
+        .filter(|member| member.location != routing.me().location)
 }
 
 /// Returns true if this node is sure that `member` needs no more messages.

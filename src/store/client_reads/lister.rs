@@ -7,7 +7,6 @@ use crate::base::location::Location;
 use crate::base::refusal::{RefusalKind, StoreError};
 use crate::diststore::{KeyPage, RingKeys, TStoreSyncClient};
 use crate::protocol::databases::DATABASES;
-use crate::protocol::features::Feature;
 use crate::protocol::placement::{Key, Placement};
 use crate::protocol::scan::list::{PageLimits, list};
 use crate::protocol::scan::network_scan::{Members, Network};
@@ -48,11 +47,6 @@ impl Lister {
         }
     }
 
-    /// Returns true if all members can list keys without scanning all of them.
-    pub fn has_index(&self) -> bool {
-        self.view.require(Feature::KeyIndex).is_ok()
-    }
-
     /// Returns a page of at most `limit` keys that start with `prefix`, beginning at `cursor`. Blocks for about
     /// ten seconds at most.
     ///
@@ -77,19 +71,16 @@ impl Lister {
             list(self, (prefix, cursor), limits, || deadline)
                 .map_err(|e| RefusalKind::Unavailable.because(e.to_string()))
         };
-        let has_index = self.has_index();
-        if max_keys <= SMALL_PAGE_KEYS && has_index {
+        if max_keys <= SMALL_PAGE_KEYS {
             return page_of(max_keys);
         }
         if let Some(_permit) = self.listing.try_lock() {
             return page_of(max_keys);
         }
         // Callers often ask for a large page although few keys match. They need not wait for another listing.
-        if has_index {
-            let small = page_of(SMALL_PAGE_KEYS)?;
-            if small.cursor.is_none() {
-                return Ok(small);
-            }
+        let small = page_of(SMALL_PAGE_KEYS)?;
+        if small.cursor.is_none() {
+            return Ok(small);
         }
         let time_left = deadline.saturating_duration_since(Instant::now());
         let Some(_permit) = self.listing.try_lock_for(time_left) else {
@@ -99,8 +90,7 @@ impl Lister {
         page_of(max_keys)
     }
 
-    /// Returns up to `max_keys` keys of `prefix` in ring order, from `first` on. All members must support
-    /// [`Feature::Databases`].
+    /// Returns up to `max_keys` keys of `prefix` in ring order, from `first` on.
     pub fn list_from(
         &self,
         first: Key<'_>,
@@ -134,8 +124,7 @@ impl Lister {
         ))
     }
 
-    /// Counts the keys of each database, with their expiries as dates. All members must support
-    /// [`Feature::Databases`].
+    /// Counts the keys of each database, with their expiries as dates.
     pub fn count_keys(&self, deadline: Instant) -> Result<[Count; DATABASES], StoreError> {
         let mut totals = [Count::default(); DATABASES];
         for counts in self.ask_all(deadline, |member, id| member.count_keys(id))? {

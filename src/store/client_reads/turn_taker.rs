@@ -6,7 +6,6 @@ use std::time::Duration;
 use super::fetch::Fetcher;
 use crate::base::location::Location;
 use crate::diststore::TStoreSyncClient;
-use crate::protocol::features::Feature;
 use crate::protocol::placement::Key;
 use crate::protocol::request::WriteId;
 use crate::protocol::types::wait_millis;
@@ -48,8 +47,7 @@ impl TurnTaker {
         }
     }
 
-    /// Waits for a turn and reads the key. Returns None if only [`Fetcher::fetch_until`] can tell, or if the key's
-    /// primary is too old to grant turns.
+    /// Waits for a turn and reads the key. Returns None if only [`Fetcher::fetch_until`] can tell.
     pub fn take(&self, key: &[u8], turn: Turn) -> Answer {
         let (primary, returns) = (self.primary_of(key)?, self.view.routing().returns());
         let entry = if primary == *self.view.node.location() {
@@ -97,9 +95,6 @@ impl TurnTaker {
 
     fn primary_of(&self, key: &[u8]) -> Option<Location> {
         let routing = self.view.routing();
-        let primary = routing.primary(Key::new(key))?;
-        routing
-            .supports(primary, Feature::Turns)
-            .then(|| primary.location.clone())
+        Some(routing.primary(Key::new(key))?.location.clone())
     }
 }

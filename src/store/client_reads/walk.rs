@@ -20,7 +20,7 @@ pub(crate) enum Walk<'a> {
 impl<'a> Walk<'a> {
     /// An empty prefix covers all databases.
     pub fn new(lister: &'a Lister, prefix: &'a [u8], priority: Priority) -> Walk<'a> {
-        if !prefix.is_empty() && lister.has_index() {
+        if !prefix.is_empty() {
             let mut scan = SortedScan::new(lister, (prefix, b""), false);
             scan.priority = priority;
             return Walk::ByKey(scan);

@@ -141,28 +141,21 @@ impl View {
     /// Checks that all members support `feature`. Never blocks.
     ///
     /// # Errors
-    /// Fails if the cluster has legacy nodes, or if a member has reported that it lacks the feature.
+    /// Fails if the cluster has legacy nodes.
     pub fn require(&self, feature: Feature) -> Result<(), StoreError> {
         if self.node.has_legacy() {
             return Err(feature.refusal("the cluster has legacy nodes"));
         }
-        for (peer, level) in self.routing().feature_levels() {
-            if !feature.is_in(*level) {
-                let obstacle = format!("the member {} runs an older release", peer.location);
-                return Err(feature.refusal(&obstacle));
-            }
-        }
         Ok(())
     }
 
-    /// Returns the lowest feature level that a member has reported. Never blocks.
+    /// Returns the cluster's feature level. Never blocks.
     pub fn feature_level(&self) -> i32 {
         if self.node.has_legacy() {
-            return 0;
+            0
+        } else {
+            FEATURE_LEVEL
         }
-        let routing = self.routing();
-        let levels = routing.feature_levels().values().copied();
-        levels.fold(FEATURE_LEVEL, i32::min)
     }
 
     /// Returns where `key` must currently be read.
@@ -283,8 +276,7 @@ impl View {
     /// is about to expire, it lets later writes wait for that.
     pub fn review_memory(&self) {
         let (memory, table) = (&self.storage.memory, &self.storage.table);
-        if memory.is_worth_a_wait(table.brief_bytes()) && self.require(Feature::Reclaiming).is_ok()
-        {
+        if memory.is_worth_a_wait(table.brief_bytes()) && !self.node.has_legacy() {
             memory.promise(Relief::Expiry, BRIEF_LIFE);
         }
         if memory.take_alarm(table.usage()) {

@@ -22,10 +22,10 @@
 //! missing or incomplete counts as `Pending`. A write is therefore executed only if every member says that it
 //! does not know the write.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::AtomicI64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicI64, AtomicU64};
 
 use log::debug;
 
@@ -34,7 +34,7 @@ use super::sums::Sums;
 use crate::base::parallel::parallel_map_for_client;
 use crate::base::refusal::RefusalKind;
 use crate::diststore::{self as wire, TStoreSyncClient};
-use crate::protocol::placement::{Key, ProcessId};
+use crate::protocol::placement::Key;
 use crate::protocol::request::{Executed, WriteId, WriteOutcome, WriteReply, WriteRequest};
 use crate::protocol::types::ATTEMPT_LIFETIME_MS;
 use crate::protocol::updates::Update;
@@ -44,7 +44,7 @@ use crate::store::cluster::view::View;
 use crate::store::replica_reads::Lookup;
 use crate::store::replicated_write::Sum;
 use crate::store::storage::Storage;
-use crate::sys::{Instant, Mutex};
+use crate::sys::Instant;
 
 /// The longest time that a call can take to reach this node, in milliseconds. After a longer delay, the
 /// caller would have stopped waiting for the reply.
@@ -73,12 +73,6 @@ pub(crate) struct Deduplicator {
     /// The time, on the store's clock, at which the cluster was restored from disk, or -1 if it was not. The
     /// results of writes that started before that time may be lost.
     pub(super) restored_at: AtomicI64,
-    /// The deadline, on the store's clock, before which this node asks all members about every write. It is
-    /// set when the node copies keys from a peer that is too old to send their results, and is 0 otherwise.
-    pub(super) asks_all_until: AtomicU64,
-    /// The peers whose older release keeps the results of [`skipped`](super::skipped) writes, although those
-    /// writes had no effect. The lock is held only briefly.
-    pub(super) older_peers: Mutex<BTreeSet<ProcessId>>,
 }
 
 impl Deduplicator {
@@ -97,8 +91,6 @@ impl Deduplicator {
             sums: Sums::default(),
             recovered_writes: ResultCache::default(),
             restored_at: AtomicI64::new(-1),
-            asks_all_until: AtomicU64::default(),
-            older_peers: Mutex::default(),
         })
     }
 
@@ -165,7 +157,7 @@ impl Deduplicator {
             WriteStatus::Running | WriteStatus::AskedFor => Some(WriteReply::Pending),
             // The result may have been evicted, so executing the write could apply it a second time.
             WriteStatus::Forgotten => Some(WriteReply::Pending),
-            WriteStatus::Unknown => self.reply_without_local_result(key, request, peer_reply),
+            WriteStatus::Unknown => self.reply_without_local_result(request, peer_reply),
         }
     }
 
@@ -183,19 +175,10 @@ impl Deduplicator {
     /// Returns the reply to a write that is not in this node's cache, or None if the primary may execute it.
     fn reply_without_local_result(
         &self,
-        key: Key<'_>,
         request: &WriteRequest,
         peer_reply: Option<&WriteReply>,
     ) -> Option<WriteReply> {
         match peer_reply {
-            // A peer reports a success, but this replica would have the result too if the write had
-            // committed. The write may therefore have had no effect. Peers of an older release report a
-            // success even then, so the reply cannot be trusted and the sender must retry.
-            Some(WriteReply::Done(outcome))
-                if !outcome.is_unmet && self.has_all_results(key) && self.has_older_peer() =>
-            {
-                Some(WriteReply::Pending)
-            }
             Some(reply) => Some(reply.clone()),
             None => {
                 // No running node knows the write. If it started before the cluster was restored from disk,
@@ -244,18 +227,7 @@ impl Deduplicator {
 
     /// Returns true if this node has the results of all recently committed writes of `key`.
     fn has_all_results(&self, key: Key<'_>) -> bool {
-        let until = self.asks_all_until.load(Relaxed);
-        self.view.routing().holds(key) && (until == 0 || self.view.clock_ms() >= until)
-    }
-
-    /// Returns true if a live peer is known to run an older release, which may report a success for a write
-    /// that was skipped and had no effect.
-    fn has_older_peer(&self) -> bool {
-        let routing = self.view.routing();
-        self.older_peers
-            .lock()
-            .iter()
-            .any(|peer| !routing.is_gone(peer))
+        self.view.routing().holds(key)
     }
 
     /// Asks all peers for the results of these writes. A write that no peer knows is not in the returned map.

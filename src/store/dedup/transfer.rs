@@ -41,25 +41,12 @@ impl Deduplicator {
             match reply {
                 Ok(page) => {
                     let next = page.next_place;
-                    self.learn_page(source, page, now);
+                    self.learn_page(page, now);
                     match next {
                         // The position must grow, or a faulty source could keep this loop running forever.
                         Some(next) if next > position => position = next,
                         _ => return true,
                     }
-                }
-                Err(e) if e.is_unknown_method() => {
-                    self.add_older_peer(source);
-                    debug!(
-                        "{} runs an older release that cannot transfer write results, so this node will \
-                         ask all members for them",
-                        source.location
-                    );
-                    // This node lacks the source's results. It must therefore ask the other members about
-                    // every write, until the source's writes are too old to be retried.
-                    self.asks_all_until
-                        .fetch_max(now + ATTEMPT_LIFETIME_MS, Relaxed);
-                    return true;
                 }
                 Err(e) => {
                     debug!(
@@ -74,12 +61,8 @@ impl Deduplicator {
         false
     }
 
-    /// Caches the results on one page from `source`, and records what the page says about the source itself.
-    fn learn_page(&self, source: &ProcessId, page: wire::RecentWrites, now: u64) {
-        // Only older releases omit this field. They keep the results of skipped writes, which had no effect.
-        if page.forgets_skipped.is_none() {
-            self.add_older_peer(source);
-        }
+    /// Caches the results on one page, and the time of the last restore.
+    fn learn_page(&self, page: wire::RecentWrites, now: u64) {
         // A node that joins just after a restore must also know that earlier results may be lost. If this
         // node already has a time for the restore, it keeps that time, which is more accurate.
         if let Some(ago) = page.restored_for
@@ -102,15 +85,6 @@ impl Deduplicator {
             };
             cache.learn(&write, now);
         }
-    }
-
-    /// Records that `peer` runs an older release, which may report a success for a write that was skipped and
-    /// had no effect.
-    fn add_older_peer(&self, peer: &ProcessId) {
-        let routing = self.view.routing();
-        let mut older_peers = self.older_peers.lock();
-        older_peers.retain(|known| !routing.is_gone(known));
-        older_peers.insert(peer.clone());
     }
 
     /// Returns one page of results for a new replica, or None if this node is not ready to send them. The

@@ -35,7 +35,6 @@ use super::writing::primary::Primary;
 use crate::base::parallel::parallel_map;
 use crate::base::plural::counted;
 use crate::diststore::TStoreSyncClient;
-use crate::protocol::features::Feature;
 use crate::protocol::placement::{Key, ProcessId};
 use crate::protocol::request::{Condition, WriteIds, WriteRequest};
 use crate::protocol::stripes::{STRIPES, points_of};
@@ -122,7 +121,7 @@ impl Evictor {
                 memory.set_can_evict(false);
             }
         };
-        if self.view.require(Feature::Reclaiming).is_err() {
+        if self.view.node.has_legacy() {
             report(false);
             return None;
         }
@@ -258,7 +257,6 @@ impl Evictor {
                 indexes.entry(replica).or_default().push(index);
             }
         }
-        indexes.retain(|replica, _| routing.supports(replica, Feature::LocalReads));
         let questions = Vec::from_iter(indexes);
         let replies = parallel_map(&questions, PARALLEL, |(replica, indexes)| {
             let keys = || {

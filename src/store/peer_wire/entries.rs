@@ -105,8 +105,8 @@ impl From<Page> for wire::Page {
             pairs: Some(pairs),
             next_page: page.next.as_ref().map(Into::into),
             busy: Some(false),
-            same: Some(to_buckets(page.same)),
-            same_in_range: page.same_in_range.map(to_buckets),
+            same: Some(Vec::new()),
+            same_in_range: Some(to_buckets(page.same)),
         }
     }
 }
@@ -121,8 +121,7 @@ pub fn from_page(page: wire::Page) -> Result<Page, DecodeError> {
     Ok(Page {
         entries: entries.collect::<Result<_, _>>()?,
         pending: Vec::new(),
-        same: from_buckets(page.same.unwrap_or_default()),
-        same_in_range: page.same_in_range.map(from_buckets),
+        same: from_buckets(page.same_in_range.unwrap_or_default()),
         next: page.next_page.map(Cursor::try_from).transpose()?,
     })
 }

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::diststore as wire;
+use crate::protocol::features::FEATURE_LEVEL;
 use crate::protocol::placement::{Placement, ProcessId};
 use crate::protocol::stripes::{Cursor, STRIPES};
 use crate::protocol::wire::{DecodeError, MAX_LISTED_NODES, members};
@@ -92,7 +93,7 @@ impl From<&RebalanceStatus> for wire::RebalanceStatus {
             saved: saved(true),
             saved_in_join: saved(false),
             is_forced: Some(status.is_forced),
-            feature_level: Some(status.feature_level),
+            feature_level: Some(FEATURE_LEVEL),
             holds_store: Some(status.holds_store),
             brings_writes: Some(status.brings_writes),
             recurrences: Some(status.recurrences),
@@ -135,7 +136,6 @@ impl TryFrom<wire::RebalanceStatus> for RebalanceStatus {
                 .map(Saved::try_from)
                 .transpose()?,
             is_forced: status.is_forced.unwrap_or(false),
-            feature_level: status.feature_level.unwrap_or(0),
             holds_store: status.holds_store.unwrap_or(true),
             brings_writes: status.brings_writes.unwrap_or(false),
             synced_as: nodes(synced_as)?,
@@ -295,7 +295,7 @@ impl From<&Pull> for wire::Pull {
             read_placement_id: pull.read_placement_id.map(|id| id as i64),
             down: Some(pull.down.iter().map(Into::into).collect()),
             cursor: Some((&pull.cursor).into()),
-            digests: Some(pull.digests.iter().map(|digest| *digest as i64).collect()),
+            digests: Some(Vec::new()),
             range_digests: pull.range_digests.as_ref().map(to_range_digests),
         }
     }
@@ -305,7 +305,6 @@ impl TryFrom<wire::Pull> for Pull {
     type Error = DecodeError;
 
     fn try_from(pull: wire::Pull) -> Result<Pull, DecodeError> {
-        let digests = pull.digests.unwrap_or_default();
         let cursor = pull
             .cursor
             .ok_or("received a pull request without a cursor");
@@ -321,7 +320,6 @@ impl TryFrom<wire::Pull> for Pull {
             down: nodes(pull.down.unwrap_or_default())?,
             range_digests: range_digests.transpose()?,
             cursor,
-            digests: digests.into_iter().map(|digest| digest as u64).collect(),
         })
     }
 }

@@ -7,7 +7,6 @@
 
 use super::progress::{PlacementHistory, RebalanceStatus};
 use super::state::Rebalance;
-use crate::protocol::features::FEATURE_LEVEL;
 use crate::protocol::placement::ProcessId;
 
 /// The maximum number of placements accepted in a peer's status. Real placement lists are far shorter.
@@ -34,7 +33,6 @@ impl Rebalance {
             switch_number: self.switch_number,
             recovered: self.recovered(),
             is_forced: self.is_forced(),
-            feature_level: FEATURE_LEVEL,
             holds_store: self.holds_store(),
             brings_writes: self.brings_writes(),
             synced_as: self.synced_as.clone(),

@@ -57,8 +57,6 @@ pub struct RebalanceStatus {
     pub recovered: Option<Saved>,
     /// Whether the operator has told the sender to start without waiting for missing members.
     pub is_forced: bool,
-    /// Says which [features](crate::protocol::features) the sender supports.
-    pub feature_level: i32,
     /// Whether the sender has keys, and does not know of any writes that it has missed.
     pub holds_store: bool,
     /// Whether the sender may have acknowledged writes that some of the present members never saw.

@@ -3,7 +3,7 @@
 //! The snapshot determines which node answers a read and which replicas a write must reach. Requests load
 //! the latest snapshot without taking a lock. Every change to the rebalancing state publishes a new snapshot.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, fence};
@@ -12,7 +12,6 @@ use super::Phase;
 use super::sequence::WriteSequence;
 use super::ticket::{WriteCounter, WriteTicket};
 use crate::base::location::Location;
-use crate::protocol::features::Feature;
 use crate::protocol::placement::{Key, Placement, ProcessId};
 use crate::protocol::versions::{Entry, writer_of, written_at};
 use crate::store::lineage::{Gap, Writes};
@@ -99,10 +98,6 @@ pub struct Routing {
     pub(super) missing: Vec<ProcessId>,
     /// The members that had the writes which this node has missed, if no peer has those writes.
     pub(super) lost_sources: Vec<Location>,
-    /// The [feature level](crate::protocol::features) of each active peer that has sent its status.
-    pub(super) feature_levels: BTreeMap<ProcessId, i32>,
-    /// Whether all active peers support [`Feature::LocalReads`].
-    pub(super) has_local_reads: bool,
     /// Counts the writes that start with this snapshot. Installing a placement creates a new counter.
     pub(super) write_counter: Arc<WriteCounter>,
     /// Assigns sequence numbers to the writes that this process coordinates.
@@ -146,8 +141,6 @@ impl Routing {
             other_side: 0,
             missing: Vec::new(),
             lost_sources: Vec::new(),
-            feature_levels: BTreeMap::new(),
-            has_local_reads: false,
             write_counter: Arc::default(),
         }
     }
@@ -318,23 +311,6 @@ impl Routing {
         &self.lost_sources
     }
 
-    /// Returns the feature level of each active peer that has reported it. A peer does so while it joins.
-    pub fn feature_levels(&self) -> &BTreeMap<ProcessId, i32> {
-        &self.feature_levels
-    }
-
-    /// Returns true if `node` is this node, or has reported that it supports `feature`.
-    pub fn supports(&self, node: &ProcessId, feature: Feature) -> bool {
-        let level = self.feature_levels.get(node);
-        *node == self.me || level.is_some_and(|level| feature.is_in(*level))
-    }
-
-    /// Returns true if every replica of `key` in the current placement is known to support `feature`.
-    pub fn replicas_support(&self, key: Key<'_>, feature: Feature) -> bool {
-        let mut replicas = self.current().owners(key, self.replicas.unwrap_or(0));
-        replicas.all(|node| self.supports(node, feature))
-    }
-
     /// Returns the sequence that numbers the writes that this process coordinates.
     pub fn sequence(&self) -> &Arc<WriteSequence> {
         &self.sequence
@@ -360,7 +336,7 @@ impl Routing {
     /// replicas one after another. That node hands out nothing until it is vetted, for which every member must have
     /// heard of it and restarted its phases. No member is settled then.
     pub(crate) fn reads_at_any_replica(&self) -> bool {
-        self.is_settled() && self.is_serving() && self.has_local_reads
+        self.is_settled() && self.is_serving()
     }
 
     /// Returns the node to which reads of `key` are forwarded, which is the key's first replica in the read

@@ -10,7 +10,6 @@ use super::progress::Phase;
 use super::saved::Saved;
 use super::state::{Authority, MemberSnapshot, Rebalance};
 use crate::base::location::Location;
-use crate::protocol::features::Feature;
 use crate::protocol::placement::{Placement, ProcessId};
 
 /// The maximum number of processes (runs of this node) that a status or a data directory lists.
@@ -265,12 +264,6 @@ impl Rebalance {
         self.routing.still_apart = self.still_apart();
         self.routing.is_between_sides = !self.is_admitted && self.has_rival_lists();
         self.routing.lost_sources = self.lost_sources();
-        let level = |node: &ProcessId| Some((node.clone(), self.statuses.get(node)?.feature_level));
-        self.routing.feature_levels = self.active_peers.iter().filter_map(level).collect();
-        self.routing.has_local_reads = self
-            .active_peers
-            .iter()
-            .all(|peer| self.supports(peer, Feature::LocalReads));
         debug_assert!(
             self.phase < Phase::Switched || self.reads_by_current(),
             "a node that has switched must read by the current placement"

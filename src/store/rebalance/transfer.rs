@@ -31,10 +31,7 @@ pub struct Pull {
     /// The position in the source's table at which the page starts.
     pub cursor: Cursor,
     /// Hashes of the puller's entries for the [`SharedKeys`], so that the source can skip identical entries.
-    /// There is one hash per bucket in the stripe (part of the table) that `cursor` points to. The list is
-    /// empty if the puller has nothing to compare.
-    pub digests: Vec<u64>,
-    /// The digests of a range of stripes that starts at the cursor. A source that knows them ignores `digests`.
+    /// They cover a range of buckets that starts at the cursor. None if the puller has nothing to compare.
     pub range_digests: Option<Digests>,
 }
 
@@ -173,7 +170,6 @@ impl Rebalance {
                 read_placement_id,
                 down: down.clone(),
                 cursor: cursor.clone(),
-                digests: Vec::new(),
                 range_digests: None,
             };
             pulls.push((source.clone(), pull));

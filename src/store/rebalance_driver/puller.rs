@@ -3,9 +3,7 @@
 //! A node may already have many of the keys, from its data directory or from before a network partition. It
 //! then sends digests of its keys with each request, and the source skips the buckets whose digests match.
 //! The digests of one request cover as many buckets as it takes to fill them, so the number of requests depends
-//! on the amount of data: one for about 8,000 keys, and one for each page of changed keys. A source of version
-//! 0.1.0 compares only one stripe for each request. That takes at least 256 requests, so a table of less than 4 MiB
-//! is simply copied again.
+//! on the amount of data: one for about 8,000 keys, and one for each page of changed keys.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,7 +13,6 @@ use std::time::Duration;
 
 use log::{debug, info};
 
-use super::source::MIN_COMPARED_BY_STRIPE;
 use crate::base::error::Error;
 use crate::base::parallel::parallel_map;
 use crate::base::plural::counted;
@@ -45,15 +42,6 @@ const PARALLEL: usize = 8;
 /// The minimum size of the local data, in bytes, for which digests are compared. Less data is simply copied
 /// again, which takes no more calls.
 const MIN_COMPARED: usize = 32 * 1024;
-
-/// How much a source can compare for one request.
-#[derive(Clone, Copy)]
-enum Comparison {
-    /// A range of buckets. This is assumed until a page shows otherwise.
-    Range,
-    /// One stripe, because the source runs an older release.
-    Stripe,
-}
 
 /// The receiving side of a key transfer. Threads share one instance.
 pub(crate) struct Puller {
@@ -105,9 +93,8 @@ impl Puller {
         let parallel = if slowly { 1 } else { PARALLEL };
         parallel_map(sources, parallel, |source| {
             let mut before = processor_time();
-            let mut comparison = Comparison::Range;
             // If the load changes, this call returns, and the caller starts again at the appropriate speed.
-            while self.should_pull_slowly() == slowly && self.pull_page(source, &mut comparison) {
+            while self.should_pull_slowly() == slowly && self.pull_page(source) {
                 if slowly {
                     yield_to_clients(before);
                     before = processor_time();
@@ -130,8 +117,8 @@ impl Puller {
     }
 
     /// Copies one page from `source`. Returns true if the page was applied, so that the caller can request
-    /// the next page at once. Updates `comparison` with what the page shows about the source.
-    fn pull_page(&self, source: &ProcessId, comparison: &mut Comparison) -> bool {
+    /// the next page at once.
+    fn pull_page(&self, source: &ProcessId) -> bool {
         // The attempt id and the cursor are read under one lock, so that they belong to the same attempt.
         let (attempt_id, pull) = {
             let rebalance = self.view.rebalance();
@@ -147,7 +134,7 @@ impl Puller {
         if self.view.is_stopped() {
             return false;
         }
-        let digested = self.add_digests(source, &mut pull, *comparison);
+        let digested = self.add_digests(source, &mut pull);
         #[cfg(feature = "testing")]
         crate::sys::thread::sleep(Duration::from_millis(self.page_delay.load(Relaxed)));
         let page = self
@@ -167,9 +154,6 @@ impl Puller {
             Ok(page) => {
                 self.throttle.record_page(&page);
                 self.received.fetch_add(page.entries.len() as u64, Relaxed);
-                if pull.range_digests.is_some() && page.same_in_range.is_none() {
-                    *comparison = Comparison::Stripe;
-                }
                 if !self.restore_matching_buckets(digested, &omitted_buckets(&pull, &page)) {
                     return false;
                 }
@@ -193,7 +177,7 @@ impl Puller {
                 // The results of recent writes must move with their keys. Otherwise this node would execute
                 // a client's retry a second time.
                 let is_last_page = page.next.is_none();
-                (pull.digests, pull.range_digests) = (Vec::new(), None);
+                pull.range_digests = None;
                 if is_last_page && !self.dedup.pull_writes(source, &pull) {
                     return false;
                 }
@@ -210,7 +194,7 @@ impl Puller {
 
     /// Adds digests of the keys that this node already has to `pull`, if there are enough to be worth
     /// comparing. Returns the recovered entries among them.
-    fn add_digests(&self, source: &ProcessId, pull: &mut Pull, comparison: Comparison) -> Digested {
+    fn add_digests(&self, source: &ProcessId, pull: &mut Pull) -> Digested {
         let recovered = self.storage.recovered.load_full();
         let (offers_all, shared) = {
             let rebalance = self.view.rebalance();
@@ -226,27 +210,18 @@ impl Puller {
         let Some(shared) = shared else {
             return Digested::default();
         };
-        let first = pull.cursor.stripe;
-        let (buckets, max_rows) = match comparison {
-            Comparison::Range if bytes >= MIN_COMPARED => {
-                (pull.cursor.bucket()..STRIPES * BUCKETS, DIGESTED_ROWS)
-            }
-            Comparison::Stripe if bytes >= MIN_COMPARED_BY_STRIPE => {
-                (first * BUCKETS..(first + 1) * BUCKETS, usize::MAX)
-            }
-            Comparison::Range | Comparison::Stripe => return Digested::default(),
-        };
+        if bytes < MIN_COMPARED {
+            return Digested::default();
+        }
+        let buckets = pull.cursor.bucket()..STRIPES * BUCKETS;
         let is_shared = |point| shared.include(Key { bytes: b"", point });
         let (digests, digested) = match recovered {
-            Some(recovered) => recovered.digests(table, buckets, max_rows, is_shared),
+            Some(recovered) => recovered.digests(table, buckets, DIGESTED_ROWS, is_shared),
             None => (
-                table.digests_within(buckets, max_rows, |key| is_shared(key.point)),
+                table.digests_within(buckets, DIGESTED_ROWS, |key| is_shared(key.point)),
                 Digested::default(),
             ),
         };
-        // An older source ignores the range, so the first stripe is also sent in the form that it knows. The
-        // buckets outside the range look empty to that source, so it sends their keys.
-        pull.digests = digests.to_stripe(first);
         pull.range_digests = Some(digests);
         digested
     }
@@ -272,11 +247,7 @@ fn omitted_buckets(pull: &Pull, page: &Page) -> BTreeSet<usize> {
     let Some(sent) = &pull.range_digests else {
         return BTreeSet::new();
     };
-    let first = pull.cursor.stripe * BUCKETS;
-    let mut omitted: BTreeSet<usize> = match &page.same_in_range {
-        Some(buckets) => buckets.iter().copied().collect(),
-        None => page.same.iter().map(|bucket| first + bucket).collect(),
-    };
+    let mut omitted: BTreeSet<usize> = page.same.iter().copied().collect();
     // A faulty source could name a bucket that was not compared, or one that does not exist.
     omitted.retain(|bucket| sent.buckets.contains_key(bucket));
     omitted

@@ -1,6 +1,5 @@
 //! `PageSource`: sends pages of this node's keys to a node that pulls them.
 
-use std::borrow::Cow;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -14,12 +13,8 @@ use crate::store::cluster::view::View;
 use crate::store::rebalance::Pull;
 use crate::store::replica_reads::Lookup;
 use crate::store::storage::Storage;
-use crate::store::table::{BUCKETS, Digests, bucket_at};
+use crate::store::table::{BUCKETS, bucket_at};
 use crate::sys::Instant;
-
-/// The minimum size of a table, in bytes, for which it is compared one stripe at a time with a node of an older
-/// release. That takes a call for each stripe, whereas a smaller table is copied in a few pages.
-pub(super) const MIN_COMPARED_BY_STRIPE: usize = 4 * PAGE;
 
 /// The sending side of a key transfer. Threads share one instance.
 pub(crate) struct PageSource {
@@ -57,10 +52,10 @@ impl PageSource {
         };
         let is_shared = |key: Key<'_>| shared.as_ref().is_some_and(|keys| keys.include(key));
         let (mut same, mut end) = (Vec::new(), STRIPES * BUCKETS);
-        if let Some(theirs) = self.digests_to_compare(pull) {
+        if let Some(theirs) = &pull.range_digests {
             let buckets = pull.cursor.bucket()..theirs.end;
             let own = self.storage.table.digests(buckets, is_shared);
-            same = own.matching(&theirs);
+            same = own.matching(theirs);
             // Keys beyond the compared buckets would all be sent, although the puller may have them.
             end = own.end;
         }
@@ -84,28 +79,10 @@ impl PageSource {
         }
         self.throttle.record_page(&page);
         self.sent.fetch_add(page.entries.len() as u64, Relaxed);
-        if pull.range_digests.is_some() {
-            page.same_in_range = Some(same);
-        } else {
-            page.same = same.iter().map(|bucket| bucket % BUCKETS).collect();
-        }
+        page.same = same;
         Some(wire::Page {
             busy: Some(is_busy),
             ..page.into()
         })
-    }
-
-    /// Returns the puller's digests, or None if there are none that are worth comparing.
-    fn digests_to_compare<'a>(&self, pull: &'a Pull) -> Option<Cow<'a, Digests>> {
-        if let Some(digests) = &pull.range_digests {
-            return Some(Cow::Borrowed(digests));
-        }
-        if pull.digests.is_empty() || self.storage.table.bytes() < MIN_COMPARED_BY_STRIPE {
-            return None;
-        }
-        Some(Cow::Owned(Digests::of_stripe(
-            pull.cursor.stripe,
-            &pull.digests,
-        )))
     }
 }

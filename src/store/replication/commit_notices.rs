@@ -13,7 +13,6 @@ use log::debug;
 use crate::base::error::Error;
 use crate::base::location::Location;
 use crate::diststore::TStoreSyncClient;
-use crate::protocol::features::Feature;
 use crate::protocol::placement::ProcessId;
 use crate::protocol::types::SplitStoreClient;
 use crate::rpc::fanout::call_all;
@@ -104,8 +103,7 @@ impl CommitNotices {
         self.queue.lock().replicas.retain(|replica, last| {
             let is_due = last.sequence < first_pending && last.sent.elapsed() >= quiet;
             // A replica that is gone may have missed the rollback of its pending write.
-            if is_due && !routing.is_gone(replica) && routing.supports(replica, Feature::LocalReads)
-            {
+            if is_due && !routing.is_gone(replica) {
                 due.push(replica.location.clone());
             }
             !is_due

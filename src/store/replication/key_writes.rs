@@ -32,8 +32,8 @@
 //! | any | `into_ticket` | The writes stay pending, and the replicas replay them. |
 //!
 //! A rollback is unsafe if another process may have written the key too, because restoring the previous
-//! value would overwrite that write. During a rebalance, another process may replay a write of the key, and a
-//! process of an older release may even make a new write. During a network partition, the other side may have
+//! value would overwrite that write. During a rebalance, another process may replay a write of the key.
+//! During a network partition, the other side may have
 //! written the key at any time. If a rollback is unsafe, the writes continue past their deadline, and their
 //! callers are told that the outcome is unknown.
 

@@ -10,7 +10,7 @@ use super::stragglers::{Audience, Stragglers};
 use crate::base::batches::batches;
 use crate::base::error::Error;
 use crate::base::location::Location;
-use crate::base::refusal::{RefusalKind, StoreError};
+use crate::base::refusal::StoreError;
 use crate::diststore::{self as wire, TStoreSyncClient};
 use crate::protocol::placement::ProcessId;
 use crate::protocol::types::SplitStoreClient;
@@ -217,13 +217,7 @@ fn decode_rejection(rejection: wire::Rejection) -> ReplicaResult {
     }
     let reason = rejection.reason.unwrap_or_default();
     let error = StoreError::from_wire(rejection.kind, reason);
-    // Nodes of version 0.1.0 send neither `is_disk_full` nor a kind, so the kind is derived from their
-    // reason. For those nodes, `OutOfSpace` always means a full disk, so it can stand in for the missing
-    // flag.
-    let is_disk_full = rejection
-        .is_disk_full
-        .unwrap_or(error.kind() == RefusalKind::OutOfSpace);
-    if is_disk_full {
+    if rejection.is_disk_full == Some(true) {
         ReplicaResult::Rejected(StoreError::disk_full(error.into()))
     } else {
         ReplicaResult::Rejected(error)

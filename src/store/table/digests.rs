@@ -36,20 +36,6 @@ impl Digests {
         *sum = sum.wrapping_add(mix(version as u64 ^ mix(point.into())));
     }
 
-    /// Decodes the older form of digests, which lists every bucket of one stripe.
-    pub fn of_stripe(stripe: usize, digests: &[u64]) -> Digests {
-        Digests {
-            end: buckets_of(stripe).end,
-            buckets: buckets_of(stripe).zip(digests.iter().copied()).collect(),
-        }
-    }
-
-    /// Returns the digests of one stripe in the older form, in which an empty bucket has the digest 0.
-    pub fn to_stripe(&self, stripe: usize) -> Vec<u64> {
-        let digest = |bucket| self.buckets.get(&bucket).copied().unwrap_or(0);
-        buckets_of(stripe).map(digest).collect()
-    }
-
     /// Returns the buckets that have the same digest in `other`, in ascending order.
     pub fn matching(&self, other: &Digests) -> Vec<usize> {
         let mut same = Vec::new();

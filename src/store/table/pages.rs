@@ -24,11 +24,9 @@ pub struct Page<T = Entry> {
     pub entries: Vec<(Vec<u8>, T)>,
     /// The keys and versions of the entries that are still pending.
     pub pending: Vec<(Vec<u8>, i64)>,
-    /// The buckets that were omitted because the pulling node already has the same contents, counted within the
-    /// first stripe of the page. This list is used if one of the two nodes can only compare single stripes.
+    /// The buckets that were omitted because the pulling node already has the same contents, counted from the
+    /// start of the table.
     pub same: Vec<usize>,
-    /// The omitted buckets counted from the start of the table, if a range of stripes was compared.
-    pub same_in_range: Option<Vec<usize>>,
     /// Where the next page starts, or `None` if this is the last page.
     pub next: Option<Cursor>,
 }

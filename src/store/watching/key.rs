@@ -12,7 +12,6 @@ use super::lock_queue::LockQueues;
 use crate::base::refusal::{RefusalKind, StoreError};
 use crate::base::retry::jittered;
 use crate::diststore::TStoreSyncClient;
-use crate::protocol::features::Feature;
 use crate::protocol::placement::{Key, ProcessId};
 use crate::protocol::types::{Client, MAX_WAIT, in_millis, wait_millis};
 use crate::protocol::versions::Entry;
@@ -210,9 +209,6 @@ impl KeyWaits {
         let _permit = self.admission.admit_forwarding(&replica.location)?;
         let reply = self.admission.long_polls.call(&replica.location, wait);
         reply.map_err(|error| {
-            if error.is_unknown_method() {
-                return Feature::Watches.refusal_by_cluster();
-            }
             // A lost connection says nothing about the replica, because the monitor may have closed it.
             if error.refuses_connections() {
                 self.peers.on_unreachable(replica, &error);

@@ -21,7 +21,6 @@ use log::debug;
 
 use super::writer::Writer;
 use crate::base::refusal::{RefusalKind, StoreError};
-use crate::protocol::features::Feature;
 use crate::protocol::placement::{Key, KeyBytes};
 use crate::protocol::request::{Condition, WriteRequest};
 use crate::protocol::scan::pages::PAGE;
@@ -114,7 +113,7 @@ impl Expiry {
         // The scan goes on even if a deletion fails. Otherwise one key could keep all later keys from expiring.
         let page = scan.next_page(table, now);
         let is_behind = page.expired_bytes > page.value_bytes / TRICKLE_DIVISOR;
-        if is_behind && self.view.require(Feature::Reclaiming).is_ok() {
+        if is_behind && !self.view.node.has_legacy() {
             self.storage.memory.promise(Relief::Expiry, BRIEF_LIFE);
         }
         // Every replica finds the same expired values. To avoid duplicate deletions, only the first replica

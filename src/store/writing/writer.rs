@@ -9,9 +9,9 @@
 //! had no effect and has no condition to check again, so it is restarted under a new id.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::iter;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::{iter, slice};
 
 use foldhash::fast::RandomState;
 use log::debug;
@@ -21,7 +21,6 @@ use crate::base::collector::Collector;
 use crate::base::error::Error;
 use crate::base::location::Location;
 use crate::base::refusal::{MAY_HAVE_TAKEN_EFFECT, NOT_IN_TIME, RefusalKind, StoreError};
-use crate::protocol::features::Feature;
 use crate::protocol::forwarder::WriteForwarder;
 use crate::protocol::limits::{MAX_VALUE, StoreLimits};
 use crate::protocol::placement::Key;
@@ -30,7 +29,6 @@ use crate::protocol::request::{
 };
 use crate::protocol::types::{CALL_TIMEOUT, Mutation};
 use crate::protocol::versions::Value;
-use crate::protocol::wire::has_updates;
 use crate::protocol::write_queue::WriteQueue;
 use crate::rpc::batcher::{Group, Recipient, SendMode};
 use crate::store::cluster::peers::Peers;
@@ -323,26 +321,7 @@ impl Writer {
                 self.retry_later(write);
                 continue;
             };
-            // An older primary would fail the whole batch, and would then be taken for a process that has
-            // exited. A newer primary checks the other members itself.
-            if request.update.is_some() && !routing.supports(primary, Feature::Updates) {
-                match self.view.require(Feature::Updates) {
-                    Ok(()) => self.retry_later(write),
-                    Err(refusal) => {
-                        request.is_retry |= request.sent_to != SentTo::Nobody;
-                        write
-                            .caller
-                            .end(write.index, Err(request.refusal_of_attempt(refusal)));
-                    }
-                }
-                continue;
-            }
             request.address(SentTo::Primary(primary.clone()));
-            // Later attempts stay approximate too, which promises no less than this attempt does.
-            if has_updates(slice::from_ref(request)) && !routing.supports(primary, Feature::Updates)
-            {
-                request.approximate();
-            }
             let is_local = primary.location == *self.view.node.location();
             let attempts = if is_local { &mut local } else { &mut remote };
             attempts.reserve_exact(count - attempts.len());

@@ -120,13 +120,8 @@ impl Primary {
             let error = RefusalKind::Unsupported.because(reason);
             return Some(self.refuse(key, request, error));
         }
-        // An older replica would keep only the last id of several increments, and none of their numbers.
         if let Err(refusal) = self.view.require(Feature::Updates) {
             return Some(self.refuse_this_attempt(key, request, refusal));
-        }
-        // A replica that has only just joined may still turn out to be older.
-        if !self.view.routing().replicas_support(key, Feature::Updates) {
-            return Some(WriteReply::Pending);
         }
         None
     }

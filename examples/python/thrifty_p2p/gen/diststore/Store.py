@@ -197,7 +197,7 @@ class Iface(thrifty_p2p.gen.locator.Locator.Iface):
 
         The call waits for at most `timeout` milliseconds, and never for more than five seconds. It also
         returns early when the members change. Call it again if the version is still the same. This
-        method and the next are refused as UNSUPPORTED while the cluster has older or legacy nodes, and
+        method and the next are refused as UNSUPPORTED while the cluster has legacy nodes, and
         as OVER_LIMIT if the node has too many watchers.
 
         Parameters:
@@ -407,9 +407,8 @@ class Iface(thrifty_p2p.gen.locator.Locator.Iface):
 
     def confirm(self, member, placement_id):
         """
-        Returns true if this node has the given placement and `member` is in it. The node then confirms
-        no placement without `member` for two seconds. With `--on-split stop`, this takes the place of
-        `report` while some member is too old to know that method.
+        Returns true if this node has the given placement, counts on `member`, and may serve without consensus.
+        Only version 0.1.3 calls this method, with `--on-split stop` and before the consensus has started.
 
         Parameters:
          - member
@@ -1132,7 +1131,7 @@ class Client(thrifty_p2p.gen.locator.Locator.Client, Iface):
 
         The call waits for at most `timeout` milliseconds, and never for more than five seconds. It also
         returns early when the members change. Call it again if the version is still the same. This
-        method and the next are refused as UNSUPPORTED while the cluster has older or legacy nodes, and
+        method and the next are refused as UNSUPPORTED while the cluster has legacy nodes, and
         as OVER_LIMIT if the node has too many watchers.
 
         Parameters:
@@ -1798,9 +1797,8 @@ class Client(thrifty_p2p.gen.locator.Locator.Client, Iface):
 
     def confirm(self, member, placement_id):
         """
-        Returns true if this node has the given placement and `member` is in it. The node then confirms
-        no placement without `member` for two seconds. With `--on-split stop`, this takes the place of
-        `report` while some member is too old to know that method.
+        Returns true if this node has the given placement, counts on `member`, and may serve without consensus.
+        Only version 0.1.3 calls this method, with `--on-split stop` and before the consensus has started.
 
         Parameters:
          - member

@@ -1473,19 +1473,18 @@ class RebalanceStatus(TBase):
      - is_forced: True if the operator passed `--force-bootstrap`, in order not to wait for missing members.
      - saved_in_join: Sent instead of `saved` if the directory has no placement yet. It is a separate field because
     an older node could mistake such a state for the newest one.
-     - feature_level: Says which operations the sender supports. It is 0 if it is absent. Level 1 adds updates and watches.
-    Level 2 adds databases, turns, `deliver`, the clearance of tombstones and eviction.
-    Level 3 adds reads at every replica, with `mark_committed` and `idle_times`.
+     - feature_level: Says which operations the sender supports. It is 4 since version 0.1.3, and nodes refuse a peer with less.
+    For clients, level 1 has updates, watches and locks, level 2 databases and lock queues, and 4 collections.
      - holds_store: False if the sender has no keys yet, or has missed writes while it was out of service. It counts as
     true if it is absent.
      - brings_writes: True if the sender may have writes from another side of a network partition that are not merged yet.
      - synced_as: The latest processes whose keys the sender holds. They include the sender once it is synced.
-     - node_id: The id in the sender's data directory, as in `NodeStats.node_id`. Nodes below level 2 do not send it.
-     - missing_directories: The directories for which the sender keeps its tombstones.
-     - report: Releases up to 0.1.2 do not send this field.
-     - older_members: The members, present or out of reach, that may run such a release.
+     - node_id: Unused since version 0.1.4.
+     - missing_directories: Unused since version 0.1.4.
+     - report
+     - older_members: Unused since version 0.1.4.
      - recurrences: A logical clock that advances when an earlier placement returns. A receiver whose clock is behind adopts this
-    value and restarts its phases. Releases up to 0.1.2 do not send this field.
+    value and restarts its phases.
 
     """
 
@@ -1579,7 +1578,7 @@ class PlacementHistory(TBase):
      - restored_settlement: The sequence number of that placement, or 0 if the restore was forced without needed members.
      - restored_at: The generation of the process that began the restore, which doubles as a timestamp.
      - gaps
-     - is_restore_unfinished: True until the sender has settled after that restore. Releases up to 0.1.2 do not send this field.
+     - is_restore_unfinished: True until the sender has settled after that restore.
 
     """
 
@@ -2014,7 +2013,7 @@ class Report(TBase):
      - is_resting: True if the sender relies on the relay, and needs no regular calls from other resting members.
      - relayed: Set if the sender is the relay.
      - grants_covered: In a reply to the relay, true if the grant also applies to every member that the request covers.
-     - is_out_of_service: True if the sender is out of service, so that it only votes. Unset if it knows no tie-breaker.
+     - is_out_of_service: True if the sender is out of service, so that it only votes.
      - holds_store: True if the sender does not use consensus, and has keys of the store and enough members to serve them.
      - feature_level: As in `RebalanceStatus`. Nodes send it since version 0.1.4.
 
