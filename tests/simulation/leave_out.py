@@ -2,6 +2,7 @@
 """Checks that the simulator finds bugs: disables each rule of `steps.toml`, and expects a scenario to fail.
 
     leave_out.py [TEXT...]  tries every rule, or the rules whose names contain one of the texts
+    leave_out.py --check    only checks that the quoted code and the scenarios exist, without a build
 
 A rule counts as found if one of its scenarios fails without the rule, and passes with it under the same seed.
 
@@ -66,10 +67,14 @@ def pattern(code: str) -> str:
 
 
 def with_switches(steps: dict[str, Step]) -> dict[Path, str]:
-    """Returns the files in which the copy differs from the crate, with their contents."""
+    """Returns the files in which the copy differs from the crate, with their contents.
+
+    Exits with a list of the stale quotations, if there are any.
+    """
     sources = (path for layer in LAYERS for path in (ROOT / "src" / layer).rglob("*.rs"))
     paths = [path for path in sources if path.name != "tests.rs"]
     files = {path: path.read_text().split("#[cfg(test)]\nmod tests {")[0] for path in paths}
+    stale = []
     for name, step in steps.items():
         for code, replacement in step["edits"]:
             before, expression, after = map(pattern, re.split("[«»]", code))
@@ -79,10 +84,13 @@ def with_switches(steps: dict[str, Step]) -> dict[Path, str]:
             likely = [path for path, text in files.items() if all(word in text for word in words)]
             found = [(path, at) for path in likely for at in wanted.finditer(files[path])]
             if len(found) != 1:
-                sys.exit(f"{name}: the library must contain this once, not {len(found)} times: {code}")
+                stale.append(f"{name}: the library must contain this once, not {len(found)} times: {code}")
+                continue
             path, at = found[0]
             switch = f'(if crate::is_left_out("{name}") {{ {replacement} }} else {{ {at[1]} }})'
             files[path] = at.string[: at.start(1)] + switch + at.string[at.end(1) :]
+    if stale:
+        sys.exit("\n".join(stale))
     library = ROOT / "src/lib.rs"
     files[library] = "#![allow(unused_parens)]\n" + library.read_text() + SWITCH
     # Cargo names its outputs by a package's features, but not by its path. Without a feature of its own, the
@@ -116,17 +124,20 @@ def build(changed: dict[Path, str]) -> str:
     return str(next(filter(None, executables)))
 
 
-def scenarios_by_rule(executable: str, steps: dict[str, Step]) -> dict[str, list[Scenario]]:
-    """Returns the scenarios that each rule names. Exits if a rule names none."""
-    listing = subprocess.check_output([executable, "--list"], text=True, timeout=TIME_LIMIT)
-    tests = re.findall(r"^(\S+): test$", listing, re.MULTILINE)
-    scenarios = {}
+def scenario_names(steps: dict[str, Step]) -> dict[str, list[str]]:
+    """Returns the tests that each rule names. Exits if a rule names none."""
+    tests = sorted(
+        f"scenarios::{path.stem}::{name}"
+        for path in (ROOT / "tests/simulation/scenarios").glob("*.rs")
+        for name in re.findall(r"^#\[test\]\nfn (\w+)", path.read_text(), re.MULTILINE)
+    )
+    names = {}
     for rule, step in steps.items():
-        part, is_long = step["scenarios"], step.get("long", False)
-        scenarios[rule] = [Scenario(executable, test, is_long) for test in tests if part in test]
-        if not scenarios[rule]:
+        part = step["scenarios"]
+        names[rule] = [test for test in tests if part in test]
+        if not names[rule]:
             sys.exit(f'{rule}: no scenario has "{part}" in its name; correct steps.toml')
-    return scenarios
+    return names
 
 
 @functools.cache
@@ -188,12 +199,20 @@ def try_rules(scenarios: dict[str, list[Scenario]]) -> list[str]:
 
 def main(*texts: str) -> None:
     steps: dict[str, Step] = tomllib.loads(Path(__file__).with_name("steps.toml").read_text())
+    changed, names = with_switches(steps), scenario_names(steps)
+    if texts == ("--check",):
+        print(f"all {len(steps)} rules match the source")
+        return
     for text in texts:
         if not any(text in rule for rule in steps):
             sys.exit(f'no rule in steps.toml has "{text}" in its name')
     chosen = {rule: step for rule, step in steps.items() if any(text in rule for text in texts or [""])}
-    executable = build(with_switches(steps))
-    missed = try_rules(scenarios_by_rule(executable, chosen))
+    executable = build(changed)
+    scenarios = {
+        rule: [Scenario(executable, name, step.get("long", False)) for name in names[rule]]
+        for rule, step in chosen.items()
+    }
+    missed = try_rules(scenarios)
     print(f"{len(chosen) - len(missed)} of {len(chosen)} found")
     if missed:
         sys.exit("not found:\n  " + "\n  ".join(missed))
