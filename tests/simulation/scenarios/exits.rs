@@ -311,6 +311,20 @@ fn a_node_that_is_cut_off_before_the_consensus_has_started_can_be_stopped() {
 }
 
 #[test]
+fn no_side_serves_in_a_partition_before_the_consensus_has_started() {
+    simulate_seeds(2, |seed| {
+        let (scene, [primary, next, ..]) = without_consensus();
+        scene.split(&[primary], Link::Drops);
+        assert!(!scene.put(primary) && !scene.put(next));
+        if seed % 2 == 1 {
+            scene.cut_power(primary);
+            scene.declare_gone(primary);
+        }
+        scene.finish();
+    });
+}
+
+#[test]
 fn the_last_nodes_do_not_wait_for_a_read_that_nobody_can_answer() {
     simulate_seeds(4, |seed| {
         let (scene, hosts) = Scene::of::<3>(MODES[seed as usize % 2]);

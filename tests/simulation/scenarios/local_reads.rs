@@ -1,14 +1,14 @@
 //! Tests that every replica answers reads from its own table, and that it forwards them whenever it is in doubt.
 
 use thrifty_p2p::client::StoreClient;
-use thrifty_p2p::diststore::{RebalanceStatus, TStoreSyncClient};
+use thrifty_p2p::diststore::TStoreSyncClient;
 
 use super::interrupted_merges::visit_unnoticed;
 use super::original::Original;
 use super::redis::resp::{Resp, eval};
 use super::redis::{OPTIONS as REDIS, connect};
 use super::tombstones::{A_MINUTE, holders, mode};
-use crate::cluster::{call, client, location, stats};
+use crate::cluster::{call, client, stats};
 use crate::judge::Judge;
 use crate::kernel::Link::{self, DelaysCalls, Drops};
 use crate::kernel::{Health, Host, Trap, end_random_delays, eventually, ms, sleep, wait_for_call};

@@ -9,6 +9,8 @@ use thrifty_p2p::rpc::dialer::Dialer;
 use thrifty_p2p::status::store::StoreStatus;
 use thrifty_p2p::sys::simulated::net::listen;
 
+use super::sides::HOUR;
+use super::tombstones::{A_MINUTE, bytes, delete_long_keys, holders, mode};
 use crate::attempts::{attempt, write};
 use crate::cluster::{Cluster, call, client, location};
 use crate::kernel::Link::{DelaysCalls, Drops, Rejects};
@@ -396,5 +398,43 @@ fn stores_that_return_apart_to_a_network_that_the_original_has_founded_become_on
         sleep(ms(1_000));
         cluster.heal();
         cluster.settle();
+    });
+}
+
+#[test]
+fn tombstones_last_an_hour_beside_the_original() {
+    simulate_seeds(2, |seed| {
+        let (scene, [_, ours]) = Scene::before_join(mode(seed));
+        join_original(&scene);
+        scene.delete(ours);
+        sleep(A_MINUTE);
+        assert_eq!(holders(&scene), [ours]);
+        scene.skip(HOUR);
+        assert!(eventually(2 * A_MINUTE, || holders(&scene).is_empty()));
+    });
+}
+
+#[test]
+fn an_operator_is_told_of_tombstones_that_pile_up_and_can_let_them_go() {
+    simulate_seeds(2, |seed| {
+        let mut cluster = Cluster::of(1, &format!("--max-memory 1000000 {}", mode(seed)));
+        let original = Original::start(3, Some(1));
+        sleep(ms(3_000));
+        kernel::kill(original.process);
+        sleep(ms(20_000));
+        // The next node knows of the original only from the first.
+        cluster.start(2);
+        cluster.settle();
+        cluster.leave(1);
+        delete_long_keys(2, 540);
+        sleep(ms(15_000));
+        let (dialer, peer) = (Dialer::default(), location(2));
+        let table = StoreStatus::ask(&dialer, &peer).unwrap().table();
+        assert!(
+            table.contains("tombstones pile up for another 60 minutes"),
+            "{table}"
+        );
+        StoreStatus::forget_directories(&dialer, &peer).unwrap();
+        assert!(eventually(ms(10_000), || bytes(2) == 0));
     });
 }

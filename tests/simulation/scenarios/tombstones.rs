@@ -7,7 +7,7 @@ use thrifty_p2p::protocol::versions::{next_version, written_at};
 
 use crate::cluster::{Cluster, call, client, location, stats};
 use crate::judge::Judge;
-use crate::kernel::{Health, Host, Link, Trap, eventually, ms, sleep};
+use crate::kernel::{Health, Host, Link, Trap, ms, sleep};
 use crate::run::{simulate, simulate_seeds, simulate_timed};
 use crate::scene::{Scene, next_call};
 use crate::trial::CLOSED_PORT;
