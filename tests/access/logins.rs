@@ -110,7 +110,20 @@ fn a_password_that_was_saved_on_windows_is_the_one_that_was_typed() {
 
 #[test]
 fn a_file_of_a4b07b1_keeps_its_passwords_and_rights() {
-    let site = Site::new(include_str!("../data/released/a4b07b1.users"));
+    check_released_file(include_str!("../data/released/a4b07b1.users"));
+}
+
+#[test]
+fn a_file_of_e285748_keeps_its_passwords_and_rights() {
+    // The file names its nodes, so it must name this one too.
+    check_released_file(concat!(
+        "node node\n",
+        include_str!("../data/released/e285748.users")
+    ));
+}
+
+fn check_released_file(users: &str) {
+    let site = Site::new(users);
     let node = site.start();
     let mut blog = site.redis(&node, None);
     assert_eq!(blog.call("auth blog example-password"), "+OK");

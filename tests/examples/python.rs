@@ -315,7 +315,7 @@ fn the_python_programs_written_against_releases_with_a_redis_port_still_work() {
     if !import.unwrap().status.success() {
         return skip("needs a Python with the package redis");
     }
-    for commit in ["b845df0", "a4b07b1"] {
+    for commit in ["b845df0", "a4b07b1", "e285748"] {
         let redis = common::network::free_high_port().to_string();
         let options = ["--bootstrap", "--advertise=127.0.0.1", "--redis", &redis];
         let node = NodeProcess::start("storeserver", &options);

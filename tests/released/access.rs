@@ -5,15 +5,15 @@ use std::process::Command;
 
 use thrifty_p2p::status::store::StoreStatus;
 
-use crate::commands::{A4B07B1, A2023BA, B845DF0, released, start, today};
+use crate::commands::{A2023BA, E285748, RETIRED, released, start, today};
 use crate::common::certificates::{Certificates, with};
 use crate::common::network::free_high_port;
 use crate::common::{SOON, ended, eventually};
 
 #[test]
-fn released_commands_work_with_a_clients_certificate_and_a_node_that_knows_no_rights_is_reported() {
-    for commit in [A2023BA, B845DF0, A4B07B1] {
-        let Some(old) = released(commit) else {
+fn released_commands_work_with_a_clients_certificate() {
+    for commit in RETIRED.into_iter().chain([E285748]) {
+        let (Some(old), Some(last)) = (released(commit), released(E285748)) else {
             return;
         };
         let certificates = Certificates::new();
@@ -28,15 +28,13 @@ fn released_commands_work_with_a_clients_certificate_and_a_node_that_knows_no_ri
                 &node_tls,
             ),
         );
-        let old_node = start(
-            old.join("storeserver"),
+        let _old_node = start(
+            last.join("storeserver"),
             &with(&[&port(), "-h", new_node.at()], &node_tls),
         );
         let status =
             || StoreStatus::ask_once(&certificates.dialer(), &new_node.location, None).unwrap();
         eventually("the store is safe", SOON, || status().is_safe());
-        let warning = format!("at {}, because older releases", old_node.at());
-        assert_eq!(status().table().contains(&warning), commit != A4B07B1);
 
         let lines = format!(
             "storeprimer, storetest, storeput a 1, storeget a, storelist, storedump {dump}, storeload {dump}, \

@@ -17,6 +17,12 @@ pub const B845DF0: &str = "b845df0";
 /// Version 0.1.2.
 pub const A4B07B1: &str = "a4b07b1";
 
+/// The releases whose store nodes cannot share a cluster with the current ones.
+pub const RETIRED: [&str; 3] = [A2023BA, B845DF0, A4B07B1];
+
+/// Version 0.1.3.
+pub const E285748: &str = "e285748";
+
 /// Returns the directory with the commands of a release. Reports a skip if there is none.
 pub fn released(commit: &str) -> Option<PathBuf> {
     let directory = std::env::var_os("THRIFTY_RELEASED").map(|all| Path::new(&all).join(commit));

@@ -24,7 +24,7 @@ struct Release {
 /// The directory of a node, and its options.
 type Node = (&'static str, &'static str);
 
-const RELEASES: [Release; 4] = [
+const RELEASES: [Release; 5] = [
     Release {
         commit: "659c03a",
         stopped_at: 1_797_720_060,
@@ -43,6 +43,11 @@ const RELEASES: [Release; 4] = [
     Release {
         commit: "a4b07b1",
         stopped_at: 1_798_513_279,
+        clusters: &[(".", WITH_CONSENSUS)],
+    },
+    Release {
+        commit: "e285748",
+        stopped_at: 1_798_793_806,
         clusters: &[(".", WITH_CONSENSUS)],
     },
 ];

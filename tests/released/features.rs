@@ -7,10 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::thread;
 
-use thrifty_p2p::diststore::{StoreSyncClient, TStoreSyncClient};
-use thrifty_p2p::rpc::dialer::call;
-
-use crate::commands::{A4B07B1, B845DF0, released, start, today};
+use crate::commands::{E285748, released, start, today};
 use crate::common::network::free_high_port;
 use crate::common::stores::{redis_port, settle};
 use crate::common::{NodeProcess, SOON, eventually};
@@ -19,36 +16,26 @@ use crate::resp::{Resp, eval};
 /// Enough keys that nodes of both versions are primaries, whatever ports they have.
 const KEYS: usize = 24;
 
-/// Runs each function with every release that has these features, in both `--on-split` modes.
-macro_rules! with_each_release_and_mode {
+/// Runs each function in both `--on-split` modes.
+macro_rules! in_both_modes {
     ($($test:ident),*) => {$(
         mod $test {
             use super::*;
 
             #[test]
-            fn beside_b845df0_where_splits_continue() {
-                $test(B845DF0, "continue");
+            fn where_splits_continue() {
+                $test("continue");
             }
 
             #[test]
-            fn beside_b845df0_where_splits_stop() {
-                $test(B845DF0, "stop");
-            }
-
-            #[test]
-            fn beside_a4b07b1_where_splits_continue() {
-                $test(A4B07B1, "continue");
-            }
-
-            #[test]
-            fn beside_a4b07b1_where_splits_stop() {
-                $test(A4B07B1, "stop");
+            fn where_splits_stop() {
+                $test("stop");
             }
         }
     )*};
 }
 
-with_each_release_and_mode!(
+in_both_modes!(
     no_increment_is_lost_or_repeated,
     both_versions_agree_on_values_and_expiries,
     lock_holders_exclude_each_other_with_growing_tokens
@@ -63,8 +50,8 @@ struct MixedCluster {
 
 impl MixedCluster {
     /// Returns `None` if the test is skipped.
-    fn start(commit: &str, on_split: &str) -> Option<MixedCluster> {
-        let old_commands = released(commit)?;
+    fn start(on_split: &str) -> Option<MixedCluster> {
+        let old_commands = released(E285748)?;
         let (mut nodes, mut redis_ports) = (Vec::<NodeProcess>::new(), Vec::new());
         for commands in [&old_commands, today()].repeat(2) {
             let ports = [free_high_port(), free_high_port()];
@@ -114,9 +101,9 @@ impl MixedCluster {
     }
 }
 
-fn no_increment_is_lost_or_repeated(commit: &str, on_split: &str) {
+fn no_increment_is_lost_or_repeated(on_split: &str) {
     const ROUNDS: usize = 10;
-    let Some(mut cluster) = MixedCluster::start(commit, on_split) else {
+    let Some(mut cluster) = MixedCluster::start(on_split) else {
         return;
     };
     let increments = Vec::from_iter((0..KEYS).map(|key| format!("INCR {key}")));
@@ -148,28 +135,8 @@ fn counting_scripts() -> Vec<String> {
 }
 
 #[test]
-fn scripts_and_pub_sub_work_beside_older_nodes_but_databases_wait_for_the_upgrade() {
-    let Some(cluster) = MixedCluster::start(B845DF0, "continue") else {
-        return;
-    };
-    let mut clients = cluster.clients();
-    let scripts = counting_scripts();
-    thread::scope(|scope| {
-        for client in clients.iter_mut().skip(1).step_by(2) {
-            scope.spawn(|| (0..10).for_each(|_| drop(client.pipeline(&scripts))));
-        }
-    });
-    assert_eq!(clients[1].pipeline(&scripts), [":21"; KEYS]);
-    assert_eq!(clients[1].call("DBSIZE"), format!(":{KEYS}"));
-    assert!(clients[1].call("SELECT 1").contains("upgrade all nodes"));
-    clients[3].call("SUBSCRIBE c");
-    assert_eq!(clients[1].call("PUBLISH c m"), ":1");
-    assert_eq!(clients[3].receive().unwrap(), "[\"message, \"c, \"m]");
-}
-
-#[test]
-fn scripts_databases_and_messages_are_shared_with_nodes_of_a4b07b1() {
-    let Some(cluster) = MixedCluster::start(A4B07B1, "stop") else {
+fn scripts_databases_and_messages_are_shared_with_released_nodes() {
+    let Some(cluster) = MixedCluster::start("stop") else {
         return;
     };
     let mut subscribers = cluster.clients();
@@ -214,8 +181,8 @@ const SESSION: &[(&str, &str)] = &[
     ("GET K", "\"-1"),
 ];
 
-fn both_versions_agree_on_values_and_expiries(commit: &str, on_split: &str) {
-    let Some(mut cluster) = MixedCluster::start(commit, on_split) else {
+fn both_versions_agree_on_values_and_expiries(on_split: &str) {
+    let Some(mut cluster) = MixedCluster::start(on_split) else {
         return;
     };
     let mut clients = cluster.clients();
@@ -280,8 +247,8 @@ impl Holder {
     }
 }
 
-fn lock_holders_exclude_each_other_with_growing_tokens(commit: &str, on_split: &str) {
-    let Some(cluster) = MixedCluster::start(commit, on_split) else {
+fn lock_holders_exclude_each_other_with_growing_tokens(on_split: &str) {
+    let Some(cluster) = MixedCluster::start(on_split) else {
         return;
     };
     let (old, new) = (cluster.old_commands.as_path(), today());
@@ -323,29 +290,8 @@ fn lock_holders_exclude_each_other_with_growing_tokens(commit: &str, on_split: &
 }
 
 #[test]
-fn no_tombstone_is_cleared_beside_an_older_node_nor_just_after_it_has_left() {
-    let Some(mut cluster) = MixedCluster::start(B845DF0, "continue") else {
-        return;
-    };
-    let new_node = cluster.nodes[1].location.clone();
-    let assert_refuses = || {
-        let reply = call(StoreSyncClient::new, &new_node, |node| {
-            let placement_id = node.stats(false)?.placement_id.unwrap();
-            node.finish_writes(placement_id)
-        });
-        assert!(format!("{reply:?}").contains("older release"), "{reply:?}");
-    };
-    assert_refuses();
-    for index in [2, 0] {
-        assert!(cluster.nodes.remove(index).interrupt().success());
-        settle(&cluster.nodes);
-    }
-    assert_refuses();
-}
-
-#[test]
-fn collections_survive_a_downgrade_and_an_upgrade_but_none_is_created_beside_an_older_node() {
-    let Some(old) = released(A4B07B1) else { return };
+fn collections_survive_a_downgrade_and_an_upgrade() {
+    let Some(old) = released(E285748) else { return };
     for on_split in ["continue", "stop"] {
         let directory = tempfile::tempdir().unwrap();
         let start_from = |commands: &Path, data: &str, more: &[&str]| {
@@ -364,7 +310,6 @@ fn collections_survive_a_downgrade_and_an_upgrade_but_none_is_created_beside_an_
         );
         let (mut older, _) = start_from(&old, "second", &[&port, "-h", first.at()]);
         settle([&first, &older]);
-        assert!(client.call("SADD new a").contains("upgrade all nodes"));
         assert_eq!(client.call("RPUSH l b"), ":2");
         assert!(first.interrupt().success());
         settle([&older]);

@@ -28,3 +28,4 @@ mod directories;
 mod features;
 mod interface;
 mod mixed;
+mod retired;

@@ -12,7 +12,7 @@ use thrifty_p2p::locator::LocatorSyncProcessor;
 use thrifty_p2p::node::Node;
 use thrifty_p2p::refusal::RefusalKind;
 
-use crate::commands::{A4B07B1, A2023BA, B845DF0, released, start, today};
+use crate::commands::{A2023BA, E285748, RETIRED, released, start, today};
 use crate::common::load::{finish, run_for_a_while, start_load};
 use crate::common::network::free_port;
 use crate::common::stores::{Stores, stats};
@@ -25,38 +25,27 @@ const COPY_TIMEOUT: Duration = Duration::from_secs(180);
 /// rolled back, and not why.
 const ROUNDS_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// Runs the tests that apply to every release, in a module named after it.
-macro_rules! tests_with {
-    ($module:ident, $commit:expr) => {
-        mod $module {
-            use super::*;
-
-            #[test]
-            fn the_commands_of_each_version_work_with_the_nodes_and_the_dumps_of_the_other() {
-                use_the_nodes_of_the_other_version($commit);
-            }
-
-            #[test]
-            fn a_rolling_upgrade_and_the_way_back_refuse_no_call_in_memory() {
-                upgrade_and_go_back($commit, false, "continue");
-            }
-
-            #[test]
-            fn a_rolling_upgrade_and_the_way_back_refuse_no_call_with_directories() {
-                upgrade_and_go_back($commit, true, "continue");
-            }
-
-            #[test]
-            fn a_rolling_upgrade_and_the_way_back_refuse_no_call_where_splits_stop() {
-                upgrade_and_go_back($commit, true, "stop");
-            }
-        }
-    };
+#[test]
+fn the_commands_of_each_version_work_with_the_nodes_and_the_dumps_of_the_other() {
+    for commit in RETIRED.into_iter().chain([E285748]) {
+        use_the_nodes_of_the_other_version(commit);
+    }
 }
 
-tests_with!(a2023ba, A2023BA);
-tests_with!(b845df0, B845DF0);
-tests_with!(a4b07b1, A4B07B1);
+#[test]
+fn a_rolling_upgrade_and_the_way_back_refuse_no_call_in_memory() {
+    upgrade_and_go_back(false, "continue");
+}
+
+#[test]
+fn a_rolling_upgrade_and_the_way_back_refuse_no_call_with_directories() {
+    upgrade_and_go_back(true, "continue");
+}
+
+#[test]
+fn a_rolling_upgrade_and_the_way_back_refuse_no_call_where_splits_stop() {
+    upgrade_and_go_back(true, "stop");
+}
 
 /// Commands in their order, each with its exit status and a part of what it prints.
 const SESSION: &[(&str, i32, &str)] = &[
@@ -107,58 +96,34 @@ fn use_the_nodes_of_the_other_version(commit: &str) {
 }
 
 #[test]
-fn updates_and_watches_are_refused_and_change_nothing_until_the_old_node_has_left() {
+fn updates_and_watches_are_refused_and_change_nothing_in_a_cluster_of_a2023ba() {
     let Some(old) = released(A2023BA) else { return };
-    let options = ["--port=0", "--bootstrap", "--replicas=1"];
-    let first = start(today().join("storeserver"), &options);
-    let mut second = start(old.join("storeserver"), &["--port=0", "-h", first.at()]);
-    run("storestatus", &["-h", first.at(), "--wait"]);
-    let ring = RingClient::connect(&first.location).unwrap();
-    // Either node may be the primary.
-    for (node, key) in [&first, &second].into_iter().cycle().zip(0..20) {
-        let (client, key) = (StoreClient::new(node.location.clone()), [key]);
-        client.put(&key, b"7").unwrap();
-        let errors = [
-            client.increment(&key, 1, None).unwrap_err(),
-            client.touch(&key, None).unwrap_err(),
-            client.put_keeping_ttl(&key, b"8").unwrap_err(),
-            ring.watch(&key).next().unwrap().unwrap_err(),
-            ring.watch_prefix(&key).next().unwrap().unwrap_err(),
-            ring.increment(&key, 1, None).unwrap_err(),
-        ];
-        for error in errors {
-            assert_eq!(
-                error.refusal_kind(),
-                Some(RefusalKind::Unsupported),
-                "{error}"
-            );
-            assert!(error.to_string().contains("older release"), "{error}");
-        }
-        assert_eq!(client.get(&key).unwrap().unwrap(), b"7");
+    let node = start(old.join("storeserver"), &["--port=0", "--bootstrap"]);
+    let ring = RingClient::connect(&node.location).unwrap();
+    let (client, key) = (StoreClient::new(node.location.clone()), *b"key");
+    client.put(&key, b"7").unwrap();
+    let errors = [
+        client.increment(&key, 1, None).unwrap_err(),
+        client.touch(&key, None).unwrap_err(),
+        client.put_keeping_ttl(&key, b"8").unwrap_err(),
+        ring.watch(&key).next().unwrap().unwrap_err(),
+        ring.watch_prefix(&key).next().unwrap().unwrap_err(),
+        ring.increment(&key, 1, None).unwrap_err(),
+    ];
+    for error in errors {
+        assert_eq!(
+            error.refusal_kind(),
+            Some(RefusalKind::Unsupported),
+            "{error}"
+        );
+        assert!(error.to_string().contains("older release"), "{error}");
     }
-    second.kill();
-    eventually("increments are supported", SOON, || {
-        ring.increment(b"counter", 1, None).is_ok()
-    });
+    assert_eq!(client.get(&key).unwrap().unwrap(), b"7");
 }
 
 #[test]
-fn nodes_of_a2023ba_are_told_apart_and_pass_on_refusals() {
-    // The kind is lost whenever the refusal passes through the old node.
-    tell_apart_and_refuse(A2023BA, &[RefusalKind::OutOfSpace, RefusalKind::Other]);
-}
-
-#[test]
-fn nodes_of_later_releases_are_told_apart_and_pass_on_refusals_with_their_kind() {
-    for commit in [B845DF0, A4B07B1] {
-        tell_apart_and_refuse(commit, &[RefusalKind::OutOfSpace]);
-    }
-}
-
-/// Checks the versions in the status of an old and a new node, and that a write for which the new node has
-/// no room is refused with one of these `kinds`.
-fn tell_apart_and_refuse(commit: &str, kinds: &[RefusalKind]) {
-    let Some(old) = released(commit) else { return };
+fn nodes_of_e285748_are_told_apart_and_pass_on_refusals_with_their_kind() {
+    let Some(old) = released(E285748) else { return };
     let first = start(
         today().join("storeserver"),
         &[
@@ -193,7 +158,7 @@ fn tell_apart_and_refuse(commit: &str, kinds: &[RefusalKind]) {
         let error = client.put(&[key], &[0; 200_000]).unwrap_err();
         let kind = error.refusal_kind().unwrap();
         let was_retried = kind == RefusalKind::Aborted && started.elapsed() >= ROUNDS_TIMEOUT;
-        assert!(kinds.contains(&kind) || was_retried, "{error}");
+        assert!(kind == RefusalKind::OutOfSpace || was_retried, "{error}");
         assert!(!error.may_have_taken_effect(), "{error}");
         assert_eq!(client.get(&[key]).unwrap(), None);
     }
@@ -201,8 +166,8 @@ fn tell_apart_and_refuse(commit: &str, kinds: &[RefusalKind]) {
 
 /// Restarts three released nodes one by one with today's `storeserver`, and again with the released one,
 /// under a load in which no call may fail.
-fn upgrade_and_go_back(commit: &str, has_data: bool, on_split: &str) {
-    let Some(old) = released(commit) else { return };
+fn upgrade_and_go_back(has_data: bool, on_split: &str) {
+    let Some(old) = released(E285748) else { return };
     let directory = tempfile::tempdir().unwrap();
     let ports = [(); 3].map(|()| free_port().to_string());
     let mut stores = Stores::default();
@@ -217,10 +182,6 @@ fn upgrade_and_go_back(commit: &str, has_data: bool, on_split: &str) {
         let node = start(commands.join("storeserver"), &options);
         let at = node.location.clone();
         let is_settled = || stats(&at).is_some_and(|stats| stats.phase == Some(Phase::SETTLED));
-        if commands == old {
-            // With a directory it refuses calls until it has heard the others.
-            eventually("it has copied", COPY_TIMEOUT, is_settled);
-        }
         stores.admit(node);
         eventually("it has copied", COPY_TIMEOUT, is_settled);
         stores.settle();
@@ -312,44 +273,4 @@ fn a_dump_of_a_newer_format_is_refused() {
         run("storeget", &["-h", node.at(), "key"]).status.code(),
         Some(1)
     );
-}
-
-#[test]
-fn a_member_of_a4b07b1_that_misses_the_upgrade_returns_without_the_deleted_keys() {
-    let Some(old) = released(A4B07B1) else { return };
-    for (on_split, returns_as) in [("continue", &*old), ("stop", today())] {
-        let directory = tempfile::tempdir().unwrap();
-        let ports = [(); 3].map(|()| free_port());
-        let start_node = |commands: &Path, index: usize, join: &str| {
-            let (port, path) = (ports[index].to_string(), directory.path().display());
-            let data = format!("--data={path}/{port}");
-            start(
-                commands.join("storeserver"),
-                &["--port", &port, "--on-split", on_split, &data, join],
-            )
-        };
-        let via = |index: usize| format!("-h127.0.0.1:{}", ports[index]);
-        let mut stores = Stores::default();
-        stores.admit(start_node(&old, 0, "--bootstrap"));
-        for index in 1..3 {
-            stores.admit(start_node(&old, index, &via(0)));
-        }
-        stores.settle();
-        for key in 0..20 {
-            stores.clients()[0].put(&[key], b"").unwrap();
-        }
-        stores.nodes.remove(2).kill();
-        for index in 0..2 {
-            stores.settle();
-            stores.clients()[0].delete(&[index as u8]).unwrap();
-            assert!(stores.interrupt(0).wait().success());
-            stores.admit(start_node(today(), index, &via(1 - index)));
-        }
-        stores.settle();
-        stores.admit(start_node(returns_as, 2, &via(0)));
-        stores.settle();
-        for key in 0..20 {
-            assert_eq!(stores.clients()[2].get(&[key]).unwrap().is_some(), key >= 2);
-        }
-    }
 }

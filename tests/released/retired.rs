@@ -1,0 +1,192 @@
+//! Tests that store nodes of version 0.1.2 and earlier are refused, and that both ways to upgrade them work.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use tempfile::TempDir;
+use thrifty_p2p::client::StoreClient;
+
+use crate::commands::{A4B07B1, E285748, RETIRED, released, start, today};
+use crate::common::network::free_port;
+use crate::common::stores::{settle, stats};
+use crate::common::{NodeProcess, SOON, eventually, run};
+
+const ADVICE: &str = "upgrade through version 0.1.3 (e285748), or stop all nodes";
+const MODES: [&str; 2] = ["continue", "stop"];
+const KEYS: u8 = 20;
+
+/// The ports and data directories of three nodes.
+struct Site {
+    directory: TempDir,
+    ports: [u16; 3],
+    on_split: &'static str,
+}
+
+impl Site {
+    fn new(on_split: &'static str) -> Site {
+        Site {
+            directory: tempfile::tempdir().unwrap(),
+            ports: [(); 3].map(|()| free_port()),
+            on_split,
+        }
+    }
+
+    /// Starts the node `index`, which joins through the node `via`, or bootstraps if that is itself.
+    fn spawn(&self, commands: &Path, index: usize, via: usize) -> NodeProcess {
+        let mut command = Command::new(commands.join("storeserver"));
+        command.args(["--advertise=127.0.0.1", "--on-split", self.on_split]);
+        command.arg(format!("--port={}", self.ports[index]));
+        command
+            .arg("--data")
+            .arg(self.directory.path().join(index.to_string()));
+        if via == index {
+            command.arg("--bootstrap");
+        } else {
+            command.arg(format!("-h127.0.0.1:{}", self.ports[via]));
+        }
+        NodeProcess::spawn_command(command, format!("node {index} of {commands:?}"))
+    }
+
+    fn start(&self, commands: &Path, index: usize, via: usize) -> NodeProcess {
+        let mut node = self.spawn(commands, index, via);
+        node.wait_until_it_serves();
+        node
+    }
+
+    /// Returns the first two nodes of a cluster whose third was killed before the key 0 was deleted.
+    fn without_third_node(&self, commands: &Path) -> Vec<NodeProcess> {
+        let mut nodes = Vec::new();
+        for index in 0..3 {
+            nodes.push(self.start(commands, index, 0));
+            settle(&nodes);
+        }
+        let client = StoreClient::new(nodes[0].location.clone());
+        (0..KEYS).for_each(|key| client.put(&[key], b"").unwrap());
+        nodes.remove(2).kill();
+        settle(&nodes);
+        client.delete(&[0]).unwrap();
+        nodes
+    }
+
+    /// Restarts the first two nodes one after the other with these `commands`.
+    fn roll(&self, nodes: &mut [NodeProcess], commands: &Path) {
+        for index in 0..2 {
+            assert!(nodes[index].interrupt().success());
+            nodes[index] = self.start(commands, index, 1 - index);
+            settle(&*nodes);
+        }
+    }
+
+    fn third_state(&self) -> Vec<u8> {
+        fs::read(self.directory.path().join("2/node.json")).unwrap()
+    }
+
+    fn assert_third_rejoins(&self, mut nodes: Vec<NodeProcess>, commands: &Path) {
+        nodes.push(self.start(commands, 2, 0));
+        settle(&nodes);
+        let client = StoreClient::new(nodes[2].location.clone());
+        for key in 0..KEYS {
+            assert_eq!(client.get(&[key]).unwrap().is_some(), key > 0);
+        }
+    }
+}
+
+#[test]
+fn a_new_node_and_a_retired_one_refuse_each_other_whichever_joins() {
+    for (commit, on_split) in RETIRED.into_iter().zip(MODES.repeat(2)) {
+        let Some(old) = released(commit) else { return };
+        for (runs, joins) in [(&*old, today()), (today(), &*old)] {
+            let site = Site::new(on_split);
+            let first = site.start(runs, 0, 0);
+            settle([&first]);
+            let mut second = site.spawn(joins, 1, 0);
+            second.wait_for(ADVICE);
+            assert!(!second.wait().success());
+            assert!(!first.says("added 127.0.0.1"));
+        }
+    }
+}
+
+#[test]
+fn a_directory_stays_unchanged_if_its_node_has_another_release_than_its_cluster() {
+    let Some(old) = released(A4B07B1) else { return };
+    for on_split in MODES {
+        for (runs, returns) in [(&*old, today()), (today(), &*old)] {
+            let site = Site::new(on_split);
+            let nodes = site.without_third_node(runs);
+            let state = || {
+                (
+                    site.third_state(),
+                    stats(&nodes[0].location).unwrap().placement_id,
+                )
+            };
+            let before = state();
+            site.spawn(returns, 2, 0).wait_for(ADVICE);
+            assert!(state() == before);
+            site.assert_third_rejoins(nodes, runs);
+        }
+    }
+}
+
+#[test]
+fn a_cluster_upgrades_through_e285748_although_a_member_misses_both_steps() {
+    let (Some(old), Some(between)) = (released(A4B07B1), released(E285748)) else {
+        return;
+    };
+    for on_split in MODES {
+        let site = Site::new(on_split);
+        let mut nodes = site.without_third_node(&old);
+        site.roll(&mut nodes, &between);
+        site.roll(&mut nodes, today());
+        site.assert_third_rejoins(nodes, today());
+    }
+}
+
+#[test]
+fn a_cluster_stops_and_starts_with_the_new_version_although_a_member_is_away() {
+    for (commit, on_split) in RETIRED.into_iter().zip(MODES.repeat(2)) {
+        let Some(old) = released(commit) else { return };
+        let site = Site::new(on_split);
+        for mut node in site.without_third_node(&old) {
+            node.interrupt();
+        }
+        let nodes = vec![site.start(today(), 0, 1), site.start(today(), 1, 0)];
+        settle(&nodes);
+        site.assert_third_rejoins(nodes, today());
+    }
+}
+
+#[test]
+fn a_retired_node_exits_if_e285748_lets_it_in_beside_a_new_node() {
+    let (Some(old), Some(between)) = (released(A4B07B1), released(E285748)) else {
+        return;
+    };
+    for on_split in MODES {
+        let site = Site::new(on_split);
+        let nodes = [site.start(&between, 0, 0), site.start(today(), 1, 0)];
+        settle(&nodes);
+        assert!(!site.spawn(&old, 2, 0).wait().success());
+        settle(&nodes);
+    }
+}
+
+#[test]
+fn location_nodes_of_all_releases_form_one_cluster() {
+    let mut nodes = vec![start(
+        today().join("location"),
+        &["--port=0", "--bootstrap"],
+    )];
+    for commit in RETIRED.into_iter().chain([E285748]) {
+        let Some(old) = released(commit) else { return };
+        nodes.push(start(
+            old.join("location"),
+            &["--port=0", "-h", nodes[0].at()],
+        ));
+    }
+    eventually("all are members", SOON, || {
+        let status = run("locationstatus", &["-h", nodes[0].at()]);
+        let table = String::from_utf8(status.stdout).unwrap();
+        status.status.success() && nodes.iter().all(|node| table.contains(node.at()))
+    });
+}
