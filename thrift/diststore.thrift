@@ -499,7 +499,7 @@ struct NodeStats {
     42: optional i64 evicted_keys,
     /** As in `ReplicateResult`. */
     43: optional bool is_making_room,
-    /** If tombstones pile up for missing data directories, for how many more milliseconds they are kept. */
+    /** If tombstones pile up for a legacy node that may return, for how many more milliseconds they are kept. */
     44: optional i64 keeps_tombstones_for,
     /**
      * The start of the SHA-256 of the file of users that is in force, or empty if the node has no users. It is absent
@@ -828,12 +828,9 @@ struct Pull {
     /** The processes that the puller considers down. */
     4: list<NodeId> down,
     5: Cursor cursor,
-    /**
-     * One digest for each bucket of the cursor's stripe, of the entries that the puller has there. If
-     * the source compares them, the page ends at the end of the stripe.
-     */
+    /** Unused since version 0.1.4. */
     6: optional list<i64> digests,
-    /** Replaces `digests` if the source knows this field. The page ends at `end_bucket` at the latest. */
+    /** The digests of the puller's entries. The page ends at `end_bucket` at the latest. */
     7: optional RangeDigests range_digests,
 }
 
@@ -844,9 +841,9 @@ struct Page {
     2: optional Cursor next_page,
     /** True if the source is busy with clients. The puller should pause between pages. */
     3: bool busy,
-    /** The buckets of the stripe that were left out because their digests match. */
+    /** Unused since version 0.1.4. */
     4: optional list<i32> same,
-    /** Replaces `same`, with the bucket numbers of `RangeDigests`. It is set if `range_digests` were compared. */
+    /** The buckets of `range_digests` that were left out because their digests match. */
     5: optional list<i32> same_in_range,
 }
 
@@ -1131,8 +1128,8 @@ service Store extends locator.Locator {
     /** Returns what this node holds for a key, whether or not it is one of the key's replicas. */
     HeldCopy held_copy(1: binary key),
     /**
-     * Stops keeping tombstones for the data directories that are missing. The operator promises that none of them
-     * will be used again. The node refuses unless it is settled.
+     * Stops keeping tombstones for former legacy nodes, and forgets the keys that the cluster has given up. The
+     * operator promises that their holders will not return. The node refuses unless it is settled.
      */
     void forget_directories() throws (1: Refused refused),
 

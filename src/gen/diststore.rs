@@ -3157,7 +3157,7 @@ pub struct NodeStats {
   pub evicted_keys: Option<i64>,
   /// As in `ReplicateResult`.
   pub is_making_room: Option<bool>,
-  /// If tombstones pile up for missing data directories, for how many more milliseconds they are kept.
+  /// If tombstones pile up for a legacy node that may return, for how many more milliseconds they are kept.
   pub keeps_tombstones_for: Option<i64>,
   /// The start of the SHA-256 of the file of users that is in force, or empty if the node has no users. It is absent
   /// if the node is too old to restrict any client.
@@ -6812,10 +6812,9 @@ pub struct Pull {
   /// The processes that the puller considers down.
   pub down: Option<Vec<NodeId>>,
   pub cursor: Option<Cursor>,
-  /// One digest for each bucket of the cursor's stripe, of the entries that the puller has there. If
-  /// the source compares them, the page ends at the end of the stripe.
+  /// Unused since version 0.1.4.
   pub digests: Option<Vec<i64>>,
-  /// Replaces `digests` if the source knows this field. The page ends at `end_bucket` at the latest.
+  /// The digests of the puller's entries. The page ends at `end_bucket` at the latest.
   pub range_digests: Option<RangeDigests>,
 }
 
@@ -6985,9 +6984,9 @@ pub struct Page {
   pub next_page: Option<Cursor>,
   /// True if the source is busy with clients. The puller should pause between pages.
   pub busy: Option<bool>,
-  /// The buckets of the stripe that were left out because their digests match.
+  /// Unused since version 0.1.4.
   pub same: Option<Vec<i32>>,
-  /// Replaces `same`, with the bucket numbers of `RangeDigests`. It is set if `range_digests` were compared.
+  /// The buckets of `range_digests` that were left out because their digests match.
   pub same_in_range: Option<Vec<i32>>,
 }
 
@@ -8799,8 +8798,8 @@ pub trait TStoreSyncClient : locator::TLocatorSyncClient {
   fn stats(&mut self, count_primary: bool) -> thrift::Result<NodeStats>;
   /// Returns what this node holds for a key, whether or not it is one of the key's replicas.
   fn held_copy(&mut self, key: Vec<u8>) -> thrift::Result<HeldCopy>;
-  /// Stops keeping tombstones for the data directories that are missing. The operator promises that none of them
-  /// will be used again. The node refuses unless it is settled.
+  /// Stops keeping tombstones for former legacy nodes, and forgets the keys that the cluster has given up. The
+  /// operator promises that their holders will not return. The node refuses unless it is settled.
   #[allow(unused_variables)]
   fn forget_directories(&mut self) -> thrift::Result<()> {
     Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method forget_directories"))
@@ -10309,8 +10308,8 @@ pub trait StoreSyncHandler : locator::LocatorSyncHandler {
   fn handle_stats(&self, count_primary: bool) -> thrift::Result<NodeStats>;
   /// Returns what this node holds for a key, whether or not it is one of the key's replicas.
   fn handle_held_copy(&self, key: Vec<u8>) -> thrift::Result<HeldCopy>;
-  /// Stops keeping tombstones for the data directories that are missing. The operator promises that none of them
-  /// will be used again. The node refuses unless it is settled.
+  /// Stops keeping tombstones for former legacy nodes, and forgets the keys that the cluster has given up. The
+  /// operator promises that their holders will not return. The node refuses unless it is settled.
   #[allow(unused_variables)]
   fn handle_forget_directories(&self) -> thrift::Result<()> {
     Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method forget_directories"))

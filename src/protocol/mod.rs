@@ -7,7 +7,7 @@
 //! | `collections` | How a hash, a set, a sorted set or a list is stored in a value. |
 //! | `versions`, `limits` | Entries with their versions, and how large they may be. |
 //! | `request`, `updates`, `lifetime` | What a caller can ask of a write, and the result. |
-//! | `wire`, `types`, `features` | The Thrift form of those types, the timeouts, and what older nodes lack. |
+//! | `wire`, `types`, `features` | The Thrift form of those types, the timeouts, and what some clusters lack. |
 //! | `write_queue`, `forwarder`, `primary_clocks` | How a write is sent to its primary. |
 //! | `scan` | How the keys of all members are read. |
 

@@ -3,8 +3,8 @@
 //! A page is the beginning of a `SortedScan`, so its cost depends on its size and not on the size of the store. A
 //! node keeps no state between two pages.
 //!
-//! A member of an older release cannot look up keys in byte order. While the cluster has such a member, each page
-//! takes a scan of all keys on all members ([`NetworkScan`]). The node or client that runs the listing keeps the
+//! Version 0.1.0 cannot look up keys in byte order. If a client calls a cluster of that version, each page
+//! takes a scan of all keys on all members ([`NetworkScan`]). The client keeps the
 //! smallest keys from the cursor on, as many as fit in the page. It tells the members where the page ends so far,
 //! and they leave out the keys beyond that point.
 //!

@@ -326,8 +326,8 @@ class Iface(thrifty_p2p.gen.locator.Locator.Iface):
 
     def forget_directories(self):
         """
-        Stops keeping tombstones for the data directories that are missing. The operator promises that none of them
-        will be used again. The node refuses unless it is settled.
+        Stops keeping tombstones for former legacy nodes, and forgets the keys that the cluster has given up. The
+        operator promises that their holders will not return. The node refuses unless it is settled.
 
         """
         pass
@@ -1530,8 +1530,8 @@ class Client(thrifty_p2p.gen.locator.Locator.Client, Iface):
 
     def forget_directories(self):
         """
-        Stops keeping tombstones for the data directories that are missing. The operator promises that none of them
-        will be used again. The node refuses unless it is settled.
+        Stops keeping tombstones for former legacy nodes, and forgets the keys that the cluster has given up. The
+        operator promises that their holders will not return. The node refuses unless it is settled.
 
         """
         self.send_forget_directories()

@@ -922,7 +922,7 @@ class NodeStats(TBase):
      - lacks_keys: True if the node refuses the keys that only `silent` members may hold.
      - evicted_keys: The number of keys that this process has evicted as their primary. It is absent if no cache is declared.
      - is_making_room: As in `ReplicateResult`.
-     - keeps_tombstones_for: If tombstones pile up for missing data directories, for how many more milliseconds they are kept.
+     - keeps_tombstones_for: If tombstones pile up for a legacy node that may return, for how many more milliseconds they are kept.
      - users_digest: The start of the SHA-256 of the file of users that is in force, or empty if the node has no users. It is absent
     if the node is too old to restrict any client.
      - access_warnings: A sentence for each problem with the node's users, such as a broken file or a denial between members.
@@ -1688,9 +1688,8 @@ class Pull(TBase):
      - read_placement_id: The placement whose keys the puller holds already, if there is one.
      - down: The processes that the puller considers down.
      - cursor
-     - digests: One digest for each bucket of the cursor's stripe, of the entries that the puller has there. If
-    the source compares them, the page ends at the end of the stripe.
-     - range_digests: Replaces `digests` if the source knows this field. The page ends at `end_bucket` at the latest.
+     - digests: Unused since version 0.1.4.
+     - range_digests: The digests of the puller's entries. The page ends at `end_bucket` at the latest.
 
     """
 
@@ -1723,8 +1722,8 @@ class Page(TBase):
      - pairs
      - next_page: The cursor for the next page. It is absent in the last page.
      - busy: True if the source is busy with clients. The puller should pause between pages.
-     - same: The buckets of the stripe that were left out because their digests match.
-     - same_in_range: Replaces `same`, with the bucket numbers of `RangeDigests`. It is set if `range_digests` were compared.
+     - same: Unused since version 0.1.4.
+     - same_in_range: The buckets of `range_digests` that were left out because their digests match.
 
     """
 
