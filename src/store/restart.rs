@@ -106,9 +106,12 @@ impl Restart {
         };
         let recovered = Recovered::load(directory.engine(), &on_stored)
             .map_err(|e| Error::Data(format!("cannot load the data directory {path}: {e}")))?;
+        let mut lineage = self.view.open_lineage(directory.path())?;
         let has_values = recovered.totals.keys > 0;
         // Without its state, the directory of a settled member would pass for the remains of an unfinished first join.
-        if has_values && directory.state().is_none() && directory.used_at().is_some() {
+        let was_settled =
+            directory.used_at().is_some() || lineage.base_term().is_some_and(|it| it.number > 1);
+        if has_values && was_settled && directory.state().is_none() {
             return Err(Error::Data(format!(
                 "the data directory {path} has {}, but its file node.json is missing. Put the file back, or move the \
                  directory aside to start without these keys",
@@ -151,7 +154,6 @@ impl Restart {
         }
         self.view.rebalance().use_storage(saved, is_forced);
         self.view.rebalance().set_saved_replicas(replicas);
-        let mut lineage = self.view.open_lineage(directory.path())?;
         if directory.origin() == Origin::OtherCluster {
             lineage.absent.clear();
         }
@@ -318,6 +320,10 @@ impl Restart {
             (None, Some(wanted)) => {
                 // The keys of the old base may go only once the saved lineage has stopped vouching for them.
                 if !self.view.save_lineage() {
+                    return Ok(true);
+                }
+                // The verdict may have changed during that save.
+                if self.view.rebalance().must_reload().is_some() {
                     return Ok(true);
                 }
                 // Stale entries are removed first, because saving the state marks the directory as up to date. In

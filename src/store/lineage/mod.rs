@@ -78,6 +78,10 @@ use crate::protocol::placement::{Placement, ProcessId};
 /// The number of terms that a lineage keeps, apart from those in which it lost a member.
 const MAX_TERMS: usize = 128;
 
+/// This many gaps outlast their terms although they await nobody. Only its gap shows a directory that the cluster has
+/// never got its keys.
+const MAX_OLD_GAPS: usize = 32;
+
 /// The number of absent members, of own processes and of foundings that a lineage keeps.
 pub(crate) const MAX_LISTED: usize = 64;
 
@@ -187,11 +191,9 @@ impl Lineage {
             || other.foundings.iter().any(|id| includes(self, id))
     }
 
-    /// Returns true if this lineage is of the same store as `old`, is later, and is long enough to have folded terms.
+    /// Returns true if this lineage is later than `old`, and is long enough to have folded its terms away.
     pub fn has_outlived(&self, old: &Lineage) -> bool {
-        self.is_of_same_store(old)
-            && self.terms.len() >= MAX_TERMS
-            && self.base_term() > old.base_term()
+        self.terms.len() >= MAX_TERMS && self.base_term() > old.base_term()
     }
 
     /// Returns true if this node has taken over keys that a release without lineages wrote.
@@ -338,8 +340,10 @@ impl Lineage {
                     writers: None,
                 });
             }
-            self.gaps
-                .retain(|gap| gap.placement.id() != id.placement || !gap.awaited.is_empty());
+            if self.gaps.len() > MAX_OLD_GAPS {
+                self.gaps
+                    .retain(|gap| gap.placement.id() != id.placement || !gap.awaited.is_empty());
+            }
         }
     }
 

@@ -98,9 +98,11 @@ impl Rebalance {
     /// Returns the gap that the absent members of a node's base leave.
     fn gap_of_base(&self, lineage: &Lineage) -> Option<Gap> {
         let base = lineage.base.as_ref()?;
-        // Nobody has recorded what became of the made-up base of a directory from before lineages.
-        let is_real = |it: &Lineage| it.base_term().is_some_and(|term| term.number > 0);
-        if !is_real(lineage) && self.witnesses().any(|(_, it)| is_real(it)) {
+        // A directory from before lineages gives way only if the members of its made-up base have passed their keys on.
+        let gives_way = |(node, it): (&ProcessId, &Arc<Lineage>)| {
+            it.base == lineage.base && self.is_partial_witness(node)
+        };
+        if base.term.number == 0 && self.witnesses().any(gives_way) {
             return None;
         }
         let is_lost = |node: &&ProcessId| self.is_gone(node) && !self.is_inherited(node);

@@ -106,8 +106,11 @@ impl Rebalance {
             let predates_restore = members.all(|node| node.generation < from.at);
             // An unfinished restore may need any key, however long it has waited. Soon after its end, a directory can
             // still add the last writes that the other disks had not synced. Much later, the lineage decides.
-            let is_in_time =
-                from.is_unfinished || (predates_restore && now - from.at < LATECOMER_MS);
+            // Without a lineage, its keys can be vetted only if it has saved the restored placement.
+            let can_be_vetted = !storage.contents.predates_lineages
+                || saved.placement.as_ref() == Some(&from.placement);
+            let is_in_time = from.is_unfinished
+                || (predates_restore && can_be_vetted && now - from.at < LATECOMER_MS);
             let is_forced = storage.is_forced && heard_at.is_none();
             reloads_all = is_in_time && (is_up_to_date || is_forced);
         }

@@ -7,7 +7,7 @@
 //! |---|---|---|
 //! | has writes that one of them has not seen | remember one of its bases | merge |
 //! | has no such writes | remember one of its bases | give way |
-//! | has no values | | give way |
+//! | has no values, or has never been synced | | give way |
 //! | was no side of a partition | are of its store, and have folded its terms away | give way |
 //! | is older than lineages, and shared all its keys with them | were upgraded too | give way |
 //! | is as in the last two rows, but may have served alone | | refuse |
@@ -46,7 +46,7 @@ pub(crate) enum Proof {
 pub enum Doubt {
     /// The cluster has given up keys of the directory, and has forgotten deletions since.
     GivenUp,
-    /// The directory may have served alone, at a time that the cluster does not remember.
+    /// The cluster does not remember whether it has got the keys of the directory.
     Forgotten,
     /// The cluster was founded without the directory.
     OtherStore,
@@ -102,7 +102,9 @@ impl Contents {
             return Verdict::Refuse(Doubt::Forgotten);
         }
         if witnesses().any(|witness| witness.has_outlived(own)) {
-            if evidence.stops_on_split || own.absent.is_empty() {
+            // Version 0.1.3 folds the founding away too, so a different one does not prove that this is another store.
+            let is_same_store = witnesses().any(|witness| witness.is_of_same_store(own));
+            if is_same_store && (evidence.stops_on_split || own.absent.is_empty()) {
                 return Verdict::GiveWay(Proof::Outlived);
             }
             return Verdict::Refuse(Doubt::Forgotten);
@@ -181,8 +183,7 @@ impl From<Doubt> for Error {
                 "They may also have been deleted, because the cluster has given them up and dropped tombstones since"
             }
             Doubt::Forgotten => {
-                "They may also have been deleted, because they are from an outage or a network partition that the \
-                 cluster does not remember"
+                "They may also have been deleted, because they are from a time that the cluster does not remember"
             }
             Doubt::OtherStore => {
                 "The running cluster has the same name, but was started without them, probably on empty disks. To \

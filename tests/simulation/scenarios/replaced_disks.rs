@@ -111,6 +111,33 @@ fn the_last_intact_disk_merges_with_two_empty_ones_only_by_force() {
 }
 
 #[test]
+fn a_forced_merge_of_one_directory_does_not_vouch_for_the_keys_of_the_next() {
+    simulate_seeds(4, |seed| {
+        let (mut scene, hosts @ [owner, forced, empty]) = Scene::of(&format!(
+            "--data --replicas 1 --network shop {}",
+            mode(seed)
+        ));
+        (0..20).for_each(|key| client(1).put(&[key], b"").unwrap());
+        for host in hosts {
+            scene.cut_power(host);
+            if seed % 4 < 2 {
+                fs::remove_file(format!("{host}/lineage")).unwrap();
+            }
+        }
+        scene.replace_disk(empty);
+        for (host, options) in [
+            (empty, "--bootstrap"),
+            (forced, "--force-bootstrap"),
+            (owner, ""),
+        ] {
+            scene.start_with(host, options);
+            scene.settle();
+        }
+        scene.finish();
+    });
+}
+
+#[test]
 fn no_key_is_lost_if_an_outdated_node_restarts_beside_peers_without_their_volumes() {
     simulate_seeds(8, |seed| {
         let mut cluster = with_outdated_node(&format!("--data {}", mode(seed / 4)), 3);
@@ -139,6 +166,30 @@ fn no_key_is_lost_if_an_outdated_node_restarts_beside_peers_without_their_volume
     });
 }
 
+/// Changes the members more often than a lineage can record.
+fn fold_terms(cluster: &mut Cluster) {
+    for _ in 0..70 {
+        cluster.start(3);
+        cluster.settle();
+        cluster.leave(3);
+    }
+}
+
+#[test]
+fn a_volume_that_returns_long_after_its_replacement_brings_the_only_copies() {
+    long_test!();
+    simulate(1, || {
+        let (mut scene, [owner, _]) = Scene::of("--data --replicas 1");
+        scene.kill(owner);
+        scene.move_disk(owner, 9);
+        scene.start(owner);
+        scene.settle();
+        fold_terms(&mut scene);
+        scene.start(9);
+        scene.finish();
+    });
+}
+
 #[test]
 fn a_member_rejoins_after_a_month_in_which_the_others_have_forgotten_its_terms() {
     long_test!();
@@ -146,11 +197,7 @@ fn a_member_rejoins_after_a_month_in_which_the_others_have_forgotten_its_terms()
         let (mut scene, _) = Scene::of::<2>(&format!("--data --network shop {}", mode(seed)));
         scene.leave(2);
         scene.delete(1);
-        for _ in 0..70 {
-            scene.start(3);
-            scene.settle();
-            scene.leave(3);
-        }
+        fold_terms(&mut scene);
         scene.skip(30 * 24 * HOUR);
         sleep(A_MINUTE);
         scene.start(2);
