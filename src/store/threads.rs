@@ -121,10 +121,12 @@ fn move_keys(store: &Store) {
         let (pulls, is_settled) = (rebalance.pulls(), rebalance.is_settled());
         let has_imported_keys = rebalance.lineage().has_imported_keys;
         drop(rebalance);
+        if is_settled || view.routing().lacks_founder() {
+            store.members.report_moves();
+        }
         if is_settled {
             store.puller.log_received();
             store.restart.save_use();
-            store.members.report_moves();
             view.save_lineage();
             // A node without a data directory needs this too, because it may have copied recovered write
             // results from nodes that have one.

@@ -243,7 +243,13 @@ impl Core {
         if silent_for(tolerated).next().is_some() {
             tolerated -= SILENCE_SPREAD_MS;
         }
-        let silent = silent_for(tolerated);
+        // A founder that has not heard of the first configuration serves without a lease, which no wait would end.
+        let uses_leases = |member: &&VotingMember| {
+            self.peers
+                .report_of(member.voter)
+                .is_none_or(|it| it.served_placement.is_empty())
+        };
+        let silent = silent_for(tolerated).filter(uses_leases);
         let tie_breaker = self.configuration.tie_breaker.as_ref();
         let lost = tie_breaker.filter(|it| !self.reaches(now, it, TIE_BREAKER_SILENCE_MS));
         silent.chain(lost).map(|member| member.voter).collect()

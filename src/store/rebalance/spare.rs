@@ -18,6 +18,10 @@ impl Routing {
         if self.replicas() == Some(1) {
             return false;
         }
+        // Before the consensus has started, the store would stop without the member.
+        if self.stops_on_split() && !self.is_agreed() && self.is_serving() {
+            return false;
+        }
         // Only the placement that routes reads is sure to have the keys. New replicas may still be copying. A node
         // that is still joining has no such placement, and knows only that nobody reads from it.
         let (Some(read), Some(replicas)) = (self.read_placement(), self.replicas()) else {

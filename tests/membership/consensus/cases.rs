@@ -140,6 +140,19 @@ fn consensus_does_not_begin_with_a_placement_that_members_have_left_behind() {
 }
 
 #[test]
+fn a_founder_that_has_not_heard_of_the_consensus_is_removed_only_by_an_operator() {
+    let mut cluster = Cluster::new(1, 3, false);
+    assert!(cluster.run_until(2_000, |cluster| cluster.lease_status(0).is_some()));
+    cluster.cut_off(&[2]);
+    cluster.processes[2].paused_until = 100_000;
+    cluster.run(10_000);
+    assert!(cluster.lease_status(2).is_none());
+    assert_eq!(cluster.latest().members.len(), 3);
+    assert!(cluster.declare_gone(0, 2));
+    assert!(cluster.run_until(5_000, |cluster| cluster.latest().members.len() == 2));
+}
+
+#[test]
 fn a_majority_serves_after_restarting_at_the_addresses_of_other_members() {
     let is_stuck = |seed: &u64| {
         let mut cluster = Cluster::serving(*seed, 3, true);

@@ -312,13 +312,17 @@ fn a_node_that_is_cut_off_before_the_consensus_has_started_can_be_stopped() {
 
 #[test]
 fn no_side_serves_in_a_partition_before_the_consensus_has_started() {
-    simulate_seeds(2, |seed| {
-        let (scene, [primary, next, ..]) = without_consensus();
+    simulate_seeds(3, |seed| {
+        let (mut scene, [primary, next, ..]) = without_consensus();
         scene.split(&[primary], Link::Drops);
         assert!(!scene.put(primary) && !scene.put(next));
-        if seed % 2 == 1 {
+        if seed % 3 == 1 {
             scene.cut_power(primary);
             scene.declare_gone(primary);
+        } else if seed % 3 == 2 {
+            scene.cut_power(primary);
+            scene.move_disk(primary, 5);
+            scene.start(5);
         }
         scene.finish();
     });

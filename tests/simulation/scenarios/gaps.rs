@@ -272,8 +272,8 @@ fn a_gap_outlasts_the_start_of_the_consensus() {
         scene.set_options("--replicas 2 --data --on-split stop");
         scene.black_out();
         scene.settle();
-        scene.kill(one);
-        scene.kill(two);
+        // Without consensus, the others go on only if they know that these two have exited.
+        scene.kill_with_proof(&[one, two]);
         sleep(DETECTION);
         scene.heal();
         let has_agreed = || has_logged(stays, "agreed on a configuration with 3 members");
