@@ -213,6 +213,7 @@ impl Store {
     /// Returns [`Error::Data`] if a file is damaged or cannot be read, and [`Error::Io`] if a thread cannot be
     /// started.
     pub fn use_directory(&mut self, directory: Directory, is_forced: bool) -> Result<(), Error> {
+        self.clearance.retention.use_directory(directory.path());
         self.restart.use_directory(directory, is_forced)
     }
 

@@ -6,6 +6,7 @@
 //! | `node.json` | The format, the cluster, the provenance and the node's role ([`Saved`]). Replaced atomically. |
 //! | `promises` | With `--on-split stop`, the agreed members and this node's vote on the next change. |
 //! | `lineage` | Which writes the entries reflect, and which members are away (`lineage`). |
+//! | `legacy` | Empty. It exists while tombstones are kept for a legacy node (`legacy::retention`). |
 //! | `roster` | Only versions 0.1.2 and 0.1.3 use this file. It stays for a downgrade. |
 //! | `rows` | The database that holds the entries. |
 //! | `rows.synced` | With `--sync interval`, how much of the database's journal has been synced. |

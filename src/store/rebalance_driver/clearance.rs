@@ -68,7 +68,7 @@ pub(crate) struct Clearance {
     peers: Arc<Peers>,
     storage: Arc<Storage>,
     receiver: Arc<ReplicaReceiver>,
-    pub(super) retention: Retention,
+    pub retention: Retention,
     /// The causes from before the last sweep that removed all leftover keys. The lock is held only briefly.
     swept: Mutex<Option<LeftoverCauses>>,
 }

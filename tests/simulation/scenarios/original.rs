@@ -402,11 +402,16 @@ fn stores_that_return_apart_to_a_network_that_the_original_has_founded_become_on
 }
 
 #[test]
-fn tombstones_last_an_hour_beside_the_original() {
-    simulate_seeds(2, |seed| {
-        let (scene, [_, ours]) = Scene::before_join(mode(seed));
-        join_original(&scene);
+fn tombstones_last_an_hour_beside_the_original_also_after_a_restart() {
+    simulate_seeds(4, |seed| {
+        let (mut scene, [_, ours]) = Scene::before_join(&format!("--data {}", mode(seed)));
+        let original = join_original(&scene);
         scene.delete(ours);
+        if seed % 4 >= 2 {
+            kernel::stop(original.process);
+            scene.kill(ours);
+            scene.start(ours);
+        }
         sleep(A_MINUTE);
         assert_eq!(holders(&scene), [ours]);
         scene.skip(HOUR);
