@@ -735,10 +735,7 @@ struct RebalanceStatus {
     13: optional Saved saved,
     /** True if the operator passed `--force-bootstrap`, in order not to wait for missing members. */
     14: optional bool is_forced,
-    /**
-     * Sent instead of `saved` if the directory has no placement yet. It is a separate field because
-     * an older node could mistake such a state for the newest one.
-     */
+    /** Sent instead of `saved` if the directory has no placement yet. */
     15: optional Saved saved_in_join,
     /**
      * Says which operations the sender supports. It is 4 since version 0.1.3, and nodes refuse a peer with less.
@@ -1058,7 +1055,7 @@ service Store extends locator.Locator {
      * the previous page after that. A key that has a value throughout the listing appears exactly once.
      *
      * The call is refused if a member does not answer within ten seconds, or if keys may be beyond a
-     * network partition. While a member lacks `scan_sorted`, every page walks through all keys.
+     * network partition.
      *
      * The keys of the Redis databases 1 to 15 start with "@db-k7q2x9vw4m/". Listings and watches include
      * them only if `prefix` starts with that too. The exception is a `scan` without a prefix.

@@ -5775,8 +5775,7 @@ pub struct RebalanceStatus {
   pub saved: Option<Saved>,
   /// True if the operator passed `--force-bootstrap`, in order not to wait for missing members.
   pub is_forced: Option<bool>,
-  /// Sent instead of `saved` if the directory has no placement yet. It is a separate field because
-  /// an older node could mistake such a state for the newest one.
+  /// Sent instead of `saved` if the directory has no placement yet.
   pub saved_in_join: Option<Saved>,
   /// Says which operations the sender supports. It is 4 since version 0.1.3, and nodes refuse a peer with less.
   /// For clients, level 1 has updates, watches and locks, level 2 databases and lock queues, and 4 collections.
@@ -8736,7 +8735,7 @@ pub trait TStoreSyncClient : locator::TLocatorSyncClient {
   /// the previous page after that. A key that has a value throughout the listing appears exactly once.
   /// 
   /// The call is refused if a member does not answer within ten seconds, or if keys may be beyond a
-  /// network partition. While a member lacks `scan_sorted`, every page walks through all keys.
+  /// network partition.
   /// 
   /// The keys of the Redis databases 1 to 15 start with "@db-k7q2x9vw4m/". Listings and watches include
   /// them only if `prefix` starts with that too. The exception is a `scan` without a prefix.
@@ -10246,7 +10245,7 @@ pub trait StoreSyncHandler : locator::LocatorSyncHandler {
   /// the previous page after that. A key that has a value throughout the listing appears exactly once.
   /// 
   /// The call is refused if a member does not answer within ten seconds, or if keys may be beyond a
-  /// network partition. While a member lacks `scan_sorted`, every page walks through all keys.
+  /// network partition.
   /// 
   /// The keys of the Redis databases 1 to 15 start with "@db-k7q2x9vw4m/". Listings and watches include
   /// them only if `prefix` starts with that too. The exception is a `scan` without a prefix.

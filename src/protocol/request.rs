@@ -376,7 +376,7 @@ impl Executed {
     /// Returns the number that an increment has produced.
     ///
     /// # Errors
-    /// Fails if the result has no number, for example because it has passed through an older node.
+    /// Fails if the result has no number.
     pub fn sum(self) -> Result<i64, StoreError> {
         self.number.ok_or_else(|| {
             RefusalKind::OutcomeUnknown.because(format!(

@@ -166,7 +166,9 @@ fn a_retired_node_exits_if_e285748_lets_it_in_beside_a_new_node() {
         let site = Site::new(on_split);
         let nodes = [site.start(&between, 0, 0), site.start(today(), 1, 0)];
         settle(&nodes);
-        assert!(!site.spawn(&old, 2, 0).wait().success());
+        let mut third = site.spawn(&old, 2, 0);
+        third.wait_for(ADVICE);
+        assert!(!third.wait().success());
         settle(&nodes);
     }
 }

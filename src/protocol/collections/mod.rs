@@ -1,7 +1,7 @@
 //! Hashes, sets, sorted sets and lists, each of which is one stored value.
 //!
 //! The type is a part of the value's bytes. The table, the disk, the wire and dumps therefore need not know about it,
-//! and an older node replicates a collection intact. It would drop a separate field, and no digest would notice.
+//! and a collection survives a downgrade intact.
 //!
 //! | part | job |
 //! |---|---|

@@ -62,9 +62,13 @@ impl Releases {
         }
     }
 
-    /// Asks `peer` for its version, and returns true if that is retired. If it does not reply, its status decides later.
-    fn ask(&self, peer: &Location, generation: Option<i64>) -> bool {
+    /// Asks `peer` for its version, and returns true if that is retired. Fails if the peer is too slow, so that it is
+    /// asked again. A peer that cannot be called passes, because the health checks need its gossip.
+    fn ask(&self, peer: &Location, generation: Option<i64>) -> Result<bool, String> {
         let stats = self.call(peer, |client| client.stats(false));
+        if let Err(e @ Error::Timeout(..)) = &stats {
+            return Err(format!("cannot ask for the version: {e}"));
+        }
         let is_retired = stats.is_ok_and(|stats| is_retired(&stats));
         if is_retired {
             error!("{}", refusal_of(peer));
@@ -80,7 +84,7 @@ impl Releases {
                 is_retired,
             },
         );
-        is_retired
+        Ok(is_retired)
     }
 
     /// Puts the reason into the peer's log. A retired release logs no failed call, but it does log the name of a
@@ -117,7 +121,7 @@ impl Screen for Releases {
             Some(known) if generation.is_none() || generation == known.generation => {
                 known.is_retired
             }
-            _ => self.ask(peer, generation),
+            _ => self.ask(peer, generation)?,
         };
         if !is_retired {
             return Ok(());

@@ -82,7 +82,7 @@ function gapsInHistory() {
   const numbered = nodes => `${nodes.length > 1 ? "nodes" : "node"} ${list(nodes.map(numberOf))}`;
   return [
     [silent, "No current figures", "no answer"],
-    [names(false), "No figures", "older release, or neither --redis nor --http"],
+    [names(false), "No figures", "neither --redis nor --http"],
     [late, "No earlier figures", "started recently"],
   ].filter(([nodes]) => nodes.length).map(([nodes, what, why]) => `${what} from ${numbered(nodes)} (${why}).`);
 }

@@ -25,9 +25,7 @@ function keySummary(copies) {
   const ttl = newest.find(copy => "ttl_ms" in copy)?.ttl_ms;
   if (ttl === 0) return `The key${where} has expired.`;
   if (ttl) return `The key exists${where} and expires in ${duration(ttl)}.`;
-  // An older node never reports an expiry. A node that has a history is known to be new enough.
-  const isCertain = newest.some(copy => status.history.nodes[copy.location]);
-  return `The key exists${where}${isCertain ? " and does not expire" : ""}.`;
+  return `The key exists${where} and does not expire.`;
 }
 
 function drawAnswer() {

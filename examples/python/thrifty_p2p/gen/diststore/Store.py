@@ -177,7 +177,7 @@ class Iface(thrifty_p2p.gen.locator.Locator.Iface):
         the previous page after that. A key that has a value throughout the listing appears exactly once.
 
         The call is refused if a member does not answer within ten seconds, or if keys may be beyond a
-        network partition. While a member lacks `scan_sorted`, every page walks through all keys.
+        network partition.
 
         The keys of the Redis databases 1 to 15 start with "@db-k7q2x9vw4m/". Listings and watches include
         them only if `prefix` starts with that too. The exception is a `scan` without a prefix.
@@ -1083,7 +1083,7 @@ class Client(thrifty_p2p.gen.locator.Locator.Client, Iface):
         the previous page after that. A key that has a value throughout the listing appears exactly once.
 
         The call is refused if a member does not answer within ten seconds, or if keys may be beyond a
-        network partition. While a member lacks `scan_sorted`, every page walks through all keys.
+        network partition.
 
         The keys of the Redis databases 1 to 15 start with "@db-k7q2x9vw4m/". Listings and watches include
         them only if `prefix` starts with that too. The exception is a `scan` without a prefix.

@@ -1471,8 +1471,7 @@ class RebalanceStatus(TBase):
      - settlement: The sequence number of the read placement. A later read placement has a larger number.
      - saved: What the sender has saved, if it has a data directory and has not been admitted yet.
      - is_forced: True if the operator passed `--force-bootstrap`, in order not to wait for missing members.
-     - saved_in_join: Sent instead of `saved` if the directory has no placement yet. It is a separate field because
-    an older node could mistake such a state for the newest one.
+     - saved_in_join: Sent instead of `saved` if the directory has no placement yet.
      - feature_level: Says which operations the sender supports. It is 4 since version 0.1.3, and nodes refuse a peer with less.
     For clients, level 1 has updates, watches and locks, level 2 databases and lock queues, and 4 collections.
      - holds_store: False if the sender has no keys yet, or has missed writes while it was out of service. It counts as
