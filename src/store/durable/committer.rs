@@ -208,6 +208,16 @@ impl Disk {
         committer.timer.lock().sync_time()
     }
 
+    /// Returns the last result of [`measure_sync_time`](Disk::measure_sync_time) or of a write. Never blocks for long.
+    pub fn sync_time(&self) -> Duration {
+        match &self.0 {
+            Some(committer) if committer.sync == SyncMode::Always => {
+                committer.timer.lock().sync_time()
+            }
+            _ => Duration::ZERO,
+        }
+    }
+
     /// Returns the reason why the disk has failed, or `None` if it is working. Never blocks.
     pub fn failure(&self) -> Option<&String> {
         self.0.as_ref()?.failure.get()

@@ -148,6 +148,7 @@ impl Coordinator {
                 self.view.notify();
             }
         };
+        self.stragglers.on_own_sync(self.storage.disk().sync_time());
         let mut results = send_writes(
             &self.peers,
             &self.stragglers,

@@ -87,6 +87,15 @@ impl Stragglers {
         Duration::from_micros(self.usual_micros.load(Relaxed)) * LATE_FACTOR
     }
 
+    /// Records how long this node's own disk takes. The replicas' disks may be as slow, and a node that has coordinated
+    /// no write lately would find that out only by a series of timeouts.
+    pub fn on_own_sync(&self, time: Duration) {
+        if time * 2 > PEER_TIMEOUTS.reply {
+            self.usual_micros
+                .fetch_max(time.as_micros() as u64, Relaxed);
+        }
+    }
+
     /// Records that `replica` has answered a call after `time`.
     pub fn on_answer(&self, replica: &ProcessId, time: Duration) {
         let usual = self.usual_micros.load(Relaxed);

@@ -17,9 +17,9 @@ use crate::kernel::{
 };
 use crate::long::amount;
 use crate::meter::{Meter, RECOVERY_TIME};
-use crate::run::{simulate, simulate_seeds};
-use crate::scene::Scene;
+use crate::run::{simulate, simulate_seeds, simulate_timed};
 use crate::scene::next_call;
+use crate::scene::{Scene, owners};
 use crate::story::{has_logged, hosts_that_logged};
 use crate::trial::{
     CLOSED_PORT, RETURN, SLOW_DISK, Trial, WITHDRAWAL, assert_nobody_was_removed, in_both_modes,
@@ -431,6 +431,34 @@ fn writes_go_on_when_every_sync_takes_longer_than_a_call_usually_may() {
         let mean = (now() - began) / 10;
         assert!(mean < ms(4_000), "a write takes {mean:?}");
         trial.finish();
+    });
+}
+
+#[test]
+fn a_primary_adapts_to_a_replica_whose_every_sync_is_slow() {
+    simulate_timed(1, || {
+        let (scene, [primary, replica]) = Scene::of("--data");
+        Defect::SlowDisk(ms(1_500)).inflict(&scene, replica);
+        assert!(scene.put(primary));
+        let began = now();
+        assert!(scene.put(primary));
+        assert!(now() - began < ms(3_500), "{:?}", now() - began);
+    });
+}
+
+#[test]
+fn a_primary_with_a_slow_disk_waits_for_slow_replicas_from_its_first_write_on() {
+    simulate_timed(1, || {
+        let (scene, hosts @ [primary, _]) = Scene::of("--data");
+        for host in hosts {
+            Defect::SlowDisk(ms(1_500)).inflict(&scene, host);
+        }
+        let mut keys = (0..).map(|number| format!("{number}"));
+        let other = keys.find(|key| owners::<2>(key)[0] != primary).unwrap();
+        client(primary).put(other.as_bytes(), b"").unwrap();
+        let began = now();
+        assert!(scene.put(primary));
+        assert!(now() - began < ms(3_500), "{:?}", now() - began);
     });
 }
 
