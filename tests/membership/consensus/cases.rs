@@ -68,6 +68,8 @@ fn under_random_faults_no_removed_process_serves_and_afterwards_all_nodes_do() {
 #[test]
 fn the_larger_side_continues_within_five_seconds_and_never_loses_its_lease() {
     let mut cluster = Cluster::serving(1, 5, false);
+    // The founding ends with the next reports. Until then, no founder can be voted out.
+    cluster.run(500);
     cluster.cut_off(&[0, 1]);
     assert!(cluster.run_until(5_000, |cluster| {
         assert!((2..5).all(|at| cluster.serves(at)));
