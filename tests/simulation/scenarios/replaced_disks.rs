@@ -72,7 +72,7 @@ fn a_waiting_directory_takes_neither_writes_nor_votes_from_a_new_store() {
         scene.start_with(1, "--bootstrap");
         scene.settle_among(&[1]);
         let keys = Vec::from_iter((0..8).map(|number| format!("{number}")));
-        for key in keys.iter().cloned() {
+        for key in keys.clone() {
             scene.begin(&[1], move |_, client, _| {
                 while client.put(key.as_bytes(), b"").is_ok() {
                     sleep(ms(100));
