@@ -188,14 +188,15 @@ impl From<Doubt> for Error {
             Doubt::OtherStore => {
                 "The running cluster has the same name, but was started without them, probably on empty disks. To \
                  get the keys back, stop the running nodes and move their new directories aside. Then start the nodes \
-                 with intact directories, and let the others join with -h instead of --bootstrap"
+                 with intact directories (one with --force-bootstrap if too few are left), and let the others join \
+                 with -h instead of --bootstrap"
             }
         };
         Error::Data(format!(
             "this node does not join, because its data directory may have the only copies of some keys. {why}. To \
              merge the keys into the running cluster, where later writes win, start this node once with \
-             --force-bootstrap. To look at them, open a copy with --restore-as NAME. To join without them, move the \
-             directory aside"
+             --force-bootstrap. To look at them, open a copy with --restore-as NAME and without --network. To join \
+             without them, move the directory aside"
         ))
     }
 }
