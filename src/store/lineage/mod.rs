@@ -78,10 +78,6 @@ use crate::protocol::placement::{Placement, ProcessId};
 /// The number of terms that a lineage keeps, apart from those in which it lost a member.
 const MAX_TERMS: usize = 128;
 
-/// This many gaps outlast their terms although they await nobody. Only its gap shows a directory that the cluster has
-/// never got its keys.
-const MAX_OLD_GAPS: usize = 32;
-
 /// The number of absent members, of own processes and of foundings that a lineage keeps.
 pub(crate) const MAX_LISTED: usize = 64;
 
@@ -340,10 +336,8 @@ impl Lineage {
                     writers: None,
                 });
             }
-            if self.gaps.len() > MAX_OLD_GAPS {
-                self.gaps
-                    .retain(|gap| gap.placement.id() != id.placement || !gap.awaited.is_empty());
-            }
+            self.gaps
+                .retain(|gap| gap.placement.id() != id.placement || !gap.awaited.is_empty());
         }
     }
 

@@ -174,7 +174,7 @@ fn the_original_gets_the_keys_of_a_dead_node_although_the_placement_changes_late
 
 #[test]
 fn the_original_is_not_told_to_add_a_suspected_member() {
-    simulate(2, || {
+    simulate(12, || {
         let (scene, _) = Scene::of::<2>("");
         let theirs = join_original(&scene).host;
         scene.kill(2);

@@ -359,7 +359,7 @@ fn a_faulty_node_that_is_told_to_leave_before_its_verdict_stalls_nobody() {
 
 #[test]
 fn a_leaving_node_that_has_closed_its_port_does_not_remove_the_member_that_stays() {
-    simulate_seeds(amount(2, 8), |seed| {
+    simulate_seeds(amount(2, 12), |seed| {
         let options = format!("{} --data", MODES[seed as usize % 2]);
         let trial = with_node_out_of_service(3, &options, Defect::SlowDisk(ms(60)));
         let [leaver, stayer] = trial.healthy[..].try_into().unwrap();
