@@ -64,6 +64,8 @@ pub struct Job<'a> {
     /// The widest part of the job that the latest fatal signals have reached.
     signalled: Audience,
     last_signal: Option<(Signal, Instant)>,
+    /// The part of the job that the last SIGTSTP or SIGCONT has reached by itself.
+    job_control_reached: Audience,
     /// True after SIGINT or SIGTERM.
     was_told_to_stop: bool,
 }
@@ -90,6 +92,7 @@ impl<'a> Job<'a> {
             collecting_since: None,
             signalled: Audience::Nobody,
             last_signal: None,
+            job_control_reached: Audience::Everybody,
             was_told_to_stop: false,
         })
     }
@@ -194,7 +197,7 @@ impl<'a> Job<'a> {
             && (time >= MAX_COLLECTION_TIME || is_quiet())
     }
 
-    fn pass_on(&mut self, signal: Signal, reached: Audience) {
+    fn pass_on(&mut self, signal: Signal, mut reached: Audience) {
         // Daemons and the background jobs of a script ignore Ctrl-C.
         if signal == Signal::SIGINT && matches!(self.stage, Stage::Straggling(_)) {
             return self.terminate();
@@ -202,6 +205,10 @@ impl<'a> Job<'a> {
         // SIGSTOP for the whole group has stopped the launcher too.
         if processes::is_stopped(self.launcher.process) {
             let _ = kill(self.launcher.process, Signal::SIGCONT);
+        }
+        // These two undo each other. If one was passed on, its copy may have arrived after the next one.
+        if matches!(signal, Signal::SIGTSTP | Signal::SIGCONT) {
+            reached = reached.min(mem::replace(&mut self.job_control_reached, reached));
         }
         let is_fatal = self.fatal_signals.contains(signal);
         let audience = match (signal, self.recent_signal()) {

@@ -277,6 +277,18 @@ class JobTest(Case):
         self.press("fg\n")
         eventually("the job goes on", lambda: stat(process)[0] == "S")
 
+    def test_fg_resumes_a_job_whose_launcher_has_missed_ctrl_z(self) -> None:
+        self.open_terminal()
+        self.press(f"{STORELOCK} {sys.executable} service\n")
+        launcher, _, front = ancestors(self.ids("command", "near", "far")[0])
+        self.addCleanup(os.kill, front, SIGKILL)
+        # This stands for a wait for a processor, during which SIGCONT cancels the pending SIGTSTP.
+        stop(launcher)
+        self.press("\x1aecho >stopped; fg\n")
+        self.lines("stopped")
+        self.signals_of_service(front)
+        self.assertEqual(list(map(int, self.lines("command")[-2:])), [SIGCONT, signal.SIGURG])
+
     def test_ctrl_z_and_ctrl_c_reach_a_command_with_its_own_process_group(self) -> None:
         self.open_terminal()
         self.press("storelock --ttl 6s l -- timeout 120 sh -c 'echo $$ >command; exec sleep 120'\n")
