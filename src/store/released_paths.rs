@@ -2,6 +2,8 @@
 //!
 //! They are hidden aliases that keep old programs compiling. Code in this crate uses the current paths.
 
+pub mod quorum;
+
 use crate::sys::Instant;
 
 pub use super::rebalance::sequence as write_sequence;
@@ -30,7 +32,7 @@ pub mod recent_writes {
 
 /// The old name of `partitions`.
 pub mod splits {
-    pub use crate::store::released_paths::split_losses as losses;
+    pub use crate::store::released_paths::{quorum, split_losses as losses};
 }
 
 /// The old name of `partitions::losses`.

@@ -25,7 +25,7 @@ use thrifty_p2p::store::{
     copies::key_writes::KeyWrites,
     once::recent_writes::{Recall, RecentPage, RecentWrite, RecentWrites},
     once::transfer::from_recent_write,
-    splits::losses::SplitLosses,
+    splits::{losses::SplitLosses, quorum::Quorum},
     unfinished_copies::{Copies, Orphan, UnfinishedCopies, UnfinishedCopy},
 };
 
