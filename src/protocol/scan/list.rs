@@ -3,10 +3,9 @@
 //! A page is the beginning of a `SortedScan`, so its cost depends on its size and not on the size of the store. A
 //! node keeps no state between two pages.
 //!
-//! Version 0.1.0 cannot look up keys in byte order. If a client calls a cluster of that version, each page
-//! takes a scan of all keys on all members ([`NetworkScan`]). The client keeps the
-//! smallest keys from the cursor on, as many as fit in the page. It tells the members where the page ends so far,
-//! and they leave out the keys beyond that point.
+//! Version 0.1.0 cannot look up keys in byte order. If a client calls such a cluster, each page takes a scan of all
+//! keys on all members ([`NetworkScan`]). The client keeps the smallest keys from the cursor on, as many as fit in
+//! the page. It tells the members where the page ends so far, and they leave out the keys beyond that point.
 //!
 //! A cursor is the smallest key that the next page may contain. Pages do not overlap, and each page contains
 //! every key in its range that had a value throughout its scan. A key that has a value during the whole listing

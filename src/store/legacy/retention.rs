@@ -21,19 +21,15 @@ const FILE: &str = "legacy";
 
 #[derive(Default)]
 pub(crate) struct Retention {
-    /// The lock is held only briefly.
-    end: Mutex<End>,
+    /// None before the first update. The lock is held only briefly.
+    end: Mutex<Option<Instant>>,
     directory: OnceLock<PathBuf>,
 }
-
-/// None before the first update.
-#[derive(Default)]
-struct End(Option<Instant>);
 
 impl Retention {
     pub fn use_directory(&self, directory: &Path) {
         if directory.join(FILE).exists() {
-            self.end.lock().0 = Some(Instant::now() + LEGACY_RETENTION);
+            *self.end.lock() = Some(Instant::now() + LEGACY_RETENTION);
         }
         self.directory.get_or_init(|| directory.to_owned());
     }
@@ -41,14 +37,14 @@ impl Retention {
     /// Notes whether a legacy node is a member, and returns true if the retention applies. Call this regularly.
     pub fn update(&self, node: &Node) -> bool {
         // A new process cannot tell for how long a legacy node has been down.
-        let is_first = self.end.lock().0.is_none();
+        let is_first = self.end.lock().is_none();
         let has_legacy =
             node.has_legacy() || (is_first && node.members().iter().any(Member::is_legacy));
         let (mut end, now) = (self.end.lock(), Instant::now());
         if has_legacy {
-            end.0 = Some(now + LEGACY_RETENTION);
+            *end = Some(now + LEGACY_RETENTION);
         }
-        let applies = now < *end.0.get_or_insert(now);
+        let applies = now < *end.get_or_insert(now);
         drop(end);
         self.save(applies);
         applies
@@ -75,7 +71,7 @@ impl Retention {
 
     /// Returns for how much longer the retention applies if no legacy node is a member from now on.
     pub fn time_left(&self) -> Duration {
-        let end = self.end.lock().0;
+        let end = *self.end.lock();
         end.map_or(Duration::ZERO, |end| {
             end.saturating_duration_since(Instant::now())
         })
@@ -83,6 +79,6 @@ impl Retention {
 
     /// Handles an operator's promise that the former members will not return.
     pub fn end(&self) {
-        self.end.lock().0 = Some(Instant::now());
+        *self.end.lock() = Some(Instant::now());
     }
 }

@@ -33,9 +33,8 @@
 //!
 //! A rollback is unsafe if another process may have written the key too, because restoring the previous
 //! value would overwrite that write. During a rebalance, another process may replay a write of the key.
-//! During a network partition, the other side may have
-//! written the key at any time. If a rollback is unsafe, the writes continue past their deadline, and their
-//! callers are told that the outcome is unknown.
+//! During a network partition, the other side may have written the key at any time. If a rollback is
+//! unsafe, the writes continue past their deadline, and their callers are told that the outcome is unknown.
 
 use std::sync::Arc;
 

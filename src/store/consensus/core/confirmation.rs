@@ -1,6 +1,6 @@
 //! Prevents a restarted node from imposing a saved configuration that its cluster has abandoned.
 //!
-//! A release without consensus ignores the promise file. While a cluster runs such a release, its members can
+//! The release 659c03a ignores the promise file. While a cluster is downgraded to that release, its members can
 //! change, and the configuration in the file becomes outdated. This is usually harmless. Eras are numbered by the
 //! cluster time, so when consensus starts again, the new era ranks above the saved era. But the saved configuration
 //! could still win if the store is running without consensus, or if the new era was started by an older release
