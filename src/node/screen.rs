@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::Node;
 use crate::base::location::Location;
 use crate::locator;
-use crate::membership::Gossip;
+use crate::membership::{Gossip, Member};
 
 pub(crate) trait Screen: Send + Sync {
     /// Returns the level that this node states in its gossip.
@@ -31,12 +31,22 @@ impl Node {
     pub(super) fn decode_gossip(&self, encoded: locator::Gossip) -> Result<Gossip, String> {
         let has_level = encoded.feature_level.is_some();
         let gossip = Gossip::try_from(encoded)?;
-        if !has_level && self.read(|membership| membership.fits_network(&gossip.network)) {
-            let own = gossip
-                .members
-                .iter()
-                .find(|it| it.location == gossip.sender);
-            self.screen(&gossip.sender, own.map(|it| it.generation))?;
+        if has_level || !self.read(|membership| membership.fits_network(&gossip.network)) {
+            return Ok(gossip);
+        }
+        let own = gossip
+            .members
+            .iter()
+            .find(|it| it.location == gossip.sender);
+        let generation = own.map(|it| it.generation);
+        let is_sender = |member: &Member| {
+            member.location == gossip.sender && generation.is_none_or(|it| it == member.generation)
+        };
+        // If another member has let the sender in, a refusal would only make the link to it seem cut.
+        if let Err(why) = self.screen(&gossip.sender, generation)
+            && !self.snapshot().live.iter().any(is_sender)
+        {
+            return Err(why);
         }
         Ok(gossip)
     }

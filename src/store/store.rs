@@ -96,7 +96,8 @@ impl Store {
         // Each component receives only the components that it may call. None of them refers back to the store.
         let (throttle, losses, stopped) = (Arc::default(), Arc::default(), Shutdown::new());
         node.keep_out_of_reach();
-        node.set_screen(Arc::new(Releases::new(&node)));
+        let releases = Arc::new(Releases::new(&node));
+        node.set_screen(releases.clone());
         let storage = Storage::new(limits.clone());
         let view = View::new(node.clone(), &storage, replicas, stopped.clone());
         let peers = Peers::new(&view);
@@ -132,7 +133,7 @@ impl Store {
             bus: Bus::new(&view, &peers, &guard),
             vetting: Vetting::new(&view, &peers, &storage),
             lister: Lister::new(&view, &peers, &guard),
-            exchange: StatusExchange::new(&view, &peers, &members),
+            exchange: StatusExchange::new(&view, &peers, &members, releases),
             puller: Puller::new(&view, &peers, &storage, &throttle, &losses, &dedup),
             source: PageSource::new(&view, &storage, &throttle, &lookup),
             sweeper: Sweeper::new(&view, &storage, &legacy, &lookup, &receiver, &clearance),

@@ -174,6 +174,27 @@ fn a_retired_node_exits_if_e285748_lets_it_in_beside_a_new_node() {
 }
 
 #[test]
+fn a_new_node_and_a_retired_one_do_not_both_stay_if_the_retired_one_hangs_during_the_join() {
+    let (Some(old), Some(between)) = (released(A4B07B1), released(E285748)) else {
+        return;
+    };
+    for on_split in MODES {
+        let site = Site::new(on_split);
+        let mut nodes = vec![site.start(&between, 0, 0), site.start(&old, 1, 0)];
+        settle(&nodes);
+        nodes[1].signal("STOP");
+        nodes.push(site.start(today(), 2, 0));
+        nodes[1].signal("CONT");
+        // It is the new node, unless the retired one has been declared down and must join again.
+        eventually("one of the two exits", SOON, || {
+            nodes.retain_mut(|node| node.try_wait().is_none() || !node.says(ADVICE));
+            nodes.len() == 2
+        });
+        settle(&nodes);
+    }
+}
+
+#[test]
 fn location_nodes_of_all_releases_form_one_cluster() {
     let mut nodes = vec![start(
         today().join("location"),

@@ -1,10 +1,14 @@
 //! `Releases`: keeps store nodes of version 0.1.2 or earlier out of the cluster.
 //!
 //! Such a node has no lineage, and would bring deleted keys back. Its messages are refused before they change
-//! anything. Since version 0.1.4, gossip and consensus reports state the sender's feature level. Those of 0.1.3 look
-//! like the older ones, so each process that states no level is asked once for its version.
+//! anything. Since version 0.1.4, gossip and consensus reports state the sender's feature level. All earlier
+//! versions state none, so each process without a level is asked once for its version.
+//!
+//! A node of 0.1.3 accepts both kinds, and can thus make them members of one cluster. They then send each other no
+//! usable status, so only the first is admitted, and the other exits.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
 use log::error;
 
@@ -32,6 +36,7 @@ pub(crate) struct Releases {
     dialer: Dialer,
     /// The last process that was asked at each address. The lock is not held during a call.
     asked: Mutex<BTreeMap<Location, Asked>>,
+    are_mixed: AtomicBool,
 }
 
 #[derive(Clone, Copy)]
@@ -59,7 +64,13 @@ impl Releases {
             me: node.location().clone(),
             dialer: node.member_dialer(),
             asked: Mutex::default(),
+            are_mixed: AtomicBool::new(false),
         }
+    }
+
+    /// Returns true if this node has heard from an earlier release, which may have introduced a retired node.
+    pub fn are_mixed(&self) -> bool {
+        self.are_mixed.load(SeqCst)
     }
 
     /// Asks `peer` for its version, and returns true if that is retired. Fails if the peer is too slow, so that it is
@@ -116,6 +127,7 @@ impl Screen for Releases {
     }
 
     fn check_peer(&self, peer: &Location, generation: Option<i64>) -> Result<(), String> {
+        self.are_mixed.store(true, SeqCst);
         let known = self.asked.lock().get(peer).copied();
         let is_retired = match known {
             Some(known) if generation.is_none() || generation == known.generation => {

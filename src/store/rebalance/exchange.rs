@@ -64,6 +64,10 @@ impl Rebalance {
         !self.is_admitted
     }
 
+    pub(crate) fn has_status_of(&self, peer: &ProcessId) -> bool {
+        self.statuses.contains_key(peer)
+    }
+
     /// Returns the peers that this node should poll for their status.
     ///
     /// These are the peers that have not reached this node's phase in the current placement, and the peers

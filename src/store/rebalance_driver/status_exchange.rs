@@ -21,7 +21,7 @@ use crate::protocol::features::FEATURE_LEVEL;
 use crate::protocol::placement::ProcessId;
 use crate::protocol::wire::{invalid, refused};
 use crate::store::cluster::peers::Peers;
-use crate::store::cluster::releases::dismissal;
+use crate::store::cluster::releases::{self, Releases, dismissal, refusal_of};
 use crate::store::cluster::view::View;
 use crate::store::consensus::waits_for;
 use crate::store::rebalance::{Phase, PlacementHistory, RebalanceStatus, Role};
@@ -56,14 +56,21 @@ pub(crate) struct StatusExchange {
     view: Arc<View>,
     peers: Arc<Peers>,
     members: Arc<Members>,
+    releases: Arc<Releases>,
 }
 
 impl StatusExchange {
-    pub fn new(view: &Arc<View>, peers: &Arc<Peers>, members: &Arc<Members>) -> StatusExchange {
+    pub fn new(
+        view: &Arc<View>,
+        peers: &Arc<Peers>,
+        members: &Arc<Members>,
+        releases: Arc<Releases>,
+    ) -> StatusExchange {
         StatusExchange {
             view: view.clone(),
             peers: peers.clone(),
             members: members.clone(),
+            releases,
         }
     }
 
@@ -122,6 +129,9 @@ impl StatusExchange {
         let is_retired = status.feature_level < Some(FEATURE_LEVEL);
         let status = RebalanceStatus::try_from(status).map_err(invalid)?;
         if is_retired {
+            if self.is_joining_sender_of(&status) {
+                self.view.fail(refusal_of(&status.sender.location));
+            }
             return Ok(dismissal(
                 self.view.routing().me().into(),
                 status.stops_on_split,
@@ -166,15 +176,34 @@ impl StatusExchange {
     /// Returns true if this node must check its settings against an unsolicited `status`. A node that waits to be voted
     /// in asks nobody for a status, and would wait forever in a cluster that has changed to `--on-split continue`.
     fn is_only_sign_of_settings(&self, status: &RebalanceStatus) -> bool {
+        let requires_stop = self.view.routing().required_stop_on_split() == Some(true);
+        requires_stop && self.is_joining_sender_of(status)
+    }
+
+    /// Returns true if `status` is from an admitted member, and this node is not admitted yet.
+    fn is_joining_sender_of(&self, status: &RebalanceStatus) -> bool {
         let is_sender = |member: &Member| ProcessId::from(member) == status.sender;
         status.admitted
-            && self.view.routing().required_stop_on_split() == Some(true)
             && self.view.rebalance().wants_history()
             && self.view.node.snapshot().live.iter().any(is_sender)
     }
 
+    /// Returns true if `peer` may run a retired release. A status from this node would admit it.
+    fn may_be_retired(&self, peer: &ProcessId) -> bool {
+        if !self.releases.are_mixed() || self.view.rebalance().has_status_of(peer) {
+            return false;
+        }
+        match self.peers.call(peer, |client| client.stats(false)) {
+            Ok(stats) => releases::is_retired(&stats),
+            Err(_) => true,
+        }
+    }
+
     /// Sends this node's status to `peer` and processes the status in its reply.
     fn exchange_status(&self, peer: &ProcessId) {
+        if self.may_be_retired(peer) {
+            return;
+        }
         let (status, wants_history, asked_at) = {
             let rebalance = self.view.rebalance();
             let status = rebalance.status_for(peer);
