@@ -13,6 +13,7 @@ use thrifty_p2p::sys::simulated::net::TcpStream;
 use self::resp::{Resp, encode};
 use crate::cluster::{Cluster, client};
 use crate::kernel::{Host, Link, address_of, ms, sleep, up_to};
+use crate::long::amount;
 use crate::run::{simulate, simulate_seeds};
 use crate::scene::{next_call, owners};
 
@@ -201,7 +202,7 @@ fn a_flush_empties_only_its_database_although_a_node_is_killed_meanwhile() {
         let cluster = Cluster::of(3, &format!("{OPTIONS} --on-split {mode}"));
         let (stream, flushed) = (connect(1), seed / 2 % 2);
         let mut redis = Resp::new(&stream);
-        let pairs = String::from_iter((0..5_000).map(|number| format!(" {number} v")));
+        let pairs = String::from_iter((0..amount(500, 5_000)).map(|number| format!(" {number} v")));
         let filled = redis.pipeline(&[
             "SELECT 2",
             "SET kept v",
