@@ -140,6 +140,19 @@ def scenario_names(steps: dict[str, Step]) -> dict[str, list[str]]:
     return names
 
 
+def check_traps() -> None:
+    """Exits if a scenario sets a trap at the lock of a type that the library does not have."""
+    types = {
+        f"{path.parent.name if path.stem == 'mod' else path.stem}::{name}"
+        for path in (ROOT / "src").rglob("*.rs")
+        for name in re.findall(r"(?:struct|enum) (\w+)", path.read_text())
+    }
+    for path in (ROOT / "tests/simulation/scenarios").glob("*.rs"):
+        for name in re.findall(r'Trap::set\(.*?((?:\w+::)?\w+)"\)', path.read_text()):
+            if not any(name in known for known in types):
+                sys.exit(f"{path.name} sets a trap at {name}, but the library has no such type")
+
+
 @functools.cache
 def first_failure(scenario: Scenario, seed: int | None, left_out: str) -> Failure | None:
     """Runs a scenario without the rule `left_out`, with one seed or with all of its usual seeds."""
@@ -200,6 +213,7 @@ def try_rules(scenarios: dict[str, list[Scenario]]) -> list[str]:
 def main(*texts: str) -> None:
     steps: dict[str, Step] = tomllib.loads(Path(__file__).with_name("steps.toml").read_text())
     changed, names = with_switches(steps), scenario_names(steps)
+    check_traps()
     if texts == ("--check",):
         print(f"all {len(steps)} rules match the source")
         return

@@ -21,15 +21,19 @@ const FILE: &str = "legacy";
 
 #[derive(Default)]
 pub(crate) struct Retention {
-    /// None before the first update. The lock is held only briefly.
-    end: Mutex<Option<Instant>>,
+    /// The lock is held only briefly.
+    end: Mutex<End>,
     directory: OnceLock<PathBuf>,
 }
+
+/// None before the first update. Scenarios find the lock by the name of this type.
+#[derive(Default)]
+struct End(Option<Instant>);
 
 impl Retention {
     pub fn use_directory(&self, directory: &Path) {
         if directory.join(FILE).exists() {
-            *self.end.lock() = Some(Instant::now() + LEGACY_RETENTION);
+            self.end.lock().0 = Some(Instant::now() + LEGACY_RETENTION);
         }
         self.directory.get_or_init(|| directory.to_owned());
     }
@@ -37,14 +41,14 @@ impl Retention {
     /// Notes whether a legacy node is a member, and returns true if the retention applies. Call this regularly.
     pub fn update(&self, node: &Node) -> bool {
         // A new process cannot tell for how long a legacy node has been down.
-        let is_first = self.end.lock().is_none();
+        let is_first = self.end.lock().0.is_none();
         let has_legacy =
             node.has_legacy() || (is_first && node.members().iter().any(Member::is_legacy));
         let (mut end, now) = (self.end.lock(), Instant::now());
         if has_legacy {
-            *end = Some(now + LEGACY_RETENTION);
+            end.0 = Some(now + LEGACY_RETENTION);
         }
-        let applies = now < *end.get_or_insert(now);
+        let applies = now < *end.0.get_or_insert(now);
         drop(end);
         self.save(applies);
         applies
@@ -71,7 +75,7 @@ impl Retention {
 
     /// Returns for how much longer the retention applies if no legacy node is a member from now on.
     pub fn time_left(&self) -> Duration {
-        let end = *self.end.lock();
+        let end = self.end.lock().0;
         end.map_or(Duration::ZERO, |end| {
             end.saturating_duration_since(Instant::now())
         })
@@ -79,6 +83,6 @@ impl Retention {
 
     /// Handles an operator's promise that the former members will not return.
     pub fn end(&self) {
-        *self.end.lock() = Some(Instant::now());
+        self.end.lock().0 = Some(Instant::now());
     }
 }
