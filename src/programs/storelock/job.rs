@@ -206,7 +206,8 @@ impl<'a> Job<'a> {
         if processes::is_stopped(self.launcher.process) {
             let _ = kill(self.launcher.process, Signal::SIGCONT);
         }
-        // These two undo each other. If one was passed on, its copy may have arrived after the next one.
+        // SIGTSTP and SIGCONT undo each other. If the previous one was passed on, that copy may have arrived late and
+        // undone this signal. The same processes must therefore get a copy of this signal too.
         if matches!(signal, Signal::SIGTSTP | Signal::SIGCONT) {
             reached = reached.min(mem::replace(&mut self.job_control_reached, reached));
         }

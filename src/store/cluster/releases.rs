@@ -4,8 +4,8 @@
 //! anything. Since version 0.1.4, gossip and consensus reports state the sender's feature level. All earlier
 //! versions state none, so each process without a level is asked once for its version.
 //!
-//! A node of 0.1.3 accepts both kinds, and can thus make them members of one cluster. They then send each other no
-//! usable status, so only the first is admitted, and the other exits.
+//! A node of 0.1.3 can let a retired node and a current one into the same cluster. Gossip then passes between the two,
+//! but neither can admit the other to the store. The one that has joined later exits.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
