@@ -16,19 +16,22 @@ const ADVICE: &str = "upgrade through version 0.1.3 (e285748), or stop all nodes
 const MODES: [&str; 2] = ["continue", "stop"];
 const KEYS: u8 = 20;
 
-/// The ports and data directories of three nodes.
+/// The ports and data directories of up to four nodes.
 struct Site {
     directory: TempDir,
-    ports: [u16; 3],
+    ports: [u16; 4],
     on_split: &'static str,
+    /// If false, each key has a single copy in memory.
+    is_durable: bool,
 }
 
 impl Site {
     fn new(on_split: &'static str) -> Site {
         Site {
             directory: tempfile::tempdir().unwrap(),
-            ports: [(); 3].map(|()| free_port()),
+            ports: [(); 4].map(|()| free_port()),
             on_split,
+            is_durable: true,
         }
     }
 
@@ -37,9 +40,12 @@ impl Site {
         let mut command = Command::new(commands.join("storeserver"));
         command.args(["--advertise=127.0.0.1", "--on-split", self.on_split]);
         command.arg(format!("--port={}", self.ports[index]));
-        command
-            .arg("--data")
-            .arg(self.directory.path().join(index.to_string()));
+        if self.is_durable {
+            let directory = self.directory.path().join(index.to_string());
+            command.arg("--data").arg(directory);
+        } else {
+            command.arg("--replicas=1");
+        }
         if via == index {
             command.arg("--bootstrap");
         } else {
@@ -122,8 +128,11 @@ fn a_directory_stays_unchanged_if_its_node_has_another_release_than_its_cluster(
                 )
             };
             let before = state();
-            site.spawn(returns, 2, 0).wait_for(ADVICE);
+            let refused = site.spawn(returns, 2, 0);
+            refused.wait_for(ADVICE);
             assert!(state() == before);
+            // If it dies before a member has learned its version, that member treats it like any joiner that crashes.
+            drop(refused);
             site.assert_third_rejoins(nodes, runs);
         }
     }
@@ -191,6 +200,79 @@ fn a_new_node_and_a_retired_one_do_not_both_stay_if_the_retired_one_hangs_during
             nodes.len() == 2
         });
         settle(&nodes);
+    }
+}
+
+/// Pauses the node, and waits until `witness` has taken it off the ring.
+fn pause(node: &NodeProcess, witness: &NodeProcess) {
+    let placement_of = |node: &NodeProcess| stats(&node.location).unwrap().placement_id;
+    let mut before = None;
+    eventually("both have the same placement", SOON, || {
+        before = placement_of(witness);
+        before == placement_of(node)
+    });
+    node.signal("STOP");
+    eventually("the placement changes", SOON, || {
+        placement_of(witness) != before
+    });
+}
+
+/// Lets a node join e285748 while a member of an incompatible release is away, and then follows the guide's steps.
+fn assert_only_copies_survive(returns: &Path, joins: &Path, on_split: &'static str) {
+    let Some(between) = released(E285748) else {
+        return;
+    };
+    let site = Site {
+        is_durable: false,
+        ..Site::new(on_split)
+    };
+    let mut nodes = Vec::new();
+    for (index, commands) in [&between, &between, returns].into_iter().enumerate() {
+        nodes.push(site.start(commands, index, 0));
+        settle(&nodes);
+    }
+    let client = StoreClient::new(nodes[0].location.clone());
+    (0..=u8::MAX).for_each(|key| client.put(&[key], b"").unwrap());
+
+    pause(&nodes[2], &nodes[0]);
+    let mut joiner = site.start(joins, 3, 0);
+    eventually("the joiner serves", SOON, || {
+        stats(&joiner.location).is_some_and(|stats| stats.serving == Some(true))
+    });
+    nodes[2].signal("CONT");
+    eventually("the new node names the choices", SOON, || {
+        assert!(nodes[2].try_wait().is_none(), "the only copies are lost");
+        nodes[2].says("Both stay") || joiner.says("Both stay")
+    });
+
+    pause(&nodes[2], &nodes[0]);
+    if on_split == "stop" {
+        joiner.kill();
+    } else {
+        assert!(joiner.interrupt().success());
+    }
+    nodes[2].signal("CONT");
+    settle(&nodes);
+    for key in 0..=u8::MAX {
+        assert!(client.get(&[key]).unwrap().is_some(), "{key} is lost");
+    }
+}
+
+#[test]
+fn a_new_node_keeps_its_only_copies_if_a_retired_one_has_joined_in_its_absence() {
+    long_test!();
+    let Some(old) = released(A4B07B1) else { return };
+    for on_split in MODES {
+        assert_only_copies_survive(today(), &old, on_split);
+    }
+}
+
+#[test]
+fn a_retired_node_keeps_its_only_copies_if_a_new_one_has_joined_in_its_absence() {
+    long_test!();
+    for (commit, on_split) in RETIRED.into_iter().zip(["continue", "continue", "stop"]) {
+        let Some(old) = released(commit) else { return };
+        assert_only_copies_survive(&old, today(), on_split);
     }
 }
 

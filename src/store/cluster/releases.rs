@@ -5,10 +5,12 @@
 //! versions state none, so each process without a level is asked once for its version.
 //!
 //! A node of 0.1.3 can let a retired node and a current one into the same cluster. Gossip then passes between the two,
-//! but neither can admit the other to the store. The one that has joined later exits.
+//! but neither can admit the other to the store. The one that is still joining exits, unless it is a returning member
+//! whose keys are only in memory. In that case both stay, and the operator must choose.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::time::Duration;
 
 use log::error;
 
@@ -20,7 +22,8 @@ use crate::node::{Node, Screen};
 use crate::protocol::features::FEATURE_LEVEL;
 use crate::protocol::types::Client;
 use crate::rpc::dialer::{Dialer, Timeouts};
-use crate::sys::Mutex;
+use crate::store::rebalance::RebalanceStatus;
+use crate::sys::{Instant, Mutex};
 
 const ADVICE: &str = "Either upgrade through version 0.1.3 (e285748), or stop all nodes and start them with the new version";
 
@@ -30,6 +33,9 @@ const TIMEOUTS: Timeouts = Timeouts::of_millis(500, 500);
 /// With more peers than this, all are asked again.
 const MAX_PEERS: usize = 4_096;
 
+/// How often a stalled rebalance is logged.
+const REPORT_INTERVAL: Duration = Duration::from_secs(10);
+
 /// Shared between threads.
 pub(crate) struct Releases {
     me: Location,
@@ -37,6 +43,8 @@ pub(crate) struct Releases {
     /// The last process that was asked at each address. The lock is not held during a call.
     asked: Mutex<BTreeMap<Location, Asked>>,
     are_mixed: AtomicBool,
+    /// When `report_stall` last wrote to the log.
+    stall_reported_at: Mutex<Option<Instant>>,
 }
 
 #[derive(Clone, Copy)]
@@ -65,12 +73,46 @@ impl Releases {
             dialer: node.member_dialer(),
             asked: Mutex::default(),
             are_mixed: AtomicBool::new(false),
+            stall_reported_at: Mutex::default(),
         }
     }
 
     /// Returns true if this node has heard from an earlier release, which may have introduced a retired node.
     pub fn are_mixed(&self) -> bool {
         self.are_mixed.load(SeqCst)
+    }
+
+    /// Returns true if the sender of `status` is still joining, and would lose no keys by exiting. It may block while
+    /// it calls the sender.
+    pub fn may_end_sender_of(&self, status: &RebalanceStatus) -> bool {
+        if status.admitted {
+            return false;
+        }
+        let has_directory = status.recovered.is_some();
+        let is_new = status.synced_as.is_empty() && !status.holds_store;
+        if has_directory || is_new {
+            return true;
+        }
+        if !status.synced_as.is_empty() {
+            return false;
+        }
+        // Versions before 0.1.2 do not say that they are new, so the number of keys must decide.
+        let stats = self.call(&status.sender.location, |client| client.stats(false));
+        stats.is_ok_and(|stats| stats.keys == Some(0))
+    }
+
+    /// Logs the operator's choices if neither this node nor the retired member `peer` may be ended.
+    pub fn report_stall(&self, peer: &Location) {
+        let mut reported_at = self.stall_reported_at.lock();
+        if reported_at.is_some_and(|at| at.elapsed() < REPORT_INTERVAL) {
+            return;
+        }
+        *reported_at = Some(Instant::now());
+        error!(
+            "this node cannot rebalance with {peer}, which runs version 0.1.2 or earlier. Both stay, because each may \
+             hold the only copies of some keys. If its keys have other copies, kill {peer}. Otherwise follow \
+             \"Three versions at once\" in the guide's page on upgrades"
+        );
     }
 
     /// Asks `peer` for its version, and returns true if that is retired. Fails if the peer is too slow, so that it is

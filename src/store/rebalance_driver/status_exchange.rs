@@ -129,13 +129,7 @@ impl StatusExchange {
         let is_retired = status.feature_level < Some(FEATURE_LEVEL);
         let status = RebalanceStatus::try_from(status).map_err(invalid)?;
         if is_retired {
-            if self.is_joining_sender_of(&status) {
-                self.view.fail(refusal_of(&status.sender.location));
-            }
-            return Ok(dismissal(
-                self.view.routing().me().into(),
-                status.stops_on_split,
-            ));
+            return self.reply_to_retired(&status);
         }
         let sender = status.sender.clone();
         self.view.node.report_call(&sender.location);
@@ -173,17 +167,31 @@ impl StatusExchange {
         ))
     }
 
+    /// Ends the retired sender of `status` or this node, provided that one of them can exit without losing keys.
+    fn reply_to_retired(&self, status: &RebalanceStatus) -> thrift::Result<wire::StatusReply> {
+        if self.releases.may_end_sender_of(status) {
+            let me = self.view.routing().me().into();
+            return Ok(dismissal(me, status.stops_on_split));
+        }
+        let peer = &status.sender.location;
+        let own = self.view.rebalance().status_for(&status.sender);
+        let members = self.view.node.snapshot();
+        let is_member = members.live.iter().any(|it| it.location == *peer);
+        if is_member && self.releases.may_end_sender_of(&own) {
+            self.view.fail(refusal_of(peer));
+        } else if is_member {
+            self.releases.report_stall(peer);
+        }
+        Err(refused(refusal_of(peer).to_string()))
+    }
+
     /// Returns true if this node must check its settings against an unsolicited `status`. A node that waits to be voted
     /// in asks nobody for a status, and would wait forever in a cluster that has changed to `--on-split continue`.
     fn is_only_sign_of_settings(&self, status: &RebalanceStatus) -> bool {
         let requires_stop = self.view.routing().required_stop_on_split() == Some(true);
-        requires_stop && self.is_joining_sender_of(status)
-    }
-
-    /// Returns true if `status` is from an admitted member, and this node is not admitted yet.
-    fn is_joining_sender_of(&self, status: &RebalanceStatus) -> bool {
         let is_sender = |member: &Member| ProcessId::from(member) == status.sender;
-        status.admitted
+        requires_stop
+            && status.admitted
             && self.view.rebalance().wants_history()
             && self.view.node.snapshot().live.iter().any(is_sender)
     }
