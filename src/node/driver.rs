@@ -114,14 +114,13 @@ impl Node {
         let has_failed = matches!(outcome, Err(failure) if failure != Failure::UnknownMethod);
         let peers = &self.shared.local_peers;
         let ended = outcome.is_err().then(|| peers.ended(&action.peer));
-        let more = self.decide(|membership, now| {
+        let more = self.merge_with_news(news, |membership, now| {
             let more = membership.reply(now, action.token, outcome);
             if let Some(generation) = ended.flatten() {
                 membership.process_ended(now, &action.peer, generation);
             }
             more
         });
-        self.act_on(news);
         if has_failed {
             self.request_review(&action.peer);
         }

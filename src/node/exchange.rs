@@ -20,8 +20,8 @@ impl Node {
         let gossip = self.decode_gossip(gossip)?;
         let sender = gossip.sender.clone();
         self.take_time(&gossip.sender).map_err(|e| e.to_string())?;
-        let reply = self.decide(|membership, now| membership.on_exchange(now, gossip));
-        self.act_on(news);
+        let reply =
+            self.merge_with_news(news, |membership, now| membership.on_exchange(now, gossip));
         let reply = locator::Gossip {
             review: self.review_hint().map(Into::into),
             verdict: self.verdict_for(&sender),

@@ -7,7 +7,7 @@ use log::Level;
 
 use crate::base::location::Location;
 use crate::locator;
-use crate::membership::Gossip;
+use crate::membership::{Gossip, Membership, Now};
 use crate::node::Node;
 
 /// The longest description of a fault that is accepted from another node, in characters.
@@ -85,20 +85,30 @@ impl Node {
         encoded
     }
 
-    /// Acts on the news of a gossip message whose records have been merged. Does not block.
-    pub(in crate::node) fn act_on(&self, news: HealthNews) {
-        let is_empty = news.faults.is_empty() && news.review.is_none() && news.verdict.is_none();
-        if is_empty || !self.read(|membership| membership.fits_network(&news.network)) {
-            return;
-        }
-        for (member, generation, fault) in news.faults {
-            if self.decide(|membership, _| membership.note_fault(&member, generation, &fault)) {
-                self.log_notice(
-                    Level::Warn,
-                    &member,
-                    format!("{member} is out of service: {fault}"),
-                );
+    /// Calls `merge` for the records of a gossip message, and acts on its `news`. Does not block.
+    pub(in crate::node) fn merge_with_news<T>(
+        &self,
+        mut news: HealthNews,
+        merge: impl FnOnce(&mut Membership, Now) -> T,
+    ) -> T {
+        // A fault must arrive together with its DOWN record. In between, the member would pass for one that has
+        // crashed, and empty nodes could start a new store beside its keys.
+        let merged = self.decide(|membership, now| {
+            let merged = merge(membership, now);
+            if !membership.fits_network(&news.network) {
+                news = HealthNews::default();
             }
+            news.faults.retain(|(member, generation, fault)| {
+                membership.note_fault(member, *generation, fault)
+            });
+            merged
+        });
+        for (member, _, fault) in news.faults {
+            self.log_notice(
+                Level::Warn,
+                &member,
+                format!("{member} is out of service: {fault}"),
+            );
         }
         if let Some(member) = news.review {
             self.request_review(&member);
@@ -106,6 +116,7 @@ impl Node {
         if let Some(fault) = news.verdict {
             self.answer_verdict(self.generation(), &fault, true);
         }
+        merged
     }
 }
 

@@ -2,13 +2,17 @@
 
 use std::io::{Read, Write};
 
-use thrifty_p2p::diststore::Phase;
+use thrifty_p2p::diststore::{Phase, StoreSyncClient};
+use thrifty_p2p::locator::TLocatorSyncClient;
+use thrifty_p2p::rpc::dialer::{Dialer, Timeouts};
 use thrifty_p2p::sys::simulated::net::TcpStream;
 
 use crate::cluster::{Cluster, client, location, stats};
 use crate::defect::Defect;
-use crate::kernel::{Firewall, Host, NetworkFault, address_of, any, eventually, ms, sleep, up_to};
-use crate::run::simulate_seeds;
+use crate::kernel::{
+    Firewall, Host, Link, NetworkFault, Trap, address_of, any, eventually, ms, sleep, up_to,
+};
+use crate::run::{simulate_seeds, simulate_timed};
 use crate::scene::hold_notices;
 use crate::story::has_logged;
 
@@ -175,5 +179,41 @@ fn a_node_that_has_missed_writes_gets_them_from_members_that_restart_from_disk()
         cluster.start(2);
         cluster.settle();
         assert_current(OUT);
+    });
+}
+
+/// A joiner that took the node for a crashed one, however briefly, could start an empty store with another joiner.
+#[test]
+fn a_joiner_learns_in_one_step_that_a_member_is_down_and_that_it_is_out_of_service() {
+    long_test!();
+    simulate_timed(1, || {
+        let mut cluster = with_outdated_node("", 3);
+        (1..=2).for_each(|host| cluster.kill(host));
+        Defect::repair(&cluster, OUT);
+        cluster.spoil(&[OUT], &[4], Link::DelaysCalls("exchange", ms(5_000)));
+        let first_exchange = Trap::set(4, "caller", "shared::State");
+        cluster.start(4);
+        first_exchange.catch();
+        let record = || {
+            let timeouts = Timeouts {
+                connect: ms(10),
+                reply: ms(10),
+            };
+            let gossip = Dialer::default().call_with_timeouts(
+                timeouts,
+                StoreSyncClient::new,
+                &location(4),
+                |node| node.members(),
+            );
+            let mut members = gossip.ok()?.members?.into_iter();
+            members.find(|member| member.location == Some((&location(OUT)).into()))
+        };
+        let first_record = (0..1_000).find_map(|_| {
+            if first_exchange.has_caught() {
+                first_exchange.step(1);
+            }
+            record()
+        });
+        assert!(first_record.unwrap().fault.is_some());
     });
 }
