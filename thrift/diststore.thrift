@@ -514,6 +514,8 @@ struct NodeStats {
     48: optional RedisStats redis,
     /** It is set along with `primary_keys`, if the node has a Redis port or an HTTP port. */
     49: optional TrafficHistory history,
+    /** If the node is waiting for other nodes, the reason and the step that ends the wait. */
+    50: optional string waiting,
 }
 
 /** What one node holds for a key. */
@@ -691,6 +693,10 @@ struct Lineage {
     7: optional bool has_imported_keys,
     /** The first base of each store whose keys the node has. If it is absent, the oldest known base stands in. */
     8: optional list<TermId> foundings,
+    /** The members that have written without the node while it was out of service. */
+    9: optional list<NodeId> ahead,
+    /** The members that an operator has declared gone, oldest declaration first. */
+    10: optional list<NodeId> gone,
 }
 
 /** The part of a status that describes the sender's lineage. */
@@ -763,6 +769,8 @@ struct RebalanceStatus {
      * value and restarts its phases.
      */
     24: optional i64 recurrences,
+    /** The sender's `--cluster-size`, or 0. */
+    25: optional i32 cluster_size,
 }
 
 /** How far a node has finished the writes that it coordinates. */
@@ -917,8 +925,14 @@ struct Configuration {
     2: list<Seat> seats,
     /** Members that were removed since the store last settled. They may return with keys. */
     3: list<Seat> absent,
-    /** A node that is too faulty to be a member, but votes while the number of members is even. */
+    /** The first standby. A standby is away or too faulty to be a member, but has a vote. */
     4: optional Seat tie_breaker,
+    /** The other standbys. There are none without `cluster_size`. */
+    5: optional list<Seat> more_standbys,
+    /** The number of voters below which the cluster does not shrink by itself. */
+    6: optional i32 cluster_size,
+    /** A lower bound on the number of members in each placement since the store last settled. */
+    7: optional i32 smallest_placement,
 }
 
 /** A Paxos ballot, which orders the attempts to choose a configuration. */
@@ -984,6 +998,8 @@ struct Report {
     19: optional bool holds_store,
     /** As in `RebalanceStatus`. Nodes send it since version 0.1.4. */
     20: optional i32 feature_level,
+    /** The sender's `--cluster-size`, or 0. It is absent if the sender's release lacks that option. */
+    21: optional i32 cluster_size,
 }
 
 /** The contents of the file `promises` in a data directory. */
@@ -993,6 +1009,8 @@ struct Promises {
     3: i64 generation,
     4: Configuration configuration,
     5: Vote vote,
+    /** The generations that the node had before `generation`, oldest first. The oldest are dropped. */
+    6: optional list<i64> earlier_generations,
 }
 
 service Store extends locator.Locator {

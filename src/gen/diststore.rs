@@ -3170,6 +3170,8 @@ pub struct NodeStats {
   pub redis: Option<RedisStats>,
   /// It is set along with `primary_keys`, if the node has a Redis port or an HTTP port.
   pub history: Option<TrafficHistory>,
+  /// If the node is waiting for other nodes, the reason and the step that ends the wait.
+  pub waiting: Option<String>,
 }
 
 impl NodeStats {
@@ -3212,6 +3214,7 @@ impl NodeStats {
       redis_refusals: None,
       redis: None,
       history: None,
+      waiting: None,
     }
   }
 }
@@ -3256,6 +3259,7 @@ impl TSerializable for NodeStats {
     let mut f_47: Option<Vec<String>> = None;
     let mut f_48: Option<RedisStats> = None;
     let mut f_49: Option<TrafficHistory> = None;
+    let mut f_50: Option<String> = None;
     loop {
       let field_ident = i_prot.read_field_begin()?;
       if field_ident.field_type == TType::Stop {
@@ -3460,6 +3464,10 @@ impl TSerializable for NodeStats {
           let val = TrafficHistory::read_from_in_protocol(i_prot)?;
           f_49 = Some(val);
         },
+        50 => {
+          let val = i_prot.read_string()?;
+          f_50 = Some(val);
+        },
         _ => {
           i_prot.skip(field_ident.field_type)?;
         },
@@ -3505,6 +3513,7 @@ impl TSerializable for NodeStats {
       redis_refusals: f_47,
       redis: f_48,
       history: f_49,
+      waiting: f_50,
     };
     Ok(ret)
   }
@@ -3729,6 +3738,11 @@ impl TSerializable for NodeStats {
       fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
+    if let Some(ref fld_var) = self.waiting {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 50))?;
+      o_prot.write_string(fld_var)?;
+      o_prot.write_field_end()?
+    }
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
   }
@@ -3774,6 +3788,7 @@ impl Default for NodeStats {
       redis_refusals: Some(Vec::new()),
       redis: None,
       history: None,
+      waiting: Some("".to_owned()),
     }
   }
 }
@@ -5393,6 +5408,10 @@ pub struct Lineage {
   pub has_imported_keys: Option<bool>,
   /// The first base of each store whose keys the node has. If it is absent, the oldest known base stands in.
   pub foundings: Option<Vec<TermId>>,
+  /// The members that have written without the node while it was out of service.
+  pub ahead: Option<Vec<NodeId>>,
+  /// The members that an operator has declared gone, oldest declaration first.
+  pub gone: Option<Vec<NodeId>>,
 }
 
 impl Lineage {
@@ -5406,6 +5425,8 @@ impl Lineage {
       branches: branches.into(),
       has_imported_keys: has_imported_keys.into(),
       foundings: None,
+      ahead: None,
+      gone: None,
     }
   }
 }
@@ -5421,6 +5442,8 @@ impl TSerializable for Lineage {
     let mut f_6: Option<Vec<Branch>> = None;
     let mut f_7: Option<bool> = None;
     let mut f_8: Option<Vec<TermId>> = None;
+    let mut f_9: Option<Vec<NodeId>> = None;
+    let mut f_10: Option<Vec<NodeId>> = None;
     loop {
       let field_ident = i_prot.read_field_begin()?;
       if field_ident.field_type == TType::Stop {
@@ -5496,6 +5519,26 @@ impl TSerializable for Lineage {
           i_prot.read_list_end()?;
           f_8 = Some(val);
         },
+        9 => {
+          let list_ident = i_prot.read_list_begin()?;
+          let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
+          for _ in 0..list_ident.size {
+            let list_elem_35 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_35);
+          }
+          i_prot.read_list_end()?;
+          f_9 = Some(val);
+        },
+        10 => {
+          let list_ident = i_prot.read_list_begin()?;
+          let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
+          for _ in 0..list_ident.size {
+            let list_elem_36 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_36);
+          }
+          i_prot.read_list_end()?;
+          f_10 = Some(val);
+        },
         _ => {
           i_prot.skip(field_ident.field_type)?;
         },
@@ -5512,6 +5555,8 @@ impl TSerializable for Lineage {
       branches: f_6,
       has_imported_keys: f_7,
       foundings: f_8,
+      ahead: f_9,
+      gone: f_10,
     };
     Ok(ret)
   }
@@ -5582,6 +5627,24 @@ impl TSerializable for Lineage {
       o_prot.write_list_end()?;
       o_prot.write_field_end()?
     }
+    if let Some(ref fld_var) = self.ahead {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 9))?;
+      o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
+      for e in fld_var {
+        e.write_to_out_protocol(o_prot)?;
+      }
+      o_prot.write_list_end()?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.gone {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 10))?;
+      o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
+      for e in fld_var {
+        e.write_to_out_protocol(o_prot)?;
+      }
+      o_prot.write_list_end()?;
+      o_prot.write_field_end()?
+    }
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
   }
@@ -5598,6 +5661,8 @@ impl Default for Lineage {
       branches: Some(Vec::new()),
       has_imported_keys: Some(false),
       foundings: Some(Vec::new()),
+      ahead: Some(Vec::new()),
+      gone: Some(Vec::new()),
     }
   }
 }
@@ -5797,6 +5862,8 @@ pub struct RebalanceStatus {
   /// A logical clock that advances when an earlier placement returns. A receiver whose clock is behind adopts this
   /// value and restarts its phases.
   pub recurrences: Option<i64>,
+  /// The sender's `--cluster-size`, or 0.
+  pub cluster_size: Option<i32>,
 }
 
 impl RebalanceStatus {
@@ -5826,6 +5893,7 @@ impl RebalanceStatus {
       report: None,
       older_members: None,
       recurrences: None,
+      cluster_size: None,
     }
   }
 }
@@ -5857,6 +5925,7 @@ impl TSerializable for RebalanceStatus {
     let mut f_22: Option<LineageReport> = None;
     let mut f_23: Option<Vec<NodeId>> = None;
     let mut f_24: Option<i64> = None;
+    let mut f_25: Option<i32> = None;
     loop {
       let field_ident = i_prot.read_field_begin()?;
       if field_ident.field_type == TType::Stop {
@@ -5888,8 +5957,8 @@ impl TSerializable for RebalanceStatus {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_35 = i_prot.read_i64()?;
-            val.push(list_elem_35);
+            let list_elem_37 = i_prot.read_i64()?;
+            val.push(list_elem_37);
           }
           i_prot.read_list_end()?;
           f_6 = Some(val);
@@ -5946,8 +6015,8 @@ impl TSerializable for RebalanceStatus {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_36 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_36);
+            let list_elem_38 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_38);
           }
           i_prot.read_list_end()?;
           f_19 = Some(val);
@@ -5960,8 +6029,8 @@ impl TSerializable for RebalanceStatus {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<MissingDirectory> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_37 = MissingDirectory::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_37);
+            let list_elem_39 = MissingDirectory::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_39);
           }
           i_prot.read_list_end()?;
           f_21 = Some(val);
@@ -5974,8 +6043,8 @@ impl TSerializable for RebalanceStatus {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_38 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_38);
+            let list_elem_40 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_40);
           }
           i_prot.read_list_end()?;
           f_23 = Some(val);
@@ -5983,6 +6052,10 @@ impl TSerializable for RebalanceStatus {
         24 => {
           let val = i_prot.read_i64()?;
           f_24 = Some(val);
+        },
+        25 => {
+          let val = i_prot.read_i32()?;
+          f_25 = Some(val);
         },
         _ => {
           i_prot.skip(field_ident.field_type)?;
@@ -6016,6 +6089,7 @@ impl TSerializable for RebalanceStatus {
       report: f_22,
       older_members: f_23,
       recurrences: f_24,
+      cluster_size: f_25,
     };
     Ok(ret)
   }
@@ -6158,6 +6232,11 @@ impl TSerializable for RebalanceStatus {
       o_prot.write_i64(fld_var)?;
       o_prot.write_field_end()?
     }
+    if let Some(fld_var) = self.cluster_size {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I32, 25))?;
+      o_prot.write_i32(fld_var)?;
+      o_prot.write_field_end()?
+    }
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
   }
@@ -6190,6 +6269,7 @@ impl Default for RebalanceStatus {
       report: None,
       older_members: Some(Vec::new()),
       recurrences: Some(0),
+      cluster_size: Some(0),
     }
   }
 }
@@ -6342,13 +6422,13 @@ impl TSerializable for PlacementHistory {
           let mut val: Vec<Vec<NodeId>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
             let list_ident = i_prot.read_list_begin()?;
-            let mut list_elem_39: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
+            let mut list_elem_41: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
             for _ in 0..list_ident.size {
-              let list_elem_40 = NodeId::read_from_in_protocol(i_prot)?;
-              list_elem_39.push(list_elem_40);
+              let list_elem_42 = NodeId::read_from_in_protocol(i_prot)?;
+              list_elem_41.push(list_elem_42);
             }
             i_prot.read_list_end()?;
-            val.push(list_elem_39);
+            val.push(list_elem_41);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -6373,8 +6453,8 @@ impl TSerializable for PlacementHistory {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_41 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_41);
+            let list_elem_43 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_43);
           }
           i_prot.read_list_end()?;
           f_6 = Some(val);
@@ -6391,8 +6471,8 @@ impl TSerializable for PlacementHistory {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Gap> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_42 = Gap::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_42);
+            let list_elem_44 = Gap::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_44);
           }
           i_prot.read_list_end()?;
           f_9 = Some(val);
@@ -6745,9 +6825,9 @@ impl TSerializable for RangeDigests {
           let map_ident = i_prot.read_map_begin()?;
           let mut val: BTreeMap<i32, i64> = BTreeMap::new();
           for _ in 0..map_ident.size {
-            let map_key_43 = i_prot.read_i32()?;
-            let map_val_44 = i_prot.read_i64()?;
-            val.insert(map_key_43, map_val_44);
+            let map_key_45 = i_prot.read_i32()?;
+            let map_val_46 = i_prot.read_i64()?;
+            val.insert(map_key_45, map_val_46);
           }
           i_prot.read_map_end()?;
           f_2 = Some(val);
@@ -6864,8 +6944,8 @@ impl TSerializable for Pull {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_45 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_45);
+            let list_elem_47 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_47);
           }
           i_prot.read_list_end()?;
           f_4 = Some(val);
@@ -6878,8 +6958,8 @@ impl TSerializable for Pull {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_46 = i_prot.read_i64()?;
-            val.push(list_elem_46);
+            let list_elem_48 = i_prot.read_i64()?;
+            val.push(list_elem_48);
           }
           i_prot.read_list_end()?;
           f_6 = Some(val);
@@ -7020,8 +7100,8 @@ impl TSerializable for Page {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<KeyValue> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_47 = KeyValue::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_47);
+            let list_elem_49 = KeyValue::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_49);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -7038,8 +7118,8 @@ impl TSerializable for Page {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i32> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_48 = i_prot.read_i32()?;
-            val.push(list_elem_48);
+            let list_elem_50 = i_prot.read_i32()?;
+            val.push(list_elem_50);
           }
           i_prot.read_list_end()?;
           f_4 = Some(val);
@@ -7048,8 +7128,8 @@ impl TSerializable for Page {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i32> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_49 = i_prot.read_i32()?;
-            val.push(list_elem_49);
+            let list_elem_51 = i_prot.read_i32()?;
+            val.push(list_elem_51);
           }
           i_prot.read_list_end()?;
           f_5 = Some(val);
@@ -7344,8 +7424,8 @@ impl TSerializable for RecentWrites {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<RecentWrite> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_50 = RecentWrite::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_50);
+            let list_elem_52 = RecentWrite::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_52);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -7468,8 +7548,8 @@ impl TSerializable for CommittedKeys {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_51 = i_prot.read_bytes()?;
-            val.push(list_elem_51);
+            let list_elem_53 = i_prot.read_bytes()?;
+            val.push(list_elem_53);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -7755,8 +7835,14 @@ pub struct Configuration {
   pub seats: Option<Vec<Seat>>,
   /// Members that were removed since the store last settled. They may return with keys.
   pub absent: Option<Vec<Seat>>,
-  /// A node that is too faulty to be a member, but votes while the number of members is even.
+  /// The first standby. A standby is away or too faulty to be a member, but has a vote.
   pub tie_breaker: Option<Seat>,
+  /// The other standbys. There are none without `cluster_size`.
+  pub more_standbys: Option<Vec<Seat>>,
+  /// The number of voters below which the cluster does not shrink by itself.
+  pub cluster_size: Option<i32>,
+  /// A lower bound on the number of members in each placement since the store last settled.
+  pub smallest_placement: Option<i32>,
 }
 
 impl Configuration {
@@ -7766,6 +7852,9 @@ impl Configuration {
       seats: seats.into(),
       absent: absent.into(),
       tie_breaker: None,
+      more_standbys: None,
+      cluster_size: None,
+      smallest_placement: None,
     }
   }
 }
@@ -7777,6 +7866,9 @@ impl TSerializable for Configuration {
     let mut f_2: Option<Vec<Seat>> = Some(Vec::new());
     let mut f_3: Option<Vec<Seat>> = Some(Vec::new());
     let mut f_4: Option<Seat> = None;
+    let mut f_5: Option<Vec<Seat>> = None;
+    let mut f_6: Option<i32> = None;
+    let mut f_7: Option<i32> = None;
     loop {
       let field_ident = i_prot.read_field_begin()?;
       if field_ident.field_type == TType::Stop {
@@ -7792,8 +7884,8 @@ impl TSerializable for Configuration {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Seat> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_52 = Seat::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_52);
+            let list_elem_54 = Seat::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_54);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -7802,8 +7894,8 @@ impl TSerializable for Configuration {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Seat> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_53 = Seat::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_53);
+            let list_elem_55 = Seat::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_55);
           }
           i_prot.read_list_end()?;
           f_3 = Some(val);
@@ -7811,6 +7903,24 @@ impl TSerializable for Configuration {
         4 => {
           let val = Seat::read_from_in_protocol(i_prot)?;
           f_4 = Some(val);
+        },
+        5 => {
+          let list_ident = i_prot.read_list_begin()?;
+          let mut val: Vec<Seat> = Vec::with_capacity(list_ident.size as usize);
+          for _ in 0..list_ident.size {
+            let list_elem_56 = Seat::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_56);
+          }
+          i_prot.read_list_end()?;
+          f_5 = Some(val);
+        },
+        6 => {
+          let val = i_prot.read_i32()?;
+          f_6 = Some(val);
+        },
+        7 => {
+          let val = i_prot.read_i32()?;
+          f_7 = Some(val);
         },
         _ => {
           i_prot.skip(field_ident.field_type)?;
@@ -7824,6 +7934,9 @@ impl TSerializable for Configuration {
       seats: f_2,
       absent: f_3,
       tie_breaker: f_4,
+      more_standbys: f_5,
+      cluster_size: f_6,
+      smallest_placement: f_7,
     };
     Ok(ret)
   }
@@ -7858,6 +7971,25 @@ impl TSerializable for Configuration {
       fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
+    if let Some(ref fld_var) = self.more_standbys {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 5))?;
+      o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
+      for e in fld_var {
+        e.write_to_out_protocol(o_prot)?;
+      }
+      o_prot.write_list_end()?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.cluster_size {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I32, 6))?;
+      o_prot.write_i32(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.smallest_placement {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I32, 7))?;
+      o_prot.write_i32(fld_var)?;
+      o_prot.write_field_end()?
+    }
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
   }
@@ -7870,6 +8002,9 @@ impl Default for Configuration {
       seats: Some(Vec::new()),
       absent: Some(Vec::new()),
       tie_breaker: None,
+      more_standbys: Some(Vec::new()),
+      cluster_size: Some(0),
+      smallest_placement: Some(0),
     }
   }
 }
@@ -8090,8 +8225,8 @@ impl TSerializable for Relayed {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_54 = i_prot.read_i64()?;
-            val.push(list_elem_54);
+            let list_elem_57 = i_prot.read_i64()?;
+            val.push(list_elem_57);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -8200,6 +8335,8 @@ pub struct Report {
   pub holds_store: Option<bool>,
   /// As in `RebalanceStatus`. Nodes send it since version 0.1.4.
   pub feature_level: Option<i32>,
+  /// The sender's `--cluster-size`, or 0. It is absent if the sender's release lacks that option.
+  pub cluster_size: Option<i32>,
 }
 
 impl Report {
@@ -8225,6 +8362,7 @@ impl Report {
       is_out_of_service: None,
       holds_store: None,
       feature_level: None,
+      cluster_size: None,
     }
   }
 }
@@ -8252,6 +8390,7 @@ impl TSerializable for Report {
     let mut f_18: Option<bool> = None;
     let mut f_19: Option<bool> = None;
     let mut f_20: Option<i32> = None;
+    let mut f_21: Option<i32> = None;
     loop {
       let field_ident = i_prot.read_field_begin()?;
       if field_ident.field_type == TType::Stop {
@@ -8295,8 +8434,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_55 = i_prot.read_i64()?;
-            val.push(list_elem_55);
+            let list_elem_58 = i_prot.read_i64()?;
+            val.push(list_elem_58);
           }
           i_prot.read_list_end()?;
           f_9 = Some(val);
@@ -8305,8 +8444,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_56 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_56);
+            let list_elem_59 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_59);
           }
           i_prot.read_list_end()?;
           f_10 = Some(val);
@@ -8315,8 +8454,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_57 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_57);
+            let list_elem_60 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_60);
           }
           i_prot.read_list_end()?;
           f_11 = Some(val);
@@ -8325,8 +8464,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_58 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_58);
+            let list_elem_61 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_61);
           }
           i_prot.read_list_end()?;
           f_12 = Some(val);
@@ -8335,8 +8474,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_59 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_59);
+            let list_elem_62 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_62);
           }
           i_prot.read_list_end()?;
           f_13 = Some(val);
@@ -8369,6 +8508,10 @@ impl TSerializable for Report {
           let val = i_prot.read_i32()?;
           f_20 = Some(val);
         },
+        21 => {
+          let val = i_prot.read_i32()?;
+          f_21 = Some(val);
+        },
         _ => {
           i_prot.skip(field_ident.field_type)?;
         },
@@ -8397,6 +8540,7 @@ impl TSerializable for Report {
       is_out_of_service: f_18,
       holds_store: f_19,
       feature_level: f_20,
+      cluster_size: f_21,
     };
     Ok(ret)
   }
@@ -8523,6 +8667,11 @@ impl TSerializable for Report {
       o_prot.write_i32(fld_var)?;
       o_prot.write_field_end()?
     }
+    if let Some(fld_var) = self.cluster_size {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I32, 21))?;
+      o_prot.write_i32(fld_var)?;
+      o_prot.write_field_end()?
+    }
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
   }
@@ -8551,6 +8700,7 @@ impl Default for Report {
       is_out_of_service: Some(false),
       holds_store: Some(false),
       feature_level: Some(0),
+      cluster_size: Some(0),
     }
   }
 }
@@ -8567,6 +8717,8 @@ pub struct Promises {
   pub generation: Option<i64>,
   pub configuration: Option<Configuration>,
   pub vote: Option<Vote>,
+  /// The generations that the node had before `generation`, oldest first. The oldest are dropped.
+  pub earlier_generations: Option<Vec<i64>>,
 }
 
 impl Promises {
@@ -8577,6 +8729,7 @@ impl Promises {
       generation: generation.into(),
       configuration: configuration.into(),
       vote: vote.into(),
+      earlier_generations: None,
     }
   }
 }
@@ -8589,6 +8742,7 @@ impl TSerializable for Promises {
     let mut f_3: Option<i64> = Some(0);
     let mut f_4: Option<Configuration> = None;
     let mut f_5: Option<Vote> = None;
+    let mut f_6: Option<Vec<i64>> = None;
     loop {
       let field_ident = i_prot.read_field_begin()?;
       if field_ident.field_type == TType::Stop {
@@ -8616,6 +8770,16 @@ impl TSerializable for Promises {
           let val = Vote::read_from_in_protocol(i_prot)?;
           f_5 = Some(val);
         },
+        6 => {
+          let list_ident = i_prot.read_list_begin()?;
+          let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
+          for _ in 0..list_ident.size {
+            let list_elem_63 = i_prot.read_i64()?;
+            val.push(list_elem_63);
+          }
+          i_prot.read_list_end()?;
+          f_6 = Some(val);
+        },
         _ => {
           i_prot.skip(field_ident.field_type)?;
         },
@@ -8629,6 +8793,7 @@ impl TSerializable for Promises {
       generation: f_3,
       configuration: f_4,
       vote: f_5,
+      earlier_generations: f_6,
     };
     Ok(ret)
   }
@@ -8660,6 +8825,15 @@ impl TSerializable for Promises {
       fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
+    if let Some(ref fld_var) = self.earlier_generations {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 6))?;
+      o_prot.write_list_begin(&TListIdentifier::new(TType::I64, fld_var.len() as i32))?;
+      for e in fld_var {
+        o_prot.write_i64(*e)?;
+      }
+      o_prot.write_list_end()?;
+      o_prot.write_field_end()?
+    }
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
   }
@@ -8673,6 +8847,7 @@ impl Default for Promises {
       generation: Some(0),
       configuration: None,
       vote: None,
+      earlier_generations: Some(Vec::new()),
     }
   }
 }
@@ -14716,8 +14891,8 @@ impl StoreWriteManyArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Write> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_60 = Write::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_60);
+            let list_elem_64 = Write::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_64);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -14792,8 +14967,8 @@ impl StoreWriteManyResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_61 = WriteResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_61);
+            let list_elem_65 = WriteResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_65);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -14861,8 +15036,8 @@ impl StoreUpdateManyArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Update> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_62 = Update::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_62);
+            let list_elem_66 = Update::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_66);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -14937,8 +15112,8 @@ impl StoreUpdateManyResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_63 = WriteResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_63);
+            let list_elem_67 = WriteResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_67);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -15006,8 +15181,8 @@ impl StoreFetchManyArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_64 = i_prot.read_bytes()?;
-            val.push(list_elem_64);
+            let list_elem_68 = i_prot.read_bytes()?;
+            val.push(list_elem_68);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -15082,8 +15257,8 @@ impl StoreFetchManyResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<ReadResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_65 = ReadResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_65);
+            let list_elem_69 = ReadResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_69);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -16181,8 +16356,8 @@ impl StoreWriteAsPrimaryArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Write> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_66 = Write::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_66);
+            let list_elem_70 = Write::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_70);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -16327,8 +16502,8 @@ impl StoreUpdateAsPrimaryArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Update> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_67 = Update::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_67);
+            let list_elem_71 = Update::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_71);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -16795,8 +16970,8 @@ impl StoreReplicateArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Copy> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_68 = Copy::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_68);
+            let list_elem_72 = Copy::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_72);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -17075,8 +17250,8 @@ impl StoreRecallWritesArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_69 = WriteId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_69);
+            let list_elem_73 = WriteId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_73);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -17151,8 +17326,8 @@ impl StoreRecallWritesResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_70 = WriteResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_70);
+            let list_elem_74 = WriteResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_74);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -17222,8 +17397,8 @@ impl StoreFetchAsOwnerArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_71 = i_prot.read_bytes()?;
-            val.push(list_elem_71);
+            let list_elem_75 = i_prot.read_bytes()?;
+            val.push(list_elem_75);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -17307,8 +17482,8 @@ impl StoreFetchAsOwnerResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<ReadResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_72 = ReadResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_72);
+            let list_elem_76 = ReadResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_76);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -18394,8 +18569,8 @@ impl StoreCountKeysResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<KeyCount> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_73 = KeyCount::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_73);
+            let list_elem_77 = KeyCount::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_77);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -18906,8 +19081,8 @@ impl StoreDeliverArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<BusMessage> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_74 = BusMessage::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_74);
+            let list_elem_78 = BusMessage::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_78);
           }
           i_prot.read_list_end()?;
           f_4 = Some(val);
@@ -18993,8 +19168,8 @@ impl StoreDeliverResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<BusAnswer> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_75 = BusAnswer::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_75);
+            let list_elem_79 = BusAnswer::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_79);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -19183,8 +19358,8 @@ impl StoreClearTombstonesArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_76 = i_prot.read_i64()?;
-            val.push(list_elem_76);
+            let list_elem_80 = i_prot.read_i64()?;
+            val.push(list_elem_80);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -19314,8 +19489,8 @@ impl StoreVetArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<KeyValue> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_77 = KeyValue::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_77);
+            let list_elem_81 = KeyValue::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_81);
           }
           i_prot.read_list_end()?;
           f_3 = Some(val);
@@ -19400,8 +19575,8 @@ impl StoreVetResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i32> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_78 = i_prot.read_i32()?;
-            val.push(list_elem_78);
+            let list_elem_82 = i_prot.read_i32()?;
+            val.push(list_elem_82);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -19591,8 +19766,8 @@ impl StoreIdleTimesArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_79 = i_prot.read_bytes()?;
-            val.push(list_elem_79);
+            let list_elem_83 = i_prot.read_bytes()?;
+            val.push(list_elem_83);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -19663,8 +19838,8 @@ impl StoreIdleTimesResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_80 = i_prot.read_i64()?;
-            val.push(list_elem_80);
+            let list_elem_84 = i_prot.read_i64()?;
+            val.push(list_elem_84);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);

@@ -89,12 +89,19 @@ impl Node {
         }
         self.start(on_change).map_err(Error::Io)?;
         let Some(peer) = peer else {
-            let is_returning = self.shared.state.lock().is_returning;
+            let state = self.shared.state.lock();
+            let (is_returning, defers_founding) = (state.is_returning, state.defers_founding);
+            drop(state);
             if is_returning {
                 info!("Returning to the cluster {}...", self.network());
             } else {
                 info!("Initiating the network...");
-                self.choose_cluster_id();
+                if !defers_founding {
+                    self.choose_cluster_id();
+                } else if self.clock().source == TimeSource::HOST {
+                    // The time stays an estimate, like that of a restart, which a node with stored keys can correct.
+                    self.resume_time(0, 0);
+                }
             }
             self.set_joined();
             return Ok(true);
@@ -111,15 +118,21 @@ impl Node {
     /// A node without an id adopts the id of its first caller, which may belong to its former cluster.
     pub(crate) fn prepare_to_join(&self, peers: &[Location]) {
         let state = self.shared.state.lock();
-        let may_be_member = state.expects_callers || state.is_returning;
+        let may_be_member = state.expects_callers || state.is_returning || state.defers_founding;
         drop(state);
         if peers == slice::from_ref(self.location()) && !may_be_member {
             self.choose_cluster_id();
         }
     }
 
+    /// Leaves it to the caller to choose the id of a new cluster. Until then, a member of an existing cluster can turn
+    /// up, and the nodes that have met adopt its id.
+    pub(crate) fn defer_founding(&self) {
+        self.shared.state.lock().defers_founding = true;
+    }
+
     /// Gives the cluster a random id, unless it already has an id.
-    fn choose_cluster_id(&self) {
+    pub(crate) fn choose_cluster_id(&self) {
         let id = random_bits() as u64;
         self.decide(|membership, _| membership.found(&format!("{id:016x}")));
     }

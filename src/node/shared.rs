@@ -99,6 +99,8 @@ pub(super) struct State {
     pub expects_callers: bool,
     /// True if the node waits for its peers without a time limit, even if it is not among them.
     pub waits_for_peers: bool,
+    /// True if the service decides when a new cluster gets its id and its time.
+    pub defers_founding: bool,
     /// Events that the view does not reflect yet.
     pub new_events: Vec<Event>,
     /// Events for the log and the handler.
@@ -195,6 +197,7 @@ impl Shared {
                 is_returning: false,
                 expects_callers: false,
                 waits_for_peers: false,
+                defers_founding: false,
                 new_events: Vec::new(),
                 events: PendingEvents::default(),
                 collected: 0,

@@ -1,5 +1,6 @@
 //! `storeserver`: runs a store node, which is a location node that also holds keys.
 
+use std::num::NonZeroU16;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -57,6 +58,15 @@ struct Options {
     /// original's place or -h names a member, and never while the original node is running.
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
+
+    /// Number of machines that a store with --data and --on-split stop is meant to have
+    ///
+    /// A new store is founded only when N empty nodes have met, and it never shrinks below N voters by itself. With 3
+    /// and at least two replicas, any two intact directories serve every acknowledged write, in whatever order the
+    /// nodes were stopped, and one node never serves alone. Give all nodes the same number; a rolling restart changes
+    /// it. Without this option, the last node carries on after the others have left.
+    #[arg(long, value_name = "N", requires = "data", value_parser = clap::value_parser!(u16).range(1..=999))]
+    cluster_size: Option<u16>,
 
     /// When to sync writes to disk
     ///
@@ -273,6 +283,15 @@ fn run(
         options.restore_as.is_some() || directory.as_ref().is_some_and(Directory::is_copy);
     let state = directory.as_ref().and_then(Directory::state);
     let is_recovered = state.is_some();
+    let continues_on_split = match &options.on_split {
+        Some(choice) => choice == "continue",
+        None => state.is_some_and(|state| !state.stops_on_split),
+    };
+    if continues_on_split && options.cluster_size.is_some() {
+        return Err(Error::Usage(
+            "--cluster-size needs --on-split stop, because with `continue` a single node serves alone".into(),
+        ));
+    }
     if let Some((_, id)) = state.and_then(|state| state.network.split_once('/')) {
         bind.network = Some(id.to_owned());
     }
@@ -300,6 +319,9 @@ fn run(
     cli::warn_about_memory(store.max_resident_memory());
     if let Some(choice) = &options.on_split {
         store.require_stop_on_split(choice == "stop");
+    }
+    if let Some(size) = options.cluster_size.and_then(NonZeroU16::new) {
+        store.set_cluster_size(size.into());
     }
     if let Some(directory) = directory {
         store.use_directory(directory, is_forced)?;

@@ -83,7 +83,7 @@ struct Options {
     /// Use this option only if the member will never return with its data, for example because its host
     /// was removed. Until you declare the member gone, the cluster assumes that the member may still be
     /// running on the other side of a network partition. A member that is `down` needs this only while the
-    /// last line starts with `split` or `outdated`. Separate several members with commas.
+    /// last line names it, or if the store is to shrink for good. Separate several members with commas.
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
     declare_gone: Vec<Location>,
 

@@ -347,6 +347,10 @@ impl NodeStatus {
         self.reason(|stats| &stats.full_disk)
     }
 
+    fn waiting(&self) -> Option<&str> {
+        self.reason(|stats| &stats.waiting)
+    }
+
     fn full_memory(&self) -> Option<&str> {
         self.reason(|stats| &stats.full_memory)
     }

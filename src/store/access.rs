@@ -174,6 +174,7 @@ impl Store {
         is_in_service
             && view.routing().is_serving()
             && view.has_quorum()
+            && self.guard.wait().is_none()
             && view.rebalance().is_store_held()
     }
 

@@ -165,7 +165,9 @@ impl DirectoryClaim {
         if found.contains('/') && found != own {
             return Err(Error::Data(format!(
                 "the data directory {} belongs to the cluster {own}, but the peer {peer} is in the \
-                 cluster {found}; use another peer or another data directory",
+                 cluster {found}. The directory may have the only copies of its keys. Name a peer of its own cluster; \
+                 if {peer} was one and has started on an empty disk, stop it, move its new directory aside, and \
+                 start this node first",
                 self.path.display()
             )));
         }

@@ -135,6 +135,10 @@ impl Restart {
             promises.forget();
         }
         promises.ignore_if_outdated(&saved.processes);
+        // Only a declaration that was made under a cluster size lets fewer nodes start than that size asks for.
+        if self.view.routing().cluster_size() > 0 && !promises.has_cluster_size() {
+            lineage.absentees.gone.clear();
+        }
         let replicas = state.map(|state| state.replicas);
         // A directory that an earlier release wrote has no node id yet. Prefer its voter id to a random number, so
         // that all copies of the directory get the same node id and can be recognized as copies.
@@ -155,7 +159,9 @@ impl Restart {
         self.view.rebalance().use_storage(saved, is_forced);
         self.view.rebalance().set_saved_replicas(replicas);
         if directory.origin() == Origin::OtherCluster {
-            lineage.absent.clear();
+            lineage.absentees = Default::default();
+        } else if is_forced {
+            lineage.absentees.ahead.clear();
         }
         self.view.rebalance().use_lineage(lineage, has_values);
         self.storage.attach(&directory, recovered)?;
@@ -172,22 +178,17 @@ impl Restart {
     /// Resumes the cluster's clock from the latest time recorded in the directory. Versions and generations
     /// are derived from that clock, so it must not go backwards across a restart.
     fn resume_time(&self, directory: &Directory) {
-        let processes = directory
-            .state()
-            .into_iter()
-            .flat_map(|state| &state.saved.processes);
-        let times = processes
-            .map(|process| process.generation)
-            .chain(directory.used_at());
-        if let Some(last) = times.max() {
+        let mut last = directory.used_at();
+        // A voter takes its generation before it has heard the cluster time, so a wrong clock can put it far ahead.
+        // The consensus keeps such generations in order by itself.
+        if let Some(state) = directory.state()
+            && (!state.stops_on_split || last.is_none())
+        {
+            last = last.max(state.saved.processes.iter().map(|it| it.generation).max());
+        }
+        if let Some(last) = last {
             self.view.node.resume_time(last, directory.skew());
         }
-    }
-
-    /// Returns the last placement that this node used for reads before it stopped.
-    fn saved_placement(&self) -> Option<&Arc<Placement>> {
-        let state = self.directory.as_ref()?.state()?;
-        state.saved.placement.as_ref()
     }
 
     /// Returns true if the data directory shows that this node has been in a cluster before. Such a node must
@@ -211,12 +212,6 @@ impl Restart {
             let is_forced = self.view.rebalance().is_forced();
             seeds = claim.check(&self.view, peers, is_forced)?;
             self.view.node.set_returning();
-            if self.saved_placement().is_none() {
-                info!(
-                    "this node exited during its first join and knows no members, so it is waiting for a \
-                     member to contact it; name a member with -h, or see --force-bootstrap"
-                );
-            }
         }
         seeds.extend(peers.iter().cloned());
         seeds.remove(self.view.node.location());
@@ -264,7 +259,10 @@ impl Restart {
     pub fn bootstrap_among_legacy_nodes(&self) {
         // A node that has been a member before waits for the members that it knew, which may hold its keys.
         let is_first = !self.is_returning() && self.view.node.has_only_legacy_peers();
-        if is_first && self.view.rebalance().wants_history() {
+        if is_first
+            && self.view.routing().cluster_size() == 0
+            && self.view.rebalance().wants_history()
+        {
             self.view.rebalance().bootstrap(DEFAULT_REPLICAS);
         }
     }

@@ -1,5 +1,6 @@
 //! `Store`: assembles the components of one node's store.
 
+use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -164,6 +165,13 @@ impl Store {
     /// majority stop serving during a network partition. Call this before the node joins.
     pub fn require_stop_on_split(&self, stops: bool) {
         self.view.rebalance().require_stop_on_split(stops);
+    }
+
+    /// Says how many machines the store is meant to have, like `storeserver --cluster-size`. The node then stops
+    /// during a network partition, and needs a directory. Call this before [`use_directory`](Store::use_directory).
+    pub fn set_cluster_size(&self, size: NonZeroUsize) {
+        self.view.rebalance().set_cluster_size(size.get());
+        self.view.node.defer_founding();
     }
 
     /// Lets the store evict the least recently used of these keys when a replica nears its memory limit. Declare the

@@ -98,28 +98,27 @@ impl Threads {
 /// other nodes. Once the cluster is settled, it sweeps the table.
 fn move_keys(store: &Store) {
     let view = &store.view;
-    let (mut last_sweep, mut reported_missing) = (LastSweep::default(), Vec::new());
-    let mut was_outdated = false;
+    let (mut last_sweep, mut logged_wait) = (LastSweep::default(), None);
     while view.wait_until_in_service() {
         // The counter is read first, so that a change during this iteration ends the wait below at once.
         let changes = view.changes();
         // If this process crashes while it joins or rejoins, the next one can tell the members that it has exited.
-        let is_new_process = view.rebalance().has_unsaved_process();
-        if is_new_process {
+        let has_unsaved_members = view.rebalance().has_unsaved_members();
+        if has_unsaved_members {
             view.save_lineage();
         }
-        let outdated = store.guard.outdated_reason();
-        if !was_outdated && let Some(reason) = &outdated {
-            warn!("{reason}");
-        }
-        was_outdated = outdated.is_some();
-        store.guard.log_missing_members(&mut reported_missing);
+        store.guard.log_wait(&mut logged_wait);
         if store.restart.recover_step() || store.vetting.step() {
             continue;
         }
         let rebalance = view.rebalance();
         let (pulls, is_settled) = (rebalance.pulls(), rebalance.is_settled());
         let has_imported_keys = rebalance.lineage().has_imported_keys;
+        if !pulls.is_empty()
+            && let Some(since) = rebalance.diverged_at()
+        {
+            store.losses.on_divergence(since);
+        }
         drop(rebalance);
         if is_settled || view.routing().lacks_founder() {
             store.members.report_moves();

@@ -171,6 +171,7 @@ fn report() -> Report {
     };
     let ballot = || Ballot::new(2, 9901);
     Report {
+        cluster_size: Some(3),
         network: Some(CLUSTER.to_owned()),
         sender: Some(member(9901)),
         gossip_generation: Some(UNIX_MILLIS),

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use log::{LevelFilter, Log, Metadata, Record};
 
@@ -9,6 +10,7 @@ use crate::kernel::{self, Host};
 
 /// The lines at the level `info` and above, and those of the consensus.
 static LINES: Mutex<Vec<(Host, String)>> = Mutex::new(Vec::new());
+static MAY_FORK: AtomicBool = AtomicBool::new(false);
 
 /// Prints the lines up to this level.
 struct Story(LevelFilter);
@@ -31,6 +33,9 @@ pub fn hosts_that_logged(part: &str) -> Vec<Host> {
 
 /// Panics if nodes have logged what a consensus must prevent.
 pub fn check_consensus() {
+    if MAY_FORK.load(Relaxed) {
+        return;
+    }
     let (lines, mut decided) = (LINES.lock().unwrap(), BTreeMap::new());
     for (host, line) in lines.iter() {
         assert!(
@@ -47,6 +52,11 @@ pub fn check_consensus() {
         !has_decisions || !decided.is_empty(),
         "decisions are logged in another form"
     );
+}
+
+/// Accepts that the consensus forks, as it must if old copies make up a majority and decide their epochs again.
+pub fn allow_forks() {
+    MAY_FORK.store(true, Relaxed);
 }
 
 pub fn has_logged(host: Host, part: &str) -> bool {

@@ -1,5 +1,7 @@
 //! Formats the status of a store as a text table or as JSON.
 
+use std::collections::BTreeSet;
+
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
@@ -151,8 +153,13 @@ impl StoreStatus {
         }
         let missing = self.missing();
         if !missing.is_empty() {
-            let missing = Vec::from_iter(missing).join(", ");
-            return format!("waiting for members to restart from disk: start {missing}");
+            return format!(
+                "waiting for members to restart from disk: start {}",
+                advice(&missing)
+            );
+        }
+        if let Some(reason) = self.nodes.iter().find_map(NodeStatus::waiting) {
+            return format!("waiting: {}", printable(reason));
         }
         if let full @ [_, ..] = &self.full_disks()[..] {
             return format!("disk full at {}: writes are refused", full.join(", "));
@@ -211,36 +218,45 @@ impl StoreStatus {
     /// Describes the side of the node that was asked, if that node cannot reach some members.
     fn split(&self) -> Option<String> {
         let other_side = self.other_side();
-        let names: Vec<&str> = other_side.iter().map(String::as_str).collect();
-        let condition = match names.len() {
-            0 => return None,
-            1 => "it will not return with its data",
-            _ => "they will not return with their data",
-        };
+        if other_side.is_empty() {
+            return None;
+        }
+        let mut awaited = other_side.clone();
         let side = || self.this_side().filter_map(|node| node.stats.as_ref());
         let longest = side().filter_map(|stats| stats.silent_for).max();
         let since = Timestamp::from_second((self.asked_at - longest.unwrap_or(0)) / 1_000);
         let since = since.unwrap_or(Timestamp::UNIX_EPOCH);
-        let serves =
-            |stats: &NodeStats| stats.serving == Some(true) && stats.is_stopped != Some(true);
         let service = if !side().any(serves) {
+            // An awaited member is not down if a node without its data has taken its address.
+            awaited.extend(self.this_side().flat_map(NodeStatus::silent));
+            awaited.extend(self.missing());
             "refuses reads and writes"
         } else if side().any(|stats| stats.lacks_keys == Some(true)) {
             "serves, but refuses keys that it may lack"
         } else {
             "serves reads and writes"
         };
-        let (count, all) = (names.len(), names.len() + self.this_side().count());
+        let (count, all) = (
+            other_side.len(),
+            other_side.len() + self.this_side().count(),
+        );
         Some(format!(
             "split: {count} of {all} members out of reach since {since}; this side {service}; restart or \
-             reconnect {}, or use storestatus --declare-gone if {condition}",
-            list(&names)
+             reconnect {}",
+            advice(&awaited)
         ))
     }
 
     /// Names a node that cannot reach some members, for the case that the node that was asked reaches them all.
     fn split_elsewhere(&self) -> Option<String> {
         let silent = self.silent();
+        if !silent.is_empty() && !self.stats().any(serves) {
+            return Some(format!(
+                "split: the store refuses reads and writes, because some members do not run with their data; \
+                 restart or reconnect {}",
+                advice(&(&silent | &self.missing()))
+            ));
+        }
         self.nodes.iter().find_map(|node| {
             let at = &node.location;
             // A node that has restarted without its data can wait for the previous process at its own address.
@@ -251,6 +267,23 @@ impl StoreStatus {
             ))
         })
     }
+}
+
+fn serves(stats: &NodeStats) -> bool {
+    stats.serving == Some(true) && stats.is_stopped != Some(true)
+}
+
+/// Names the awaited `members`, and says how to go on without them.
+fn advice(members: &BTreeSet<String>) -> String {
+    let names = Vec::from_iter(members.iter().map(String::as_str));
+    let condition = match names.len() {
+        1 => "it will not return with its data",
+        _ => "they will not return with their data",
+    };
+    format!(
+        "{}, or use storestatus --declare-gone if {condition}",
+        list(&names)
+    )
 }
 
 impl NodeStatus {
@@ -267,6 +300,7 @@ impl NodeStatus {
         match stats.phase {
             _ if stats.missing.iter().flatten().count() > 0 => "waiting",
             _ if stats.is_stopped == Some(true) && !is_joining => "no quorum",
+            _ if stats.serving != Some(true) && self.waiting().is_some() => "waiting",
             _ if stats.serving != Some(true) => "joining",
             Some(Phase::SETTLED) => "settled",
             Some(Phase::SWITCHED) => "switched",

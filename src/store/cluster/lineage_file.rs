@@ -12,7 +12,7 @@ use crate::store::state_file::StateFile;
 const FILE: StateFile = StateFile {
     name: "lineage",
     format: 1,
-    remedy: "start the node with an empty data directory, or delete this file if the keys have no other replica",
+    remedy: "if other nodes serve all keys, move the data directory aside, and otherwise delete only this file",
 };
 
 impl View {
@@ -94,6 +94,6 @@ mod tests {
         assert_eq!(written, [false, true, false]);
         let awaited = lineage.gaps[0].awaited.first().unwrap();
         assert_eq!(awaited.location.to_string(), "127.0.0.1:19901");
-        assert!(lineage.absent.contains_key(awaited));
+        assert!(lineage.absentees.silent.contains_key(awaited));
     }
 }

@@ -26,7 +26,7 @@ use crate::node::Node;
 use crate::protocol::features::{FEATURE_LEVEL, Feature};
 use crate::protocol::placement::{Key, ProcessId};
 use crate::store::consensus::Agreement;
-use crate::store::rebalance::{ReadRoute, Rebalance, Routing, WriteTicket};
+use crate::store::rebalance::{ReadRoute, Reason, Rebalance, Routing, WriteTicket};
 use crate::store::storage::Storage;
 use crate::store::storage::memory::Relief;
 use crate::store::table::BRIEF_LIFE;
@@ -123,18 +123,6 @@ impl View {
             self.agreement.has_lease(routing.me())
         } else {
             !routing.lacks_founder()
-        }
-    }
-
-    /// Returns the unreachable members if this node has stopped serving because of `--on-split stop`.
-    pub fn awaited_for_quorum(&self) -> Vec<Location> {
-        let routing = self.routing();
-        if routing.is_agreed() {
-            self.agreement.awaited()
-        } else if routing.lacks_founder() {
-            self.out_of_reach()
-        } else {
-            Vec::new()
         }
     }
 
@@ -390,6 +378,9 @@ impl Drop for RebalanceGuard<'_> {
                 // This snapshot is the first that lets the node serve. The cluster's clock must be
                 // established before any write, because versions and expiry times are taken from it.
                 self.view.node.establish_time();
+                if self.guard.waits_for(Reason::FirstVote) {
+                    self.view.node.choose_cluster_id();
+                }
             }
             self.view.routing.store(Arc::new(self.guard.routing()));
             // Some steps have to wait until requests can see the new snapshot. Those steps change the

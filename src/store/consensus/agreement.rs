@@ -5,7 +5,6 @@ use std::sync::Arc;
 use arc_swap::ArcSwapOption;
 
 use super::state::LeaseStatus;
-use crate::base::location::Location;
 use crate::protocol::placement::ProcessId;
 use crate::sys::Instant;
 
@@ -38,15 +37,6 @@ impl Agreement {
         self.status.load().as_ref().is_some_and(|status| {
             status.me.generation == me.generation && self.now() < status.lease_until
         })
-    }
-
-    /// Returns the unreachable members if this node has stopped serving for lack of a quorum, and an empty
-    /// list otherwise. Never blocks.
-    pub fn awaited(&self) -> Vec<Location> {
-        self.status
-            .load()
-            .as_ref()
-            .map_or_else(Vec::new, |status| status.awaited.clone())
     }
 
     /// Returns the time on the consensus clock, in milliseconds.

@@ -63,9 +63,14 @@ pub struct Configuration {
     /// The members that were removed since the store last finished a rebalance, and that may return. They may
     /// hold the only replicas of some keys.
     pub absent: Vec<VotingMember>,
-    /// A node that is too faulty to be a member, but votes while the number of members is even. It is not a replica
-    /// of any key, and neither gives nor needs grants.
-    pub tie_breaker: Option<VotingMember>,
+    /// The nodes that have a vote, but are away or too faulty to be members. They are not replicas of any key, and
+    /// neither give nor need grants.
+    pub standbys: Vec<VotingMember>,
+    /// The number of voters below which the cluster does not shrink by itself, or 0.
+    pub cluster_size: usize,
+    /// A lower bound on the number of members in each placement since the store last settled. It is 0 if the
+    /// configuration has passed through a release that lacks this field.
+    pub smallest_placement: usize,
 }
 
 impl VotingMember {
@@ -101,14 +106,28 @@ impl Configuration {
         staying.map(|member| member.node.clone()).collect()
     }
 
-    /// Returns the nodes that vote on the next configuration, which are the members and the tie-breaker.
+    /// Returns the nodes that vote on the next configuration, which are the members and the standbys.
     pub(super) fn voters(&self) -> impl Iterator<Item = &VotingMember> + Clone {
-        self.members.iter().chain(&self.tie_breaker)
+        self.members.iter().chain(&self.standbys)
     }
 
     /// Returns the voters, followed by the absent members (removed members that may return).
     pub(super) fn known(&self) -> impl Iterator<Item = &VotingMember> {
         self.voters().chain(&self.absent)
+    }
+
+    /// Returns how many nodes with a data directory keep their votes while they are away. Two voters would both be
+    /// needed for every decision, so two members keep a third vote even without a cluster size.
+    pub(super) fn kept_votes(&self) -> usize {
+        let is_pair = self.members.len() == 2 && self.members.iter().all(|it| it.is_durable);
+        let voters = self.cluster_size.max(if is_pair { 3 } else { 0 });
+        voters.saturating_sub(self.members.len())
+    }
+
+    /// Returns true if the cluster size forbids a placement of this many nodes. The other voters could restart
+    /// without them, and would lack their writes.
+    pub(crate) fn is_too_few(&self, nodes: usize) -> bool {
+        self.cluster_size > 0 && 2 * nodes <= self.cluster_size.min(self.voters().count())
     }
 
     /// Returns true if `voters` are enough to choose the next configuration, as judged by the member `me`.

@@ -25,11 +25,16 @@ use super::state::{LeaseStatus, LocalView, Promises};
 use crate::base::location::Location;
 use crate::protocol::placement::ProcessId;
 
+/// The number of its earlier generations that a node remembers.
+const MAX_GENERATIONS: usize = 64;
+
 /// The consensus state of one node.
 #[derive(Debug)]
 pub struct Core {
     /// This node's entry in the list of members. A node that is not a member yet asks to be added with this entry.
     me: VotingMember,
+    /// The latest generations that this node had before the present one, oldest first.
+    earlier_generations: Vec<i64>,
     /// The newest configuration that this node knows.
     configuration: Configuration,
     /// This node's vote on the next configuration.
@@ -71,9 +76,16 @@ impl Core {
         };
         // The other members recognize a restart by a higher generation, so this process must exceed the saved
         // generation. The generation from gossip may be too low for that, because the saved generation was raised
-        // each time that this node was removed.
-        node.generation = node.generation.max(promises.generation.saturating_add(1));
-        Core {
+        // each time that this node was removed. The step varies, so that two copies of a directory take different ones.
+        let mut generation = node.generation;
+        if generation <= promises.generation {
+            generation = promises
+                .generation
+                .saturating_add(1 + generation.rem_euclid(1_000));
+        }
+        node.generation = promises.generation;
+        let mut core = Core {
+            earlier_generations: promises.earlier_generations,
             me: VotingMember {
                 voter: promises.voter,
                 node,
@@ -96,6 +108,17 @@ impl Core {
             is_exiting: false,
             is_confirmed: false,
             tolerated_silence: SILENCE_MS,
+        };
+        core.set_generation(generation);
+        core
+    }
+
+    fn set_generation(&mut self, generation: i64) {
+        if generation != self.me.node.generation {
+            let earlier = &mut self.earlier_generations;
+            earlier.push(self.me.node.generation);
+            earlier.drain(..earlier.len().saturating_sub(MAX_GENERATIONS));
+            self.me.node.generation = generation;
         }
     }
 
@@ -115,12 +138,16 @@ impl Core {
             .collect()
     }
 
-    /// Returns true if every known member at `location` has sent a report since this process started.
+    /// Returns true if every known member at `location` has sent a report since this process started, and has not
+    /// been replaced since.
     pub fn has_heard(&self, location: &Location) -> bool {
         self.configuration
             .known()
             .filter(|member| member.node.location == *location)
-            .all(|member| self.peers.report_of(member.voter).is_some())
+            .all(|member| {
+                self.peers.report_of(member.voter).is_some()
+                    && !self.exit_statuses.contains_key(&member.node)
+            })
     }
 
     /// Returns the id under which this node votes.
@@ -133,6 +160,7 @@ impl Core {
         Promises {
             voter: self.me.voter,
             generation: self.me.node.generation,
+            earlier_generations: self.earlier_generations.clone(),
             configuration: self.configuration.clone(),
             vote: self.paxos.clone(),
         }
@@ -161,7 +189,12 @@ impl Core {
             .members
             .iter()
             .chain(&self.configuration.absent);
+        let known = self.configuration.known();
+        let unreached = known.filter(|member| !self.reaches(now, member, CONTACT_MS));
         Some(LeaseStatus {
+            unreached: unreached.map(|member| member.node.clone()).collect(),
+            is_irreplaceable: self.me.is_leaving
+                && self.configuration.is_too_few(self.view.ring.len()),
             me: self.me.node.clone(),
             configuration: self.configuration.clone(),
             lease_until: self.lease_until,
@@ -221,6 +254,7 @@ impl Core {
             grants_covered: false,
             is_out_of_service: self.view.is_out_of_service,
             holds_store: self.configuration.is_dormant() && self.view.holds_store,
+            cluster_size: Some(self.view.cluster_size),
         }
     }
 
@@ -250,9 +284,16 @@ impl Core {
                 .is_none_or(|it| it.served_placement.is_empty())
         };
         let silent = silent_for(tolerated).filter(uses_leases);
-        let tie_breaker = self.configuration.tie_breaker.as_ref();
-        let lost = tie_breaker.filter(|it| !self.reaches(now, it, TIE_BREAKER_SILENCE_MS));
+        let standbys = self.configuration.standbys.iter();
+        let lost = standbys
+            .filter(|it| self.is_tie_breaker(it) && !self.reaches(now, it, TIE_BREAKER_SILENCE_MS));
         silent.chain(lost).map(|member| member.voter).collect()
+    }
+
+    /// Returns true if `voter` is a standby that has its vote only while it is running.
+    fn is_tie_breaker(&self, voter: &VotingMember) -> bool {
+        self.configuration.standbys.contains(voter)
+            && !(voter.is_durable && self.configuration.kept_votes() > 0)
     }
 
     /// Returns true if `member` is this node, or was in contact with it in the last `within` milliseconds.
@@ -262,10 +303,15 @@ impl Core {
             .peers
             .report_of(voter)
             .is_some_and(|it| !it.is_in_service());
+        // At its cluster size, the store needs a majority that holds keys, so a mere vote is of no use.
+        if is_out_of_service
+            && self.configuration.voters().count() <= self.configuration.cluster_size
+        {
+            return false;
+        }
         // A node that only votes does not have to be reachable as a replica. Requests and replies both carry its
         // vote, so calls in one direction are enough.
-        let only_votes =
-            is_out_of_service || self.configuration.tie_breaker.as_ref() == Some(member);
+        let only_votes = is_out_of_service || self.is_tie_breaker(member);
         voter == self.me.voter
             || self.peers.has_contact(now, voter, within)
             || (only_votes && self.peers.has_heard(now, voter, within))

@@ -32,6 +32,7 @@ use crate::node::Node;
 use crate::protocol::placement::ProcessId;
 use crate::protocol::types::{Client, PEER_TIMEOUTS};
 use crate::rpc::pool::Pool;
+use crate::store::rebalance::waits_for;
 use crate::sys::{Instant, UnfairCondvar, UnfairMutex, random_bits, thread};
 
 /// The time between two ticks.
@@ -62,7 +63,9 @@ pub trait Host: Send + Sync {
     fn local_view(&self) -> Option<LocalView>;
     /// Fails if the node at `peer` belongs to a store that this node must not join. May block for one call.
     fn check_store_of(&self, peer: &Location) -> Result<(), Error>;
-    /// Called after the configuration has changed.
+    /// Records that the unreachable member at `location` will never return. Returns false if there is none.
+    fn declare_gone(&self, location: &Location) -> bool;
+    /// Called after the configuration or the list of awaited members has changed.
     fn on_change(&self);
     /// Called when the node cannot take part in the consensus any more, for example because a save has failed.
     fn fail(&self, why: Error);
@@ -188,19 +191,6 @@ impl Consensus {
         Ok(report)
     }
 
-    /// Records an operator's declaration that the member at `location` will never return. Returns false, and
-    /// does nothing, if there is no unreachable member at that address.
-    pub fn declare_gone(&self, location: &Location) -> bool {
-        let is_declared = self.step(|core, now| core.declare_gone(now, location)) == Some(true);
-        if is_declared {
-            warn!(
-                "continuing without {location}, because an operator declared it gone. Keys that only this \
-                 member holds are lost. If it is still running, writes that it acknowledges will be lost too"
-            );
-        }
-        is_declared
-    }
-
     /// Ticks the core and keeps one caller thread running for each other node, until the store stops.
     pub fn run(&self) {
         // `--force-bootstrap` declares silent members gone, so running members first need time to report.
@@ -255,7 +245,7 @@ impl Consensus {
             // What matters is whether the member has ever reported, not how recently. If this process was
             // paused, all reports are old, and members that are running would be declared gone.
             if self.step(|core, _| core.has_heard(location)) == Some(false) {
-                self.declare_gone(location);
+                self.host.declare_gone(location);
             }
         }
     }
@@ -279,7 +269,8 @@ impl Consensus {
         // placement is empty, all members are leaving, and there is no removal to wait for.
         let must_vote = |status: Arc<LeaseStatus>| {
             let is_member = status.configuration.contains(&status.me);
-            is_member && !status.configuration.placement().is_empty() && Instant::now() < deadline
+            let stays = status.is_irreplaceable || status.configuration.placement().is_empty();
+            is_member && !stays && Instant::now() < deadline
         };
         parallel_map(&others, PARALLEL, |to| {
             self.exchange(to);
@@ -299,22 +290,11 @@ impl Consensus {
         let view = self.host.local_view()?;
         self.state.lock().is_enabled = true;
         let patience = self.node.patience();
-        let (targets, resting_targets, has_new_voter) = self.step(|core, now| {
-            let voter = core.voter();
+        let (targets, resting_targets) = self.step(|core, now| {
             core.set_patience(patience);
             core.tick(now, view, random_bits() as u64);
-            (
-                core.targets(),
-                core.resting_targets(),
-                core.voter() != voter,
-            )
+            (core.targets(), core.resting_targets())
         })?;
-        if has_new_voter {
-            warn!(
-                "dropping the saved votes of this node, because its cluster has continued without them; \
-                 this node joins as a new member"
-            );
-        }
         let mut state = self.state.lock();
         if state.resting_targets != resting_targets {
             state.resting_targets = resting_targets;
@@ -396,7 +376,14 @@ impl Consensus {
             return None;
         }
         let core = state.core.as_mut()?;
+        let voter = core.voter();
         let decided = decide(core, now);
+        if core.voter() != voter {
+            warn!(
+                "dropping the saved votes of this node, because its cluster has continued without them; \
+                 this node joins as a new member"
+            );
+        }
         // Nothing is sent or published before the promises are on disk. A node that forgot a vote in a
         // power failure could vote differently afterwards, and two configurations could be chosen.
         if let Some(file) = &mut state.file
@@ -460,6 +447,9 @@ impl Consensus {
             );
         }
         let (awaited_before, awaited) = (awaited_members(before), awaited_members(after));
+        if awaited_before != awaited {
+            self.host.on_change();
+        }
         if awaited_before.is_empty() && !awaited.is_empty() {
             warn!(
                 "this node cannot reach a majority of the members and has stopped serving; {}",
@@ -483,15 +473,4 @@ fn join(caller: thread::ScopedJoinHandle<'_, ()>) {
     if caller.join().is_err() {
         warn!("a thread that exchanges consensus reports has panicked");
     }
-}
-
-/// Returns text that names the `members` for which a node is waiting, and says what an operator can do about
-/// them. The text is meant to be appended to a log line or an error message.
-pub fn waits_for(members: &[Location]) -> String {
-    let mut members: Vec<String> = members.iter().map(Location::to_string).collect();
-    members.sort();
-    format!(
-        "it waits for {} (if a member will never return, remove it with storestatus --declare-gone)",
-        members.join(", ")
-    )
 }

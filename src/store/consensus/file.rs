@@ -82,6 +82,12 @@ impl PromiseFile {
         Some(self.promises(network)?.voter)
     }
 
+    pub(crate) fn has_cluster_size(&self) -> bool {
+        self.saved
+            .as_ref()
+            .is_some_and(|(it, _)| it.configuration.cluster_size > 0)
+    }
+
     /// Ignores the saved promises, so that the node votes under a new id.
     pub(crate) fn forget(&mut self) {
         self.saved = None;

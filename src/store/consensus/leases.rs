@@ -61,7 +61,7 @@ impl Leases {
     }
 
     /// Returns the expiry time of this node's lease, or 0 if it has had no lease in this epoch. The lease lasts
-    /// while the node holds valid grants from a majority of the members, either directly or through the relay.
+    /// while the node holds valid grants from a majority of the voters, either directly or through the relay.
     pub fn expiry(&self, configuration: &Configuration) -> u64 {
         let members = configuration.members.iter();
         let asked_at = members.filter_map(|member| self.received.get(&member.voter));
@@ -100,10 +100,10 @@ impl Leases {
 /// Returns the expiry time of the lease that a set of grants gives, or 0 if they do not come from a majority.
 /// `asked_at` has the time at which each grant was requested. Each grant must come from a different member.
 fn majority_expiry(mut asked_at: Vec<u64>, configuration: &Configuration) -> u64 {
-    // Sort the grants newest first. For n members, the grants at indexes 0 to n / 2 are a majority. The
+    // Sort the grants newest first. For n voters, the grants at indexes 0 to n / 2 are a majority. The
     // last of them expires first, and so ends the lease.
     asked_at.sort_unstable_by(|one, other| other.cmp(one));
     asked_at
-        .get(configuration.members.len() / 2)
+        .get(configuration.voters().count() / 2)
         .map_or(0, |at| at + LEASE_MS)
 }

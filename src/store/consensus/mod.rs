@@ -18,7 +18,8 @@
 //! | grant | One member's promise not to help remove another member for the next [`LEASE_MS`]. |
 //! | lease | The right to serve requests. A node has it while it holds grants from a majority. |
 //! | relay | The member that passes grants between the others in a larger cluster (see `core/relay.rs`). |
-//! | tie-breaker | A node that is too faulty to be a member, but votes while the number of members is even. |
+//! | standby | A voter that is not a member, because it is away or faulty. |
+//! | tie-breaker | A faulty node that is a standby only while it runs and the number of members is even. |
 //! | absent member | A removed member that may return, and may hold the only replicas of some keys. |
 //! | dormant | Consensus is not in use, and the store takes its members from gossip. |
 //!
@@ -70,8 +71,16 @@
 //! leases while others join or leave. The rates of the clocks must differ by less than 10%. The clocks do
 //! not have to show the same time.
 //!
-//! A tie-breaker gives no grants, but rule 2 still holds. A quorum that includes the tie-breaker also includes at
-//! least half of the members, so it shares a member with every majority that can grant a lease.
+//! A standby gives no grants, but rule 2 still holds, because the granting members must be a majority of all voters.
+//!
+//! # Who keeps a vote
+//!
+//! A node that stops or fails ceases to be a member, so that writes do not wait for it. If it has a data directory, it
+//! becomes a standby whenever the cluster would otherwise have two voters, or fewer than its `--cluster-size`. It
+//! loses that vote when another node joins in its place, or when an operator declares it gone.
+//!
+//! With a cluster size, keys are never placed on half of that many voters or fewer. The last members therefore exit
+//! without being removed, and every majority includes one of them.
 //!
 //! # Voter ids and process ids
 //!
@@ -116,7 +125,7 @@ pub(super) use agreement::Agreement;
 pub use configuration::{
     Configuration, ConfigurationId, ExitStatus, ExitStatuses, Voter, VotingMember,
 };
-pub(super) use driver::{Consensus, Host, waits_for};
+pub(super) use driver::{Consensus, Host};
 pub(super) use file::PromiseFile;
 pub use leases::LEASE_MS;
 pub use paxos::{Ballot, PaxosState};

@@ -60,6 +60,8 @@ impl Plan<'_> {
                 epoch: 0,
                 founder: me.voter,
             },
+            cluster_size: self.cluster_size(&members),
+            smallest_placement: members.len(),
             members,
             ..Configuration::default()
         })
@@ -97,23 +99,67 @@ impl Plan<'_> {
         if members.is_empty() || leaves_too_early {
             members.clone_from(&current.members);
         }
-        let absent = self.absent(&members);
-        let tie_breaker = self.tie_breaker(&members);
-        if members == current.members
-            && absent == current.absent
-            && tie_breaker == current.tie_breaker
-        {
+        let mut next = Configuration {
+            absent: self.absent(&members),
+            cluster_size: self.cluster_size(&members),
+            members,
+            ..current.clone()
+        };
+        next.standbys = self.standbys(&next);
+        if next == *current || next.is_too_few(next.placement().len()) {
             return None;
         }
-        Some(Configuration {
-            id: self.next_id(),
-            members,
-            absent,
-            tie_breaker,
-        })
+        next.id = self.next_id();
+        next.smallest_placement = self.smallest_placement(&next);
+        Some(next)
     }
 
-    /// Returns the tie-breaker for a configuration with these `members`.
+    /// Returns the largest `--cluster-size` of the `members`. The cluster keeps its size if none of them has the
+    /// option, and has no size while one of them runs a release without it.
+    fn cluster_size(&self, members: &[VotingMember]) -> usize {
+        let mut sizes = Vec::new();
+        for report in &self.reports {
+            if members.iter().any(|it| it.voter == report.sender.voter) {
+                let Some(size) = report.cluster_size else {
+                    return 0;
+                };
+                sizes.push(size);
+            }
+        }
+        match sizes.iter().max() {
+            Some(largest @ 1..) if sizes.len() == members.len() => *largest,
+            _ => self.current.cluster_size,
+        }
+    }
+
+    /// Returns the standbys for the members of `next`: the former voters that keep their votes, or else a tie-breaker.
+    fn standbys(&self, next: &Configuration) -> Vec<VotingMember> {
+        let may_keep_vote = |voter: &&VotingMember| {
+            voter.is_durable
+                && next.member(voter.voter).is_none()
+                && self.exit_status(voter) != Some(ExitStatus::Declared)
+        };
+        let mut standbys = Vec::from_iter(self.current.voters().filter(may_keep_vote).cloned());
+        if standbys.len() > next.kept_votes() {
+            // Prefer a node that is running, and then one whose address no member has taken over.
+            standbys.sort_by_key(|standby| {
+                let address = &standby.node.location;
+                let is_running = self
+                    .impaired
+                    .iter()
+                    .any(|it| it.sender.voter == standby.voter);
+                let is_replaced = next.members.iter().any(|it| it.node.location == *address);
+                (!is_running, is_replaced)
+            });
+            standbys.truncate(next.kept_votes());
+        }
+        if standbys.is_empty() {
+            standbys.extend(self.tie_breaker(&next.members));
+        }
+        standbys
+    }
+
+    /// Returns a faulty node that is to be the standby of a configuration with these `members`.
     ///
     /// A majority of four voters is three, and so is a majority of five. Adding a voter to an even number of
     /// members therefore costs nothing, and lets the cluster survive one more failure.
@@ -125,7 +171,7 @@ impl Plan<'_> {
             members.iter().all(|member| member.voter != node.voter)
                 && self.exit_status(node).is_none()
         };
-        if let Some(present) = &self.current.tie_breaker
+        if let Some(present) = self.current.standbys.first()
             && is_eligible(present)
             && !self.is_reported_silent_by_quorum(present)
         {
@@ -202,11 +248,11 @@ impl Plan<'_> {
             .iter()
             .filter(|report| report.silent_members.contains(&member.voter));
         let mut reporters = Vec::from_iter(accusations.clone().map(|report| report.sender.voter));
-        // The tie-breaker is too faulty to judge who is silent, so it is counted as agreeing. If two halves of the
+        // A standby is in no position to judge who is silent, so it is counted as agreeing. If two halves of the
         // members report each other as silent, Paxos decides which half stays. That must not be a half that is about
         // to exit, to which everybody seems silent once it has closed its ports.
         if accusations.any(|report| !report.sender.is_leaving) {
-            reporters.extend(self.current.tie_breaker.as_ref().map(|it| it.voter));
+            reporters.extend(self.current.standbys.iter().map(|it| it.voter));
         }
         self.current
             .is_quorum(self.own.sender.voter, &reporters, &self.own.exit_statuses)
@@ -230,9 +276,11 @@ impl Plan<'_> {
                 && members
                     .iter()
                     .all(|member| member.node.location != joiner.node.location);
+            let has_vote = self.current.voters().any(|it| it.voter == joiner.voter);
+            let has_room = has_vote || members.len() < limit;
             // A removed member that returns is added even if it is leaving, because it may have keys to hand
             // over.
-            if is_new && members.len() < limit && (was_absent || !joiner.is_leaving) {
+            if is_new && has_room && (was_absent || !joiner.is_leaving) {
                 members.push(joiner.clone());
             }
         }
@@ -242,16 +290,37 @@ impl Plan<'_> {
     /// may return and whose keys may still be needed.
     fn absent(&self, members: &[VotingMember]) -> Vec<VotingMember> {
         let current = self.current;
-        let placement = current.placement();
-        let is_settled = self.settled == Some(&placement) && !placement.is_empty();
         // Once the store has settled, the members hold every key, and nodes that were removed earlier are
         // not needed any more.
-        let still_needed: &[VotingMember] = if is_settled { &[] } else { &current.absent };
+        let still_needed: &[VotingMember] = if self.is_settled() {
+            &[]
+        } else {
+            &current.absent
+        };
         let absent = current.members.iter().chain(still_needed).filter(|former| {
             let may_return = self.exit_status(former) < Some(ExitStatus::Lost);
             may_return && members.iter().all(|member| member.voter != former.voter)
         });
         absent.take(MAX_VOTING_MEMBERS).cloned().collect()
+    }
+
+    fn is_settled(&self) -> bool {
+        let placement = self.current.placement();
+        self.settled == Some(&placement) && !placement.is_empty()
+    }
+
+    /// Returns the size of the smallest placement from the last settled one up to that of `next`.
+    fn smallest_placement(&self, next: &Configuration) -> usize {
+        let so_far = if self.is_settled() {
+            self.current.placement().len()
+        } else {
+            self.current.smallest_placement
+        };
+        match next.placement().len() {
+            // An empty placement has no primaries, and so takes no writes.
+            0 => so_far,
+            nodes => nodes.min(so_far),
+        }
     }
 
     /// Returns the id of the next configuration.

@@ -28,6 +28,10 @@ pub struct LocalView {
     /// True if the store is running here without consensus: this node takes its members from gossip, holds keys,
     /// and has enough members to serve those keys.
     pub holds_store: bool,
+    /// This node's `--cluster-size`, or 0.
+    pub cluster_size: usize,
+    /// The processes that an operator has declared gone.
+    pub gone: Vec<ProcessId>,
 }
 
 /// The state that a node with a data directory must save before it sends a report or uses its lease.
@@ -37,6 +41,8 @@ pub struct Promises {
     pub voter: Voter,
     /// The generation of the `ProcessId` under which the node holds keys.
     pub generation: i64,
+    /// The latest generations that the node had before, oldest first.
+    pub earlier_generations: Vec<i64>,
     /// The newest configuration that the node knows.
     pub configuration: Configuration,
     /// The node's vote on the next configuration.
@@ -54,6 +60,10 @@ pub struct LeaseStatus {
     pub lease_until: u64,
     /// The unreachable members, if this node has stopped serving for lack of a quorum. Empty otherwise.
     pub awaited: Vec<Location>,
+    /// The voters and absent members that are out of this node's reach. Only these can be declared gone.
+    pub unreached: Vec<ProcessId>,
+    /// True if this node is leaving, and too few nodes remain to serve without it. It then exits as a member.
+    pub is_irreplaceable: bool,
     /// True if this node is a member, or an absent member whose keys the cluster may still need.
     pub is_needed: bool,
     /// True if this node is in contact with all members, and knows of no reason for another decision.

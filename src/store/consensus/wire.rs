@@ -26,6 +26,10 @@ fn count(number: Option<i64>) -> Decoded<u64> {
     }
 }
 
+fn node_count(number: i32) -> usize {
+    number.clamp(0, MAX_VOTING_MEMBERS as i32) as usize
+}
+
 /// Decodes a list that has at most one item for each member. A missing list is treated as empty.
 fn list<W, T>(items: Option<Vec<W>>, decode: impl Fn(W) -> Decoded<T>) -> Decoded<Vec<T>> {
     let items = items.unwrap_or_default();
@@ -76,16 +80,23 @@ fn to_configuration(configuration: &Configuration) -> wire::Configuration {
         stamp: Some(to_configuration_id(configuration.id)),
         seats: Some(encode(&configuration.members)),
         absent: Some(encode(&configuration.absent)),
-        tie_breaker: configuration.tie_breaker.as_ref().map(to_member),
+        tie_breaker: configuration.standbys.first().map(to_member),
+        more_standbys: configuration.standbys.get(1..).map(encode),
+        cluster_size: Some(configuration.cluster_size as i32),
+        smallest_placement: Some(configuration.smallest_placement as i32),
     }
 }
 
 fn from_configuration(configuration: wire::Configuration) -> Decoded<Configuration> {
+    let mut standbys = Vec::from_iter(configuration.tie_breaker);
+    standbys.extend(configuration.more_standbys.into_iter().flatten());
     Ok(Configuration {
         id: from_configuration_id(configuration.stamp)?,
         members: list(configuration.seats, from_member)?,
         absent: list(configuration.absent, from_member)?,
-        tie_breaker: configuration.tie_breaker.map(from_member).transpose()?,
+        standbys: list(Some(standbys), from_member)?,
+        cluster_size: configuration.cluster_size.map_or(0, node_count),
+        smallest_placement: configuration.smallest_placement.map_or(0, node_count),
     })
 }
 
@@ -179,6 +190,7 @@ pub(super) fn to_report(report: &Report, network: String) -> wire::Report {
         is_out_of_service: Some(report.is_out_of_service),
         holds_store: Some(report.holds_store),
         feature_level: Some(FEATURE_LEVEL),
+        cluster_size: report.cluster_size.map(|size| size as i32),
     }
 }
 
@@ -216,20 +228,20 @@ pub(super) fn from_report(report: wire::Report, network: &str) -> Decoded<Report
         grants_covered: report.grants_covered.unwrap_or(false),
         is_out_of_service: report.is_out_of_service.unwrap_or(false),
         holds_store: report.holds_store.unwrap_or(false),
+        cluster_size: report.cluster_size.map(node_count),
     })
 }
 
 /// Encodes promises that were made in the cluster named `network`.
 pub(super) fn to_promises(promises: &Promises, network: String) -> wire::Promises {
-    let configuration = to_configuration(&promises.configuration);
-    let vote = to_vote(&promises.vote);
-    wire::Promises::new(
-        network,
-        promises.voter as i64,
-        promises.generation,
-        configuration,
-        vote,
-    )
+    wire::Promises {
+        network: Some(network),
+        voter: Some(promises.voter as i64),
+        generation: Some(promises.generation),
+        earlier_generations: Some(promises.earlier_generations.clone()),
+        configuration: Some(to_configuration(&promises.configuration)),
+        vote: Some(to_vote(&promises.vote)),
+    }
 }
 
 /// Decodes saved promises, and returns them with the name of the cluster in which they were made.
@@ -237,6 +249,7 @@ pub(super) fn from_promises(saved: wire::Promises) -> Decoded<(Promises, String)
     let promises = Promises {
         voter: saved.voter.unwrap_or(0) as u64,
         generation: saved.generation.unwrap_or(0),
+        earlier_generations: saved.earlier_generations.unwrap_or_default(),
         configuration: from_configuration(saved.configuration.unwrap_or_default())?,
         vote: from_vote(saved.vote)?,
     };

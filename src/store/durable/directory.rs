@@ -139,7 +139,7 @@ impl Directory {
             if network.split_once('/').is_none_or(|(_, id)| id != wanted) {
                 return Err(Error::Data(format!(
                     "the data directory {shown} belongs to the cluster {network}, not to {wanted}; \
-                     check --network, or use another data directory"
+                     check --network and --data"
                 )));
             }
         }

@@ -60,6 +60,7 @@
 //!
 //! This module only holds and compares records. `rebalance` applies the rules, and `cluster` saves the record.
 
+mod absentees;
 mod branch;
 mod gap;
 mod term;
@@ -69,6 +70,7 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+pub(crate) use self::absentees::Absentees;
 pub(crate) use self::branch::MAX_BRANCHES;
 pub use self::gap::Gap;
 pub(crate) use self::term::{Knowledge, Term, TermId, Writes};
@@ -98,8 +100,7 @@ pub(crate) struct Lineage {
     pub gaps: Vec<Gap>,
     /// Each branch has only terms and gaps.
     pub branches: Vec<Lineage>,
-    /// The members that may be serving on another side, each with the number of the base in which it was lost.
-    pub absent: BTreeMap<ProcessId, u64>,
+    pub absentees: Absentees,
     /// The latest processes of this node at all its addresses, oldest first.
     pub processes: Vec<ProcessId>,
     /// Whether this node may have imported keys since it was last settled.
@@ -266,8 +267,12 @@ impl Lineage {
             }
             own.add_clearances_of(theirs);
         }
-        for (node, number) in &mut self.absent {
-            *number = witness.absent.get(node).map_or(*number, |theirs| *theirs);
+        for (node, number) in &mut self.absentees.silent {
+            *number = witness
+                .absentees
+                .silent
+                .get(node)
+                .map_or(*number, |theirs| *theirs);
         }
     }
 
@@ -310,7 +315,7 @@ impl Lineage {
         let gaps = self.gaps.iter().filter(|gap| !gap.awaited.is_empty());
         let losses: Vec<u64> = gaps
             .filter_map(|gap| gap.term)
-            .chain(self.absent.values().copied())
+            .chain(self.absentees.silent.values().copied())
             .collect();
         let mut spare: Vec<TermId> = self.terms.keys().copied().collect();
         spare.retain(|id| *id != current && Some(*id) != self.base_term());

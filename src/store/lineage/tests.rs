@@ -51,7 +51,7 @@ fn two_sides_tell_old_values_from_new_ones_however_often_one_side_has_changed() 
     let mut near = Lineage::default();
     let shared = Vec::from_iter((0..MAX_TERMS).map(|_| go_on(&mut near, &[1, 2, 3])));
     let mut far = near.clone();
-    near.absent.insert(node(3), MAX_TERMS as u64);
+    near.absentees.silent.insert(node(3), MAX_TERMS as u64);
     let (of_near, of_far) = (go_on(&mut near, &[1, 2]), go_on(&mut far, &[3]));
     for _ in 0..3 * MAX_TERMS {
         go_on(&mut near, &[1, 2]);

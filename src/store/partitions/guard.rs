@@ -1,8 +1,6 @@
 //! `PartitionGuard`: refuses the client calls that are unsafe while other members are absent.
 //!
-//! - The guard refuses every call while this node is out of service, or has outdated keys that no peer can update.
-//! - With `--on-split stop`, it refuses every call if this node cannot reach a majority.
-//! - It also refuses every call while the cluster is restarting from disk and waiting for members to start.
+//! - The guard refuses every call while this node is out of service, or has to [wait](Wait) for other nodes.
 //! - It refuses the calls for [hidden keys](super::hidden_keys), which absent members may hold.
 
 use std::sync::{Arc, OnceLock};
@@ -11,17 +9,11 @@ use std::time::Duration;
 use log::warn;
 
 use super::hidden_keys::HiddenKeys;
-use crate::base::location::Location;
 use crate::base::refusal::{RefusalKind, StoreError};
-use crate::protocol::placement::ProcessId;
 use crate::store::cluster::throttle::Throttle;
 use crate::store::cluster::view::View;
-use crate::store::consensus::waits_for;
+use crate::store::rebalance::{Reason, Wait};
 use crate::sys::Instant;
-
-/// The reason that a node without a quorum gives when it refuses a call.
-const NO_QUORUM: &str = "this node cannot reach a majority of the members and has stopped serving \
-                         (--on-split stop); try a node on the other side of the network partition";
 
 /// How long a restarted node waits for its former members to answer before it reports them as missing. Until
 /// they answer, the node cannot tell whether the cluster is running or has shut down. Requests wait during this
@@ -52,8 +44,7 @@ impl PartitionGuard {
     /// members.
     ///
     /// # Errors
-    /// Fails if this node is out of service or lacks a quorum, or if too many members are missing to restore
-    /// the cluster from disk.
+    /// Fails if this node is out of service, or is waiting for other nodes.
     pub fn admit_call(&self) -> Result<(), StoreError> {
         self.throttle.record_call();
         self.check_serving()
@@ -61,7 +52,7 @@ impl PartitionGuard {
 
     /// Returns true if [`admit_call`](PartitionGuard::admit_call) succeeds without waiting for missing members.
     pub fn admits_call_at_once(&self) -> bool {
-        self.view.routing().missing().is_empty() && self.admit_call().is_ok()
+        self.wait().is_none() && self.admit_call().is_ok()
     }
 
     /// Works like [`admit_call`](PartitionGuard::admit_call), but does not count the call. It is for the calls
@@ -72,62 +63,42 @@ impl PartitionGuard {
             let reason = format!("this node is out of service, because {fault}; try another node");
             return Err(RefusalKind::Unavailable.because(reason));
         }
-        if let Some(reason) = self.outdated_reason() {
-            return Err(RefusalKind::Unavailable.because(reason));
+        // For a missing majority, this only spares the client a wait that would end in a refusal. Each read and write
+        // checks `View::is_current` itself.
+        while let Some(wait) = self.wait() {
+            if !wait.reason.precedes_start() || !self.view.pause_until(self.search_deadline()) {
+                return Err(RefusalKind::Unavailable.because(wait.to_string()));
+            }
         }
-        // The quorum check only spares the client a wait that would end in a refusal. Safety does not
-        // depend on it, because each read and write checks `View::is_current` itself.
-        let awaited = self.view.awaited_for_quorum();
-        if !awaited.is_empty() {
-            let reason = format!("{NO_QUORUM}; {}", waits_for(&awaited));
-            return Err(RefusalKind::Unavailable.because(reason));
-        }
-        self.check_restore()
+        Ok(())
     }
 
-    /// Explains why this node does not serve, if it has missed writes that no running member has.
-    pub fn outdated_reason(&self) -> Option<String> {
+    /// Returns the wait during which this node refuses all calls, if there is one.
+    pub fn wait(&self) -> Option<Wait> {
         let routing = self.view.routing();
-        if routing.lost_sources().is_empty() {
-            return None;
-        }
-        let members: Vec<&str> = routing.lost_sources().iter().map(Location::name).collect();
-        Some(format!(
-            "{} has missed writes while it was out of service, and no running member has them. To recover \
-             them, start {} from their data directories. To serve the outdated keys instead, declare these \
-             members gone (storestatus --declare-gone). To lose all keys, restart the node without its data",
-            routing.me().location,
-            members.join(", ")
-        ))
+        routing
+            .wait()
+            .filter(|it| it.reason != Reason::Keys)
+            .cloned()
     }
 
-    /// Logs the members that must start before the cluster can be restored from disk. `reported` is the list
-    /// that was logged last. The members are logged again only if the list has changed.
-    pub fn log_missing_members(&self, reported: &mut Vec<ProcessId>) {
+    /// Logs what this node is waiting for, unless that is the wait that was `logged` last.
+    pub fn log_wait(&self, logged: &mut Option<Wait>) {
         let routing = self.view.routing();
-        if routing.missing() != reported.as_slice() && Instant::now() >= self.search_deadline() {
-            *reported = routing.missing().to_vec();
-            if !reported.is_empty() {
-                warn!("{}", missing_members_message(reported));
-            }
+        let wait = routing.wait();
+        let is_early =
+            |it: &Wait| it.reason.precedes_start() && Instant::now() < self.search_deadline();
+        if wait == logged.as_ref() || wait.is_some_and(is_early) {
+            return;
         }
-    }
-
-    /// Checks that the cluster is running or has enough members to be restored from disk. If members are
-    /// missing, waits for them until the search deadline (a few seconds after the restart).
-    ///
-    /// # Errors
-    /// Fails if too many members are still missing at that deadline.
-    fn check_restore(&self) -> Result<(), StoreError> {
-        loop {
-            let missing = self.view.routing().missing().to_vec();
-            if missing.is_empty() {
-                return Ok(());
-            }
-            // Just after a restart, the members may be running and may simply not have answered yet.
-            if !self.view.pause_until(self.search_deadline()) {
-                return Err(RefusalKind::Unavailable.because(missing_members_message(&missing)));
-            }
+        *logged = wait.cloned();
+        // The consensus logs the loss of its majority itself, and the first vote needs no operator.
+        let is_covered = routing.is_agreed() && routing.waits_for(Reason::Majority);
+        if let Some(wait) = wait
+            && !is_covered
+            && wait.reason != Reason::FirstVote
+        {
+            warn!("{wait}");
         }
     }
 
@@ -138,14 +109,4 @@ impl PartitionGuard {
             .search_deadline
             .get_or_init(|| Instant::now() + SEARCH_TIME)
     }
-}
-
-/// Returns the message that explains why the cluster serves no clients while these members are missing.
-fn missing_members_message(missing: &[ProcessId]) -> String {
-    let nodes = missing.iter().map(|node| node.location.to_string());
-    format!(
-        "the cluster is restarting from its data directories and is waiting for more members; start {} \
-         (if they cannot be started, see --force-bootstrap)",
-        nodes.collect::<Vec<_>>().join(", ")
-    )
 }

@@ -11,14 +11,15 @@
 //! A member that hung also returns with older values. Those are not losses, because they were overwritten in
 //! the normal way. In a partition, by contrast, *both* sides keep running, and each side declares the other
 //! side down so that it can write. A node therefore counts losses only if it could not reach other members
-//! and was itself declared down while it was running.
+//! and was itself declared down while it was running. Sides that have run one after the other never declare each other
+//! down, and only their lineages show that both have written.
 //!
 //! The count is a lower bound. A key is missed if its replicas restart before the cluster has settled, or if
 //! the winning value reaches them as a client's write instead of through the rebalance.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicI64, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64};
 
 use log::{debug, warn};
 
@@ -44,6 +45,8 @@ pub struct PartitionLosses {
     /// The estimated start of the current partition, or 0 if there is none. Values that were written earlier
     /// do not count as losses.
     since: AtomicI64,
+    /// Whether the lineages have shown that two sides have written.
+    has_diverged: AtomicBool,
     /// The keys that lost a value in this partition. Maps each key's point on the ring to the id of the node
     /// that wrote the lost value (its writer id).
     writers: Mutex<BTreeMap<u32, u16>>,
@@ -69,7 +72,8 @@ impl PartitionLosses {
         } else if knows_members && routing.is_settled() {
             // If the others never declared this node down, the unreachable members had only hung or crashed.
             // The recorded keys are then discarded without being counted.
-            let was_partitioned = self.began_before(node.cut_off_at());
+            let was_partitioned =
+                self.has_diverged.swap(false, Relaxed) || self.began_before(node.cut_off_at());
             let lost = self.end(|point, writer| {
                 was_partitioned
                     && routing.counts_loss(point, self.writer_in(routing.current(), writer))
@@ -101,6 +105,12 @@ impl PartitionLosses {
         // Further failures before the cluster has settled belong to the same partition, so the earliest
         // start time is kept.
         let _ = self.since.compare_exchange(0, since, Relaxed, Relaxed);
+    }
+
+    /// Starts recording losses, because two sides have written without each other from the time `since` on.
+    pub(crate) fn on_divergence(&self, since: i64) {
+        let _ = self.since.compare_exchange(0, since, Relaxed, Relaxed);
+        self.has_diverged.store(true, Relaxed);
     }
 
     /// Moves the start of the current partition back to a write that has just been committed. The write may have

@@ -7,7 +7,7 @@ use super::rebalance::{gaps, nodes};
 use crate::diststore as wire;
 use crate::protocol::wire::{DecodeError, MAX_LISTED_NODES};
 use crate::store::lineage::{
-    Base, Knowledge, Lineage, MAX_BRANCHES, MAX_LISTED, Term, TermId, Writes,
+    Absentees, Base, Knowledge, Lineage, MAX_BRANCHES, MAX_LISTED, Term, TermId, Writes,
 };
 use crate::store::rebalance::{LineageReport, Role};
 
@@ -126,8 +126,13 @@ fn from_branch(wire::Branch { terms, gaps }: wire::Branch) -> Result<Lineage, De
 
 impl From<&Lineage> for wire::Lineage {
     fn from(lineage: &Lineage) -> wire::Lineage {
-        let absent = lineage.absent.iter();
-        let absent = absent
+        let Absentees {
+            silent,
+            ahead,
+            gone,
+        } = &lineage.absentees;
+        let absent = silent
+            .iter()
             .map(|(node, term)| wire::AbsentMember::new(wire::NodeId::from(node), *term as i64));
         wire::Lineage {
             base: lineage.base.as_ref().map(to_base),
@@ -135,6 +140,8 @@ impl From<&Lineage> for wire::Lineage {
             gaps: Some(lineage.gaps.iter().map(Into::into).collect()),
             branches: Some(lineage.branches.iter().map(to_branch).collect()),
             absent: Some(absent.collect()),
+            ahead: Some(ahead.iter().map(Into::into).collect()),
+            gone: Some(gone.iter().map(Into::into).collect()),
             has_imported_keys: Some(lineage.has_imported_keys),
             foundings: Some(lineage.foundings.iter().copied().map(Into::into).collect()),
             processes: Some(lineage.processes.iter().map(Into::into).collect()),
@@ -147,11 +154,11 @@ impl TryFrom<wire::Lineage> for Lineage {
 
     fn try_from(lineage: wire::Lineage) -> Result<Lineage, DecodeError> {
         let terms = lineage.terms.unwrap_or_default();
-        let (absent, processes) = (
-            lineage.absent.unwrap_or_default(),
-            lineage.processes.unwrap_or_default(),
-        );
-        if terms.len() > MAX_TERMS || absent.len() + processes.len() > MAX_LISTED_NODES {
+        let absent = lineage.absent.unwrap_or_default();
+        let [processes, ahead, gone] =
+            [lineage.processes, lineage.ahead, lineage.gone].map(Option::unwrap_or_default);
+        let listed = absent.len() + processes.len() + ahead.len() + gone.len();
+        if terms.len() > MAX_TERMS || listed > MAX_LISTED_NODES {
             return Err("the lineage lists too many terms or members".into());
         }
         let from_absent = |it: wire::AbsentMember| {
@@ -168,10 +175,14 @@ impl TryFrom<wire::Lineage> for Lineage {
             terms,
             gaps: gaps(lineage.gaps.unwrap_or_default())?,
             branches: branches.map(from_branch).collect::<Result<_, _>>()?,
-            absent: absent
-                .into_iter()
-                .map(from_absent)
-                .collect::<Result<_, DecodeError>>()?,
+            absentees: Absentees {
+                silent: absent
+                    .into_iter()
+                    .map(from_absent)
+                    .collect::<Result<_, DecodeError>>()?,
+                ahead: nodes(ahead)?.into_iter().collect(),
+                gone: nodes(gone)?,
+            },
             processes: nodes(processes)?,
             has_imported_keys: lineage.has_imported_keys.unwrap_or(false),
         })

@@ -97,6 +97,7 @@ impl From<&RebalanceStatus> for wire::RebalanceStatus {
             holds_store: Some(status.holds_store),
             brings_writes: Some(status.brings_writes),
             recurrences: Some(status.recurrences),
+            cluster_size: Some(status.cluster_size as i32),
             node_id: None,
             older_members: None,
             report: Some((&status.report).into()),
@@ -140,6 +141,7 @@ impl TryFrom<wire::RebalanceStatus> for RebalanceStatus {
             brings_writes: status.brings_writes.unwrap_or(false),
             synced_as: nodes(synced_as)?,
             recurrences: status.recurrences.unwrap_or(0),
+            cluster_size: status.cluster_size.unwrap_or(0).max(0) as usize,
             report: status.report.unwrap_or_default().try_into()?,
         })
     }

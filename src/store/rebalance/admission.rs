@@ -72,38 +72,29 @@ impl Rebalance {
         self.install(current);
     }
 
-    /// Starts a new placement list if no member is admitted and it is this node's turn to start one. If a
-    /// member requires a replication factor or an `--on-split` mode, the cluster takes over that setting.
+    /// Returns true if it falls to this node to start a store that may be started.
     ///
     /// A node that has already adopted a list never starts a new list. It may have helped to admit another
     /// member with the adopted list, and the cluster would then have two different lists.
-    pub(super) fn bootstrap_if_no_member_did(&mut self) {
-        // A node starts a list here only if it has had a peer or has saved state. For a brand-new node, the
-        // caller decides whether to start a cluster, by calling `bootstrap`.
-        let knows_a_cluster = self.had_peers || self.recovered().is_some();
-        let may_start = self.has_joined && knows_a_cluster && self.is_first_without_list();
-        if self.is_admitted || !may_start {
-            return;
-        }
-        if !self.none_is_admitted()
-            || !self.may_start_list()
-            || self.must_wait_for_outdated_member()
-        {
-            return;
-        }
-        // Wait until enough members have returned with their disks, or acknowledged writes could be lost.
-        if self.missing().is_empty() && !self.has_only_joiners() {
-            let mut statuses = self.statuses.values();
-            let required = statuses.clone().find_map(|status| status.replicas);
-            let stops = statuses.find_map(|status| status.stops_on_split);
-            self.routing.stops_on_split = self.stops_on_split.or(stops);
-            self.offers_all = true;
-            self.record_unseen_store();
-            self.collect_gaps();
-            let restored = self.begin_restore();
-            self.take_part_in_restore(restored, None);
-            self.start_list(required.unwrap_or(DEFAULT_REPLICAS));
-        }
+    pub(super) fn is_to_start_store(&self) -> bool {
+        // For a brand-new node without a cluster size, the caller decides, by calling `bootstrap`.
+        let knows_a_cluster = self.had_peers || self.recovered().is_some() || self.cluster_size > 0;
+        self.has_joined && knows_a_cluster && self.is_first_without_list()
+    }
+
+    /// Starts a new placement list with the keys of all members. If a member requires a replication factor or an
+    /// `--on-split` mode, the cluster takes over that setting.
+    pub(super) fn start_store(&mut self) {
+        let mut statuses = self.statuses.values();
+        let required = statuses.clone().find_map(|status| status.replicas);
+        let stops = statuses.find_map(|status| status.stops_on_split);
+        self.routing.stops_on_split = self.stops_on_split.or(stops);
+        self.offers_all = true;
+        self.record_unseen_store();
+        self.collect_gaps();
+        let restored = self.begin_restore();
+        self.take_part_in_restore(restored, None);
+        self.start_list(required.unwrap_or(DEFAULT_REPLICAS));
     }
 
     /// Returns true if this node sorts first among the members that have no placement list. A process never

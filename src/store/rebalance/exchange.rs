@@ -37,6 +37,7 @@ impl Rebalance {
             brings_writes: self.brings_writes(),
             synced_as: self.synced_as.clone(),
             recurrences: self.recurrences,
+            cluster_size: self.cluster_size,
             report: self.report_for(receiver),
         }
     }

@@ -48,7 +48,10 @@ impl Rebalance {
     /// Records all keys as lost if this node is about to start a placement list among nodes that have never had
     /// keys. That happens if the members which they were joining have gone down.
     pub(super) fn record_unseen_store(&mut self) {
-        if self.is_store_held() {
+        // The founders of a store with a cluster size may have met for long, and have seen other empty nodes leave.
+        let is_founding =
+            self.cluster_size > 0 && self.lineages().all(|(_, it)| it.foundings.is_empty());
+        if self.is_store_held() || is_founding {
             return;
         }
         let known = self.placements.iter().flat_map(|known| known.members());
@@ -195,7 +198,6 @@ impl Rebalance {
         }
         // The gap of a base stays without awaited members, because this node has still not seen its keys.
         gaps.retain(|gap| gap.term.is_some() || !gap.awaited.is_empty());
-        self.declared_gone.clear();
         if gaps != self.lineage().gaps {
             self.record.update(|lineage| lineage.gaps.clone_from(&gaps));
         }
@@ -219,7 +221,7 @@ impl Rebalance {
     /// Returns true if a lost member may come back with its keys. Once it has exited, that takes a data directory,
     /// which it is assumed to have if this node has one.
     fn may_return(&self, node: &ProcessId) -> bool {
-        !self.declared_gone.contains(node)
+        self.all_declared_gone().all(|gone| gone != node)
             && (self.storage.is_some() || self.expected_members.contains(&node.location))
     }
 

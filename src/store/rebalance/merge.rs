@@ -10,11 +10,13 @@
 //! Until a returning member has heard of the merge, no writes are forwarded to it.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 
 use super::progress::Phase;
 use super::state::Rebalance;
 use crate::protocol::placement::ProcessId;
+use crate::store::lineage::{Knowledge, Lineage};
 
 impl Rebalance {
     /// Records that this node has settled, and has therefore merged its keys with all members that are not silent.
@@ -79,19 +81,41 @@ impl Rebalance {
         admitted().any(|it| reads.iter().any(|id| !it.placement_ids.contains(id)))
     }
 
+    /// Returns the peers of the same store that may have served apart from this node.
+    fn other_sides(&self) -> impl Iterator<Item = (&ProcessId, &Arc<Lineage>)> {
+        let may_have_sides = self.record.is_witness && !self.stops_on_split();
+        self.lineages().filter(move |(node, theirs)| {
+            may_have_sides && !self.is_fellow(node) && theirs.is_related_to(self.lineage())
+        })
+    }
+
+    /// Returns the cluster time since which this node and some peer have each taken writes that the other lacks. The
+    /// two sides need not have run at the same time.
+    pub(crate) fn diverged_at(&self) -> Option<i64> {
+        let own = self.lineage();
+        let first_unseen = |holder: &Lineage, other: &Lineage| {
+            let unseen = holder.writes_unseen_by(other);
+            // The writes of the rebalance under way reach both nodes, although neither has seen all of them yet.
+            let apart = unseen.filter(|(term, _)| {
+                holder.terms[term].knowledge > Knowledge::Heard || !self.knows(term.placement)
+            });
+            apart.map(|(_, writes)| writes.since).min()
+        };
+        self.other_sides()
+            .filter_map(|(_, theirs)| {
+                Some(first_unseen(own, theirs)?.min(first_unseen(theirs, own)?))
+            })
+            .min()
+    }
+
     /// Returns the processes that may bring writes, which may include this node.
     pub(super) fn merging_nodes(&self) -> Vec<ProcessId> {
         let mut nodes = self.peers();
         nodes.retain(|node| self.statuses.get(node).is_some_and(|it| it.brings_writes));
         // A node that has restarted knows of its writes only from its lineage.
-        if self.record.is_witness && !self.stops_on_split() {
-            for (node, theirs) in self.lineages() {
-                if !self.is_fellow(node)
-                    && theirs.is_related_to(self.lineage())
-                    && self.has_news_for(theirs, self.lineage())
-                {
-                    nodes.push(node.clone());
-                }
+        for (node, theirs) in self.other_sides() {
+            if self.has_news_for(theirs, self.lineage()) {
+                nodes.push(node.clone());
             }
         }
         if self.brings_writes() {

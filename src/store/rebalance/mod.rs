@@ -65,13 +65,14 @@
 //! | `progress`, `exchange` | The status that nodes report to each other, and how a node reacts to it. |
 //! | `transfer` | Which keys a puller requests, and which keys a source sends. |
 //! | `admission` | How a new node gets a placement list, and when it may start to serve. |
-//! | `agreed` | The additional rules for clusters whose members are chosen by consensus. |
+//! | `facts`, `decision`, `standing` | What a node that starts or returns may do, and what ends its wait. |
+//! | `absentees` | Which members a node has lost, and which of them an operator has declared gone. |
 //! | `terms`, `witnesses`, `vetting` | How a node keeps its lineage, and whom it asks about missed deletions. |
 //! | `imports` | How a returning member's keys reach all their replicas, even if it dies meanwhile. |
 //! | `recurrence` | How all members repeat the rebalance when an earlier placement returns. |
 //! | `gaps` | Which keys have lost all their replicas, and who may bring them back. |
-//! | `merge`, `outdated` | The rules for nodes that return from a network partition or from being out of service. |
-//! | `saved`, `restore`, `offer` | What a node saves on disk, when a cluster restarts from it, and with which keys. |
+//! | `merge` | The rules for nodes that return from a network partition. |
+//! | `saved`, `restore`, `offer` | What a node saves on disk, and with which keys a cluster restarts from it. |
 //! | `verdict` | Whether a data directory may discard the keys that its cluster lacks. |
 //! | `routing` | The snapshot of the state that is used to route requests. |
 //! | `ticket`, `sequence` | Counting and numbering the writes in progress. |
@@ -80,14 +81,15 @@
 //! makes the calls. The caller keeps the [`Rebalance`] behind a lock. Requests avoid that lock by using an
 //! immutable [`Routing`] snapshot.
 
+mod absentees;
 mod admission;
-mod agreed;
+mod decision;
 mod exchange;
+mod facts;
 mod gaps;
 mod imports;
 mod merge;
 mod offer;
-mod outdated;
 mod progress;
 mod recurrence;
 mod restore;
@@ -95,6 +97,7 @@ mod routing;
 mod saved;
 pub mod sequence;
 mod spare;
+mod standing;
 mod state;
 mod state_machine;
 mod terms;
@@ -111,7 +114,8 @@ pub(crate) use progress::{LineageReport, Role};
 pub use progress::{Phase, PlacementHistory, RebalanceStatus};
 pub use routing::{ReadRoute, Routing};
 pub use saved::{LostKeys, Reload, Restored, Saved};
+pub use standing::Doubt;
+pub(crate) use standing::{Reason, Wait, waits_for};
 pub use state::{AttemptId, Authority, DEFAULT_REPLICAS, MemberSnapshot, Rebalance};
 pub use ticket::WriteTicket;
 pub use transfer::{Pull, SharedKeys, TransferFilter};
-pub use verdict::Doubt;

@@ -14,7 +14,8 @@ use std::sync::Arc;
 
 use super::progress::Role;
 use super::saved::{LostKeys, Reload, Reserve, Restored, Saved};
-use super::verdict::{Contents, Doubt, Evidence, Proof, Verdict};
+use super::standing::{Doubt, Proof, Standing};
+use super::verdict::{Contents, Evidence};
 use super::{Gap, Rebalance, RebalanceStatus};
 use crate::protocol::placement::ProcessId;
 use crate::store::lineage::{Base, Lineage, TermId, Writes};
@@ -71,11 +72,9 @@ impl Rebalance {
             processes: saved.processes.clone(),
             predates_lineages: !is_valid || is_made_up,
             has_values,
+            proof: (*saved == Saved::default()).then_some(Proof::NeverSynced),
         };
-        if *saved == Saved::default() {
-            storage.proof = Some(Proof::NeverSynced);
-        }
-        self.routing.awaits_verdict = has_values && storage.proof.is_none();
+        self.routing.awaits_verdict = has_values && storage.contents.proof.is_none();
         self.changes += 1;
     }
 
@@ -123,7 +122,7 @@ impl Rebalance {
         }
     }
 
-    fn request_reload(&mut self, reload: Reload) {
+    pub(super) fn request_reload(&mut self, reload: Reload) {
         let Some(storage) = &mut self.storage else {
             return;
         };
@@ -159,39 +158,17 @@ impl Rebalance {
             || (self.reserve().is_some() && !self.active_peers.iter().all(has_reported))
     }
 
-    /// Acts on the verdict about the keys in reserve. Further replicas can be lost while this node is copying its
-    /// keys, so this is repeated after every event.
-    pub(super) fn offer_directory(&mut self) {
-        if self.must_reload().is_some() || self.may_yet_offer_directory() {
-            return;
-        }
-        let Some(verdict) = self.verdict() else {
-            return;
-        };
-        match verdict {
-            Verdict::Refuse(doubt) if !self.is_forced() => {
-                self.request_reload(Reload::Refused(doubt))
-            }
-            Verdict::Refuse(_) | Verdict::Merge => self.request_reload(Reload::All),
-            Verdict::GiveWay(proof) => self.give_way(proof),
-        }
+    /// Returns true if this node has keys in reserve, and can tell what the cluster lacks.
+    fn can_judge_reserve(&self) -> bool {
+        self.reserve().is_some() && self.must_reload().is_none() && !self.may_yet_offer_directory()
     }
 
-    /// Returns None if no keys are in reserve.
-    fn verdict(&self) -> Option<Verdict> {
-        self.reserve()?;
-        let storage = self.storage.as_ref()?;
+    pub(super) fn reserve_with_evidence(&self) -> Option<(&Contents, Evidence<'_>)> {
+        if !self.can_judge_reserve() {
+            return None;
+        }
         let is_given_up =
             |gap: &Gap| self.was_replica_in(gap) && self.has_forgotten_deletions_in(gap);
-        if self.gaps.iter().any(is_given_up) && !self.is_forced() {
-            return Some(Verdict::Refuse(Doubt::GivenUp));
-        }
-        // A proof outlasts the witnesses that gave it. The keys that were lost with them are in a gap.
-        if let Some(proof) = storage.proof
-            && self.other_witnesses().next().is_none()
-        {
-            return Some(Verdict::GiveWay(proof));
-        }
         let has_list = |node| {
             self.statuses
                 .get(node)
@@ -200,13 +177,16 @@ impl Rebalance {
         let beginners = self
             .lineages()
             .filter(|(node, lineage)| lineage.base.is_none() && has_list(*node));
-        Some(storage.contents.verdict(&Evidence {
+        let evidence = Evidence {
             witnesses: self.other_witnesses().map(Arc::as_ref).collect(),
             beginners: beginners.map(|(_, lineage)| &**lineage).collect(),
             gaps: self.known_gaps(),
             listed: self.placements.iter().map(|known| known.id()).collect(),
             stops_on_split: self.stops_on_split(),
-        }))
+            has_given_up_keys: self.gaps.iter().any(is_given_up),
+            is_forced: self.is_forced(),
+        };
+        Some((&self.storage.as_ref()?.contents, evidence))
     }
 
     /// Returns true if the sender of `status` is a witness of a store that the data directory would refuse to join.
@@ -222,18 +202,23 @@ impl Rebalance {
             ..Evidence::default()
         };
         !self.is_forced()
-            && storage.contents.verdict(&evidence) == Verdict::Refuse(Doubt::OtherStore)
+            && storage.contents.verdict(&evidence) == Standing::Refuse(Doubt::OtherStore)
     }
 
-    fn give_way(&mut self, proof: Proof) {
+    pub(super) fn give_way(&mut self, proof: Proof) {
         if let Some(storage) = &mut self.storage {
-            storage.proof = Some(proof);
+            storage.contents.proof = Some(proof);
         }
         if self.awaits_verdict {
             self.routing.awaits_verdict = false;
             self.changes += 1;
         }
-        if let Some(keys) = self.lost_keys()
+    }
+
+    /// Makes a directory that gives way supply the keys of which the cluster has lost all replicas.
+    pub(super) fn offer_lost_keys(&mut self) {
+        if self.can_judge_reserve()
+            && let Some(keys) = self.lost_keys()
             && self
                 .reserve()
                 .is_some_and(|it| it.reloaded.as_ref() != Some(&keys))
@@ -244,7 +229,7 @@ impl Rebalance {
 
     /// Returns why the entries that the cluster has not sent may be removed from the data directory.
     pub(crate) fn proof(&self) -> Option<Proof> {
-        self.storage.as_ref()?.proof
+        self.storage.as_ref()?.contents.proof
     }
 
     fn known_gaps(&self) -> Vec<Gap> {
@@ -294,12 +279,6 @@ impl Rebalance {
         (!lost.is_empty()).then_some(LostKeys { replicas, lost })
     }
 
-    /// Returns the keys that the caller must load from disk into the table, if any. The rebalance does not
-    /// continue until the caller has called [`on_reloaded`](Rebalance::on_reloaded).
-    pub fn must_reload(&self) -> Option<&Reload> {
-        self.storage.as_ref()?.must_reload.as_ref()
-    }
-
     /// Returns true if the cluster has been restored from disk since this directory last held its keys.
     pub(crate) fn is_restored(&self) -> bool {
         self.restored
@@ -318,6 +297,6 @@ impl Rebalance {
         if !is_restoring || self.stops_on_split() || self.is_any_forced() {
             return Vec::new();
         }
-        self.lineage().absent.keys().cloned().collect()
+        self.absentees().silent.keys().cloned().collect()
     }
 }

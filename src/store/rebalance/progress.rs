@@ -65,6 +65,8 @@ pub struct RebalanceStatus {
     pub synced_as: Vec<ProcessId>,
     /// The sender's count of [recurrences](super::recurrence).
     pub(crate) recurrences: i64,
+    /// The sender's `--cluster-size`, or 0.
+    pub(crate) cluster_size: usize,
     pub(crate) report: LineageReport,
 }
 

@@ -12,19 +12,15 @@
 //!
 //! # When the whole cluster restarts
 //!
-//! A node that finds no admitted peer waits until enough members of the newest known placement have
-//! returned. Two conditions must hold:
-//!
-//! * The number of missing members is below the replication factor, so that every key has a replica present.
-//! * A majority is present, because otherwise the missing members may have continued on their own.
-//!
+//! Nodes that find no admitted peer wait until their [standing](super::standing) lets them start the store.
 //! The first node then starts a new placement list. The nodes that hold acknowledged writes send all their
 //! keys to the keys' replicas, and the highest version of each key wins, just as after a network partition.
 //! [`offer`](super::offer) decides which nodes those are.
 
 use std::sync::Arc;
 
-use super::saved::{DiskState, Restored, Saved};
+use super::decision::Holders;
+use super::saved::{DiskState, Reload, Restored, Saved};
 use super::state::Rebalance;
 use super::verdict::Contents;
 use crate::protocol::placement::{Placement, ProcessId};
@@ -39,7 +35,6 @@ impl Rebalance {
             is_forced,
             replicas: None,
             contents: Contents::default(),
-            proof: None,
             is_loaded: false,
             must_reload: None,
             reserve: None,
@@ -68,6 +63,12 @@ impl Rebalance {
         } else {
             None
         }
+    }
+
+    /// Returns the keys that the caller must load from disk into the table, if any. The rebalance does not
+    /// continue until the caller has called [`on_reloaded`](Rebalance::on_reloaded).
+    pub fn must_reload(&self) -> Option<&Reload> {
+        self.storage.as_ref()?.must_reload.as_ref()
     }
 
     /// Returns true if the operator has told this node to start without waiting for missing members.
@@ -129,7 +130,7 @@ impl Rebalance {
     }
 
     /// Returns the states that this node and its peers have saved on disk, leaving out the admitted nodes.
-    fn all_saved(&self) -> impl Iterator<Item = Saved> {
+    pub(super) fn all_saved(&self) -> impl Iterator<Item = Saved> {
         let statuses = self.statuses.values();
         let saved_by_peers = statuses.filter_map(|status| status.recovered.clone());
         self.recovered().into_iter().chain(saved_by_peers)
@@ -152,48 +153,16 @@ impl Rebalance {
         })
     }
 
-    /// Returns true if every known data directory belongs to a node that stopped during its first join, and
-    /// no node uses `--force-bootstrap`. The cluster must then wait for the members that those nodes were
-    /// joining, although no saved placement names these members.
-    pub(super) fn has_only_joiners(&self) -> bool {
-        self.all_saved().next().is_some() && self.newest_saved().is_none() && !self.is_any_forced()
-    }
-
-    /// Returns the missing members of the newest saved placement, if too many are missing to restore the
-    /// cluster. Returns an empty list if this node is not waiting for any member.
-    pub fn missing(&self) -> Vec<ProcessId> {
-        if self.is_admitted
-            || self.read_placement.is_some()
-            || self.is_any_forced()
-            || self.awaits_membership()
-        {
-            return Vec::new();
-        }
-        let Some(newest) = self.newest_saved().and_then(|saved| saved.placement) else {
-            return Vec::new();
-        };
-        if self.has_served_since(&newest) {
-            return Vec::new();
-        }
-        let processes: Vec<ProcessId> =
-            self.all_saved().flat_map(|saved| saved.processes).collect();
-        let members = newest.members();
-        let member_count = members.len();
-        let missing: Vec<ProcessId> = members
-            .filter(|node| !processes.contains(node))
-            .cloned()
-            .collect();
-        // Every key is sure to have a replica present only if the missing members are fewer than its
-        // replicas.
-        let has_all_keys = missing.len() < self.replicas_on_disk().unwrap_or(1);
-        // Without a majority present, the missing members may have continued on their own and saved a
-        // newer placement that no node here knows about.
-        let has_majority = 2 * missing.len() < member_count;
-        if has_all_keys && has_majority {
-            Vec::new()
-        } else {
-            missing
-        }
+    /// Returns the newest saved placement, with the members whose directories are missing.
+    pub(super) fn saved_holders(&self) -> Option<Holders> {
+        let newest = self.newest_saved()?.placement?;
+        let present = Vec::from_iter(self.all_saved().flat_map(|saved| saved.processes));
+        let missing = newest.members().filter(|node| !present.contains(node));
+        Some(Holders {
+            members: newest.members().len(),
+            replicas: self.replicas_on_disk().unwrap_or(1),
+            missing: missing.cloned().collect(),
+        })
     }
 
     /// Returns the replication factor of the data directories. The cluster may be restarting with a new `--replicas`,
@@ -203,22 +172,6 @@ impl Rebalance {
         saved_replicas
             .or(self.replicas)
             .or_else(|| self.statuses.values().find_map(|status| status.replicas))
-    }
-
-    /// Returns true if a member of `placement` has never stopped, and has only lost its placement list because two
-    /// sides of a partition met. With `--on-split continue`, it may go on without the others as it did before.
-    fn has_served_since(&self, placement: &Placement) -> bool {
-        let holds_store = |node| match self.statuses.get(node) {
-            Some(status) => status.holds_store,
-            None => self.holds_store(),
-        };
-        !self.stops_on_split()
-            && self.witnesses().any(|(node, lineage)| {
-                holds_store(node)
-                    && lineage
-                        .base_term()
-                        .is_some_and(|base| base.placement == placement.id())
-            })
     }
 
     /// Starts to restore the cluster from the state that its nodes have saved, if there is any.

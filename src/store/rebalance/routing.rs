@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, fence};
 
-use super::Phase;
 use super::sequence::WriteSequence;
 use super::ticket::{WriteCounter, WriteTicket};
+use super::{Phase, Reason, Wait};
 use crate::base::location::Location;
 use crate::protocol::placement::{Key, Placement, ProcessId};
 use crate::protocol::versions::{Entry, writer_of, written_at};
@@ -94,10 +94,11 @@ pub struct Routing {
     pub(super) recorded_writes: Option<Writes>,
     /// How often a gap has stopped waiting for a member.
     pub(super) returns: u64,
-    /// The members that this node is waiting for before the cluster can be restored from disk.
-    pub(super) missing: Vec<ProcessId>,
-    /// The members that had the writes which this node has missed, if no peer has those writes.
-    pub(super) lost_sources: Vec<Location>,
+    pub(super) wait: Option<Wait>,
+    /// The declarations in this node's lineage.
+    pub(super) declared_gone: Vec<ProcessId>,
+    /// This node's `--cluster-size`, or 0.
+    pub(super) cluster_size: usize,
     /// Counts the writes that start with this snapshot. Installing a placement creates a new counter.
     pub(super) write_counter: Arc<WriteCounter>,
     /// Assigns sequence numbers to the writes that this process coordinates.
@@ -139,8 +140,9 @@ impl Routing {
             gaps: Vec::new(),
             returns: 0,
             other_side: 0,
-            missing: Vec::new(),
-            lost_sources: Vec::new(),
+            wait: None,
+            declared_gone: Vec::new(),
+            cluster_size: 0,
             write_counter: Arc::default(),
         }
     }
@@ -299,16 +301,29 @@ impl Routing {
         self.returns
     }
 
-    /// Returns the members that are still missing while the cluster waits to be restored from disk. The
-    /// list is empty at all other times.
-    pub fn missing(&self) -> &[ProcessId] {
-        &self.missing
+    /// Returns what this node is waiting for, according to its [standing](super::standing).
+    pub(crate) fn wait(&self) -> Option<&Wait> {
+        self.wait.as_ref()
     }
 
-    /// Returns the members that continued without this node while it was out of service, if no peer has the
-    /// writes that they made. The list is empty at all other times.
-    pub fn lost_sources(&self) -> &[Location] {
-        &self.lost_sources
+    pub(crate) fn waits_for(&self, reason: Reason) -> bool {
+        self.wait().is_some_and(|wait| wait.reason == reason)
+    }
+
+    /// Returns the members for which this node is waiting for one of these reasons.
+    pub(crate) fn awaited(&self, reasons: &[Reason]) -> &[Location] {
+        match &self.wait {
+            Some(wait) if reasons.contains(&wait.reason) => &wait.members,
+            _ => &[],
+        }
+    }
+
+    pub(crate) fn declared_gone(&self) -> &[ProcessId] {
+        &self.declared_gone
+    }
+
+    pub(crate) fn cluster_size(&self) -> usize {
+        self.cluster_size
     }
 
     /// Returns the sequence that numbers the writes that this process coordinates.
@@ -566,7 +581,7 @@ impl Routing {
         let is_leaving = !self.current().contains(&self.me);
         // A replay would pass an outdated entry to nodes that have nothing newer.
         self.reconfirmed_by.is_none()
-            && self.lost_sources.is_empty()
+            && !self.waits_for(Reason::Outdated)
             && self.read_placement.is_some()
             && (self.is_admitted || is_leaving || self.is_between_sides)
     }

@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use super::verdict::{Contents, Doubt, Proof};
+use super::standing::Doubt;
+use super::verdict::Contents;
 use crate::protocol::placement::{Key, Placement, ProcessId};
 use crate::store::lineage::Lineage;
 
@@ -123,8 +124,6 @@ pub(super) struct DiskState {
     pub(super) is_forced: bool,
     /// Describes the entries that were on disk at the start.
     pub(super) contents: Contents,
-    /// Why those entries may be discarded. None unless the directory gives way.
-    pub(super) proof: Option<Proof>,
     /// Whether all those entries have been loaded or discarded.
     pub(super) is_loaded: bool,
     /// The replication factor with which the directory was written, if it is known.

@@ -33,16 +33,48 @@ pub struct MemberSnapshot {
 pub enum Authority {
     /// Each node decides for itself, based on gossip.
     Gossip {
-        /// Whether some members are marked down but may still be running.
-        has_out_of_reach: bool,
+        /// The members that are marked down but may still be running.
+        out_of_reach: Vec<Location>,
     },
     /// The members decide together, by consensus.
     Consensus {
         /// Whether this process is one of the agreed members.
         is_member: bool,
         /// The members that were removed since the store last settled, and that may still return.
-        absent: BTreeSet<Location>,
+        absent: Vec<Location>,
+        /// A lower bound on the number of members in each placement since then.
+        smallest_placement: usize,
+        /// The unreachable voters, if this node has stopped serving for lack of a majority.
+        awaited: Vec<Location>,
     },
+}
+
+impl Authority {
+    /// Returns false until consensus has made this process a member. It does not know its peers before that.
+    pub(super) fn is_member(&self) -> bool {
+        !matches!(
+            self,
+            Authority::Consensus {
+                is_member: false,
+                ..
+            }
+        )
+    }
+
+    /// Returns the members without which a store with `--on-split stop` cannot serve.
+    pub(super) fn awaited(&self) -> &[Location] {
+        match self {
+            Authority::Gossip { out_of_reach } => out_of_reach,
+            Authority::Consensus { awaited, .. } => awaited,
+        }
+    }
+
+    pub(super) fn absent(&self) -> &[Location] {
+        match self {
+            Authority::Gossip { .. } => &[],
+            Authority::Consensus { absent, .. } => absent,
+        }
+    }
 }
 
 /// Identifies one attempt to copy keys from other nodes. If the copy restarts, pages of keys that arrive for
@@ -93,15 +125,11 @@ pub struct Rebalance {
     /// that has reached the `Synced` phase.
     pub(super) synced_as: Vec<ProcessId>,
     pub(super) record: Record,
-    /// The lost members that an operator has declared gone since the last switch.
-    pub(super) declared_gone: BTreeSet<ProcessId>,
     /// The members that are running or out of reach.
     pub(super) expected_members: BTreeSet<Location>,
     /// The cluster time at which the caller last reported those members.
     pub(super) now: i64,
-    /// The members that continued without this node while it was out of service. Empty once it is synced again.
-    pub(super) outdated_by: BTreeSet<Location>,
-    pub(super) has_members_out_of_service: bool,
+    pub(super) out_of_service: Vec<Location>,
     /// The members that are down and may still be serving clients.
     pub(super) silent_members: BTreeSet<Location>,
     /// The silent members without which this node has served since it was last settled with them.
@@ -127,7 +155,7 @@ impl Rebalance {
             now: me.generation,
             routing: Routing::new(me, replicas),
             authority: Authority::Gossip {
-                has_out_of_reach: false,
+                out_of_reach: Vec::new(),
             },
             gone: BTreeSet::new(),
             is_considered_gone: false,
@@ -150,9 +178,7 @@ impl Rebalance {
                 term_number: 1,
                 ..Record::default()
             },
-            declared_gone: BTreeSet::new(),
-            outdated_by: BTreeSet::new(),
-            has_members_out_of_service: false,
+            out_of_service: Vec::new(),
             silent_members: BTreeSet::new(),
             served_without: BTreeSet::new(),
             storage: None,
@@ -171,6 +197,11 @@ impl Rebalance {
     pub fn require_stop_on_split(&mut self, stops: bool) {
         self.routing.stops_on_split = Some(stops);
         self.changes += 1;
+    }
+
+    pub(crate) fn set_cluster_size(&mut self, size: usize) {
+        self.routing.cluster_size = size;
+        self.require_stop_on_split(true);
     }
 
     /// Returns a snapshot of the part of the state that requests use.
@@ -289,18 +320,6 @@ impl Rebalance {
             let status = self.statuses.get(node);
             status.is_some_and(|status| status.placement_id == current && !status.admitted)
         })
-    }
-
-    /// Returns true if consensus has not made this process a member yet. Until it has, the process does
-    /// not know which other processes are running.
-    pub(super) fn awaits_membership(&self) -> bool {
-        matches!(
-            self.authority,
-            Authority::Consensus {
-                is_member: false,
-                ..
-            }
-        )
     }
 }
 

@@ -7,7 +7,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::progress::Phase;
-use super::saved::Saved;
+use super::saved::{Reload, Saved};
+use super::standing::{Reason, Standing};
 use super::state::{Authority, MemberSnapshot, Rebalance};
 use crate::base::location::Location;
 use crate::protocol::placement::{Placement, ProcessId};
@@ -39,13 +40,12 @@ impl Rebalance {
         self.advance();
     }
 
-    /// Records the members that are down and may still be serving clients, and whether any other member is out of
-    /// service.
-    pub fn set_down_members(&mut self, silent: BTreeSet<Location>, has_out_of_service: bool) {
-        if self.silent_members != silent || self.has_members_out_of_service != has_out_of_service {
+    /// Records the members that are down and may still be serving clients, and those that are out of service.
+    pub fn set_down_members(&mut self, silent: BTreeSet<Location>, out_of_service: Vec<Location>) {
+        if self.silent_members != silent || self.out_of_service != out_of_service {
             self.routing.has_silent_members = !silent.is_empty();
             self.silent_members = silent;
-            self.has_members_out_of_service = has_out_of_service;
+            self.out_of_service = out_of_service;
             self.changes += 1;
             self.advance();
         }
@@ -58,26 +58,15 @@ impl Rebalance {
             self.expected_members = expected;
             self.changes += 1;
             self.advance();
-        }
-    }
-
-    /// Stops waiting for the writes that a former member made while this node was out of service. Returns true if
-    /// this node was waiting for them.
-    pub fn give_up_writes_of(&mut self, member: &Location) -> bool {
-        let was_awaited = self.outdated_by.remove(member);
-        if was_awaited {
-            self.changes += 1;
+        } else if self.waits_for(Reason::Latecomers) {
             self.advance();
         }
-        was_awaited
     }
 
-    /// Stops waiting for the lost members at this address. Returns true if a gap was waiting for one.
-    pub(crate) fn give_up_keys_of(&mut self, member: &Location) -> bool {
-        let was_awaited = self.gap_members().any(|awaited| awaited == member);
-        let lost = self.routing.gaps.iter().flat_map(|gap| &gap.lost);
-        self.declared_gone
-            .extend(lost.filter(|node| node.location == *member).cloned());
+    /// Stops waiting for the lost members at this address. `voters` are those that the consensus cannot reach. Returns
+    /// true if anything was waiting for such a member.
+    pub(crate) fn declare_gone(&mut self, address: &Location, voters: &[ProcessId]) -> bool {
+        let was_awaited = self.record_gone(address, voters);
         self.changes += 1;
         self.advance();
         was_awaited
@@ -167,12 +156,7 @@ impl Rebalance {
             self.routing.reconfirmed_by = None;
         }
         self.routing.is_agreed = is_agreed;
-        self.routing.has_out_of_reach = matches!(
-            authority,
-            Authority::Gossip {
-                has_out_of_reach: true
-            }
-        );
+        self.routing.has_out_of_reach = !is_agreed && !authority.awaited().is_empty();
         if self.authority != authority {
             self.changes += 1;
         }
@@ -257,13 +241,14 @@ impl Rebalance {
         let mut undrained = self.active_peers.difference(&self.drained_peers);
         self.routing.has_unknown_writer =
             undrained.any(|node| self.may_have_unknown_placement(node));
-        self.routing.missing = self.missing();
+        self.routing
+            .declared_gone
+            .clone_from(&self.record.lineage.absentees.gone);
         self.track_other_sides();
         self.routing.other_side = self.largest_other_side();
         self.routing.merging_nodes = self.merging_nodes();
         self.routing.still_apart = self.still_apart();
         self.routing.is_between_sides = !self.is_admitted && self.has_rival_lists();
-        self.routing.lost_sources = self.lost_sources();
         debug_assert!(
             self.phase < Phase::Switched || self.reads_by_current(),
             "a node that has switched must read by the current placement"
@@ -280,11 +265,30 @@ impl Rebalance {
         );
     }
 
+    /// Does what this node's standing calls for, until it can only serve or wait. Each action changes the fact that
+    /// has led to it, so none is taken twice.
+    fn act_on_standing(&mut self) {
+        let wait = loop {
+            match self.facts().standing() {
+                Standing::Start if self.is_to_start_store() => self.start_store(),
+                Standing::Merge => self.request_reload(Reload::All),
+                Standing::GiveWay(proof) => self.give_way(proof),
+                Standing::Refuse(doubt) => self.request_reload(Reload::Refused(doubt)),
+                Standing::Wait(wait) => break Some(wait),
+                Standing::Start | Standing::Serve => break None,
+            }
+        };
+        if self.wait != wait {
+            self.routing.wait = wait;
+            self.changes += 1;
+        }
+        self.offer_lost_keys();
+    }
+
     /// Makes the phase transitions in order, so that one call can pass through several phases.
     fn make_transitions(&mut self) {
         self.serve_if_reconfirmed();
-        self.bootstrap_if_no_member_did();
-        self.offer_directory();
+        self.act_on_standing();
         self.admit_if_confirmed();
         self.routing.is_vetted = self.has_vetted_all();
         self.routing.has_returned = self
@@ -305,7 +309,8 @@ impl Rebalance {
             self.routing.holds_read_placement |= self.reads_by_current();
             if self.current().contains(&self.me) {
                 self.synced_as = with_process(&self.synced_as, &self.me);
-                self.outdated_by.clear();
+                self.record
+                    .update(|lineage| lineage.absentees.ahead.clear());
             }
         }
         // After the switch, the term can still get a higher number from a member that saw a joiner come and go.
@@ -342,7 +347,7 @@ impl Rebalance {
                 // that may hold a key's only replica, or reads by the new placement would not find that key.
                 self.sources.values().all(Option::is_none)
                     && self.read_placement.is_some()
-                    && self.awaited().is_empty()
+                    && !(self.is_agreed && self.wait.is_some())
                     && !self.lacks_source()
                     && self.is_vetted
             }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::{Phase, Rebalance, RebalanceStatus, Role};
 use crate::protocol::placement::ProcessId;
 use crate::protocol::versions::{writer_of, written_at};
-use crate::store::lineage::{Base, Knowledge, Lineage, MAX_LISTED, TermId, Writes};
+use crate::store::lineage::{Base, Knowledge, Lineage, TermId, Writes};
 
 /// The time of a clearance is saved to within this many milliseconds, so that most clearances of a large cluster
 /// need no save. A tombstone must be older than this before it is dropped.
@@ -118,23 +118,13 @@ impl Rebalance {
         }
     }
 
-    pub(crate) fn has_unsaved_process(&self) -> bool {
-        self.storage.is_some() && self.lineage().processes != self.record.saved.processes
-    }
-
-    /// Records the members that may be serving on another side.
-    pub(crate) fn record_absent(&mut self, silent: &BTreeSet<ProcessId>) {
-        let silent = || silent.iter().take(MAX_LISTED);
-        // After a restart, gossip does not know yet whom the directory remembers.
-        let may_recall = self.read_placement.is_none() || self.must_reload().is_some();
-        if may_recall || self.lineage().absent.keys().eq(silent()) {
-            return;
-        }
-        self.record.update(|lineage| {
-            let base = lineage.base_term().map_or(0, |term| term.number);
-            let since = |node| lineage.absent.get(node).copied().unwrap_or(base);
-            lineage.absent = silent().map(|node| (node.clone(), since(node))).collect();
-        });
+    /// Returns true if this node's process or a change of its absentees is not on disk yet.
+    pub(crate) fn has_unsaved_members(&self) -> bool {
+        let (own, saved) = (self.lineage(), &self.record.saved);
+        self.storage.is_some()
+            && (own.processes != saved.processes
+                || own.absentees.ahead != saved.absentees.ahead
+                || own.absentees.gone != saved.absentees.gone)
     }
 
     /// Takes in the lineage of a peer's status, or fills it in from the previous status if it has not changed.

@@ -396,7 +396,7 @@ fn a_minority_keeps_the_placement_by_which_it_is_one() {
     };
     minority.follow(
         Authority::Gossip {
-            has_out_of_reach: true,
+            out_of_reach: vec!["127.0.0.1:2".parse().unwrap()],
         },
         alone.clone(),
     );
@@ -411,7 +411,7 @@ fn a_minority_keeps_the_placement_by_which_it_is_one() {
     // The other two processes have exited, so they do not count towards the quorum.
     minority.follow(
         Authority::Gossip {
-            has_out_of_reach: false,
+            out_of_reach: Vec::new(),
         },
         alone,
     );

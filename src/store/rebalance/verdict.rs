@@ -14,43 +14,11 @@
 //! | any other | are of its store, but have never got its keys | merge |
 //! | any other | are of another store | refuse |
 
-use std::fmt;
 use std::sync::Arc;
 
-use crate::base::error::Error;
+use super::standing::{Doubt, Proof, Standing};
 use crate::protocol::placement::ProcessId;
 use crate::store::lineage::{Gap, Lineage, TermId};
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Verdict {
-    /// The directory supplies only the keys in the cluster's gaps.
-    GiveWay(Proof),
-    /// The directory offers all its keys.
-    Merge,
-    /// The node exits, and the directory keeps its keys.
-    Refuse(Doubt),
-}
-
-/// Why a directory may discard the keys that its cluster lacks.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Proof {
-    Seen,
-    Outlived,
-    Upgraded,
-    NeverSynced,
-    NoValues,
-}
-
-/// Why nobody can tell whether the keys of a directory were deleted or are the only copies.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Doubt {
-    /// The cluster has given up keys of the directory, and has forgotten deletions since.
-    GivenUp,
-    /// The cluster does not remember whether it has got the keys of the directory.
-    Forgotten,
-    /// The cluster was founded without the directory.
-    OtherStore,
-}
 
 /// What a data directory held when it was opened.
 #[derive(Debug, Default)]
@@ -61,6 +29,8 @@ pub(super) struct Contents {
     /// Whether a release up to 0.1.2 wrote it. Its lineage is then made up from its saved placement.
     pub predates_lineages: bool,
     pub has_values: bool,
+    /// Why the entries may be discarded. None unless the directory gives way.
+    pub proof: Option<Proof>,
 }
 
 /// What the running members know.
@@ -73,50 +43,71 @@ pub(super) struct Evidence<'a> {
     /// The ids of the placements on the list, whose writes reach all replicas anyway.
     pub listed: Vec<u64>,
     pub stops_on_split: bool,
+    /// Whether they have given up keys of the directory, and have forgotten deletions since.
+    pub has_given_up_keys: bool,
+    /// Whether the operator wants a directory merged that would be refused.
+    pub is_forced: bool,
 }
 
 impl Contents {
-    pub fn verdict(&self, evidence: &Evidence<'_>) -> Verdict {
+    /// Returns the verdict, unless it only confirms that the directory gives way. Further members can come and go while
+    /// the node is copying its keys, so this is asked after every event.
+    pub fn new_verdict(&self, evidence: &Evidence<'_>) -> Option<Standing> {
+        if evidence.has_given_up_keys && !evidence.is_forced {
+            return Some(Standing::Refuse(Doubt::GivenUp));
+        }
+        // A proof outlasts the witnesses that gave it. The keys that were lost with them are in a gap.
+        if self.proof.is_some() && evidence.witnesses.is_empty() {
+            return None;
+        }
+        match self.verdict(evidence) {
+            Standing::GiveWay(proof) if self.proof == Some(proof) => None,
+            Standing::Refuse(_) if evidence.is_forced => Some(Standing::Merge),
+            verdict => Some(verdict),
+        }
+    }
+
+    pub fn verdict(&self, evidence: &Evidence<'_>) -> Standing {
         let own = &*self.lineage;
         let witnesses = || evidence.witnesses.iter().copied();
         if witnesses().any(|witness| self.is_comparable_with(witness)) {
             if self.has_unseen_writes(evidence) {
-                return Verdict::Merge;
+                return Standing::Merge;
             }
-            return Verdict::GiveWay(Proof::Seen);
+            return Standing::GiveWay(Proof::Seen);
         }
         if !self.has_values {
-            return Verdict::GiveWay(Proof::NoValues);
+            return Standing::GiveWay(Proof::NoValues);
         }
         if own.base.is_none() && self.processes.is_empty() {
             if self.has_unseen_writes(evidence) {
-                return Verdict::Merge;
+                return Standing::Merge;
             }
-            return Verdict::GiveWay(Proof::NeverSynced);
+            return Standing::GiveWay(Proof::NeverSynced);
         }
         // With `--on-split stop`, no member serves alone, and the cluster never goes on without some keys by itself.
         if self.predates_lineages && witnesses().any(|witness| self.is_continued_by(witness)) {
             if evidence.stops_on_split || self.is_missed(evidence) || self.has_heirs(evidence) {
-                return Verdict::GiveWay(Proof::Upgraded);
+                return Standing::GiveWay(Proof::Upgraded);
             }
-            return Verdict::Refuse(Doubt::Forgotten);
+            return Standing::Refuse(Doubt::Forgotten);
         }
         if witnesses().any(|witness| witness.has_outlived(own)) {
             // Version 0.1.3 folds the founding away too, so a different one does not prove that this is another store.
             let is_same_store = witnesses().any(|witness| witness.is_of_same_store(own));
-            if is_same_store && (evidence.stops_on_split || own.absent.is_empty()) {
-                return Verdict::GiveWay(Proof::Outlived);
+            if is_same_store && (evidence.stops_on_split || own.absentees.silent.is_empty()) {
+                return Standing::GiveWay(Proof::Outlived);
             }
-            return Verdict::Refuse(Doubt::Forgotten);
+            return Standing::Refuse(Doubt::Forgotten);
         }
         let members = || witnesses().chain(evidence.beginners.iter().copied());
         if members().next().is_none()
             || members().any(|member| member.is_of_same_store(own))
             || self.is_missed(evidence)
         {
-            return Verdict::Merge;
+            return Standing::Merge;
         }
-        Verdict::Refuse(Doubt::OtherStore)
+        Standing::Refuse(Doubt::OtherStore)
     }
 
     /// Returns true if the two lineages show which writes the witness has seen.
@@ -161,42 +152,5 @@ impl Contents {
         let others = base.members.iter().filter(|member| !is_heir(member));
         !base.members.contains(&base.holder)
             || others.count() < base.replicas.min(base.members.len())
-    }
-}
-
-impl fmt::Display for Proof {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Proof::Seen => "the cluster has seen all writes of the directory",
-            Proof::Outlived => "the cluster took over the directory's keys long ago",
-            Proof::Upgraded => "the cluster took over the directory's keys before its upgrade",
-            Proof::NeverSynced => "the directory has only copies from an unfinished first join",
-            Proof::NoValues => "the directory had no values",
-        })
-    }
-}
-
-impl From<Doubt> for Error {
-    fn from(doubt: Doubt) -> Error {
-        let why = match doubt {
-            Doubt::GivenUp => {
-                "They may also have been deleted, because the cluster has given them up and dropped tombstones since"
-            }
-            Doubt::Forgotten => {
-                "They may also have been deleted, because they are from a time that the cluster does not remember"
-            }
-            Doubt::OtherStore => {
-                "The running cluster has the same name, but was started without them, probably on empty disks. To \
-                 get the keys back, stop the running nodes and move their new directories aside. Then start the nodes \
-                 with intact directories (one with --force-bootstrap if too few are left), and let the others join \
-                 with -h instead of --bootstrap"
-            }
-        };
-        Error::Data(format!(
-            "this node does not join, because its data directory may have the only copies of some keys. {why}. To \
-             merge the keys into the running cluster, where later writes win, start this node once with \
-             --force-bootstrap. To look at them, open a copy with --restore-as NAME and without --network. To join \
-             without them, move the directory aside"
-        ))
     }
 }

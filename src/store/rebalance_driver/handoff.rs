@@ -16,7 +16,7 @@ use crate::membership::Status;
 use crate::protocol::placement::{Placement, ProcessId};
 use crate::store::cluster::view::View;
 use crate::store::legacy::LegacyNodes;
-use crate::store::rebalance::Phase;
+use crate::store::rebalance::{Phase, Reason};
 use crate::store::storage::Storage;
 use crate::sys::Instant;
 
@@ -110,15 +110,24 @@ impl Handoff<'_> {
             if self.view.is_stopped() {
                 return;
             }
-            // While the cluster waits to be restored, no member copies keys, so waiting would be pointless.
-            // The keys stay in this node's data directory.
-            if !self.view.routing().missing().is_empty() {
-                return info!(
-                    "skipping the handoff, because the cluster is still waiting to be restored from disk"
-                );
+            let routing = self.view.routing().clone();
+            // Before the store has started, no member copies keys. They stay in this node's data directory.
+            if routing.wait().is_some_and(|it| it.reason.precedes_start())
+                && routing.read_placement().is_none()
+            {
+                return info!("skipping the handoff, because the store has not started yet");
             }
-            if !self.view.routing().lost_sources().is_empty() {
+            if routing.waits_for(Reason::Outdated) {
                 return warn!("skipping the handoff, because the keys of this node are outdated");
+            }
+            let lease_status = self.view.agreement.lease_status();
+            if lease_status.is_some_and(|it| it.is_irreplaceable)
+                && self.storage.disk().is_durable()
+            {
+                return warn!(
+                    "skipping the handoff, because too few nodes remain to serve (see --cluster-size); this node \
+                     stays a member, and its data directory keeps its keys"
+                );
             }
             if self.is_last_node() {
                 return self.finish_as_last_node();
@@ -132,7 +141,7 @@ impl Handoff<'_> {
                 return self.give_up("this node has gone out of service");
             }
             let is_useless = self.view.node.is_unheard() && !self.may_have_only_copy();
-            let has_quorum = self.view.awaited_for_quorum().is_empty();
+            let has_quorum = !routing.waits_for(Reason::Majority);
             if has_quorum && !is_useless {
                 contact_at = Instant::now();
             } else if contact_at.elapsed() > CONTACT_TIMEOUT {
@@ -181,7 +190,7 @@ impl Handoff<'_> {
         let is_other = |node: &&ProcessId| node.location != routing.me().location;
         let others: Vec<&ProcessId> = self.holders.members().filter(is_other).collect();
         // A node can lose its quorum before gossip has declared the unreachable members down.
-        let awaited = self.view.agreement.awaited();
+        let awaited = routing.awaited(&[Reason::Majority]);
         let is_down = |at| self.view.node.is_down(at) || awaited.contains(at);
         let down = others.iter().filter(|node| is_down(&node.location));
         down.count() >= others.len().min(replicas - 1)

@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use log::warn;
+
 use crate::base::error::Error;
 use crate::base::location::Location;
 use crate::membership::Status;
@@ -12,7 +14,7 @@ use crate::store::cluster::peers::Peers;
 use crate::store::cluster::view::View;
 use crate::store::consensus::{Host, LeaseStatus, LocalView};
 use crate::store::partitions::losses::PartitionLosses;
-use crate::store::rebalance::{Authority, MemberSnapshot, Rebalance, Routing};
+use crate::store::rebalance::{Authority, MemberSnapshot, Reason, Rebalance, Routing};
 
 /// Applies membership changes to the rebalance. Threads share one instance.
 pub(crate) struct Members {
@@ -51,7 +53,7 @@ impl Members {
         self.losses.update(&self.view);
         let mut rebalance = self.view.rebalance();
         let has_changed = self.view.members_revision() != revision;
-        let has_out_of_service = !self.view.node.members_out_of_service().is_empty();
+        let out_of_service = self.view.node.members_out_of_service();
         let silent: BTreeSet<ProcessId> = self
             .view
             .node
@@ -59,10 +61,10 @@ impl Members {
             .iter()
             .map(Into::into)
             .collect();
-        rebalance.record_absent(&silent);
+        rebalance.record_silent(&silent);
         rebalance.set_down_members(
             silent.into_iter().map(|node| node.location).collect(),
-            has_out_of_service,
+            out_of_service.into_keys().collect(),
         );
         rebalance.set_expected_members(self.view.node.expected_members(), self.view.node.time());
         // Under consensus, gossip knows this process by another generation than the rebalance does.
@@ -146,6 +148,19 @@ impl Host for Members {
         self.view.check_store_of(peer)
     }
 
+    fn declare_gone(&self, location: &Location) -> bool {
+        let status = self.view.agreement.lease_status();
+        let voters = status.as_ref().map_or(&[][..], |it| &it.unreached);
+        let was_awaited = self.view.rebalance().declare_gone(location, voters);
+        if was_awaited {
+            warn!(
+                "continuing without {location}, because an operator declared it gone. Keys that only this \
+                 member holds are lost. If it is still running, writes that it acknowledges will be lost too"
+            );
+        }
+        was_awaited
+    }
+
     fn on_change(&self) {
         self.update_rebalance();
     }
@@ -165,7 +180,7 @@ fn by_gossip(node: &Node) -> (Authority, MemberSnapshot) {
     };
     (
         Authority::Gossip {
-            has_out_of_reach: !node.out_of_reach().is_empty(),
+            out_of_reach: node.out_of_reach().into_iter().map(|(at, _)| at).collect(),
         },
         members,
     )
@@ -190,12 +205,19 @@ fn by_consensus(lease_status: &LeaseStatus) -> (Authority, MemberSnapshot) {
         },
         leaving: leaving.map(|member| member.node.clone()).collect(),
     };
-    let absent = configuration
+    // Two members that had one address never held the same write, so they count once.
+    let absent: BTreeSet<Location> = configuration
         .absent
         .iter()
         .map(|member| member.node.location.clone())
         .collect();
-    (Authority::Consensus { is_member, absent }, members)
+    let authority = Authority::Consensus {
+        is_member,
+        absent: absent.into_iter().collect(),
+        smallest_placement: configuration.smallest_placement,
+        awaited: lease_status.awaited.clone(),
+    };
+    (authority, members)
 }
 
 /// Summarizes the state of gossip and of the store for the consensus module.
@@ -216,8 +238,10 @@ fn local_view(view: &View, routing: &Routing) -> LocalView {
         is_settled: routing.is_settled(),
         is_out_of_service: node.is_out_of_service(),
         holds_store: !routing.is_agreed()
-            && routing.missing().is_empty()
+            && (routing.read_placement().is_some() || routing.wait().is_none())
             && view.rebalance().holds_store(),
+        cluster_size: routing.cluster_size(),
+        gone: routing.declared_gone().to_vec(),
     }
 }
 
@@ -226,7 +250,7 @@ fn local_view(view: &View, routing: &Routing) -> LocalView {
 pub(crate) fn is_decision_due(view: &View, routing: &Routing) -> bool {
     let Some(status) = view.agreement.lease_status() else {
         // Consensus has been suspended, and the rebalance may not have followed yet.
-        return routing.is_agreed();
+        return routing.is_agreed() || routing.waits_for(Reason::FirstVote);
     };
     let (placement, live) = (status.configuration.placement(), view.node.snapshot().live);
     let placed = placement.iter().map(|node| &node.location);

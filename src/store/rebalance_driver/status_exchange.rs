@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use log::{debug, warn};
+use log::debug;
 
 use super::members::Members;
 use crate::base::error::Error;
@@ -23,7 +23,6 @@ use crate::protocol::wire::{invalid, refused};
 use crate::store::cluster::peers::Peers;
 use crate::store::cluster::releases::{self, Releases, dismissal, refusal_of};
 use crate::store::cluster::view::View;
-use crate::store::consensus::waits_for;
 use crate::store::rebalance::{Phase, PlacementHistory, RebalanceStatus, Role};
 use crate::sys::Instant;
 
@@ -77,7 +76,6 @@ impl StatusExchange {
     /// Runs the status thread until the store stops.
     pub fn run(&self) {
         let mut announced: Option<Announced> = None;
-        let mut reported_awaited = Vec::new();
         let mut polled_at = Instant::now();
         while self.view.wait_until_in_service() {
             let changes = self.view.changes();
@@ -100,16 +98,7 @@ impl StatusExchange {
             if !is_changed && polled_at.elapsed() < pause {
                 peers.clear();
             }
-            let awaited = rebalance.awaited();
             drop(rebalance);
-            if awaited != reported_awaited && !awaited.is_empty() {
-                warn!(
-                    "all replicas of some keys may be unreachable, so this node refuses requests for those \
-                     keys; {}",
-                    waits_for(&awaited)
-                );
-            }
-            reported_awaited = awaited;
             if is_changed || !peers.is_empty() {
                 announced = Some(state);
                 polled_at = Instant::now();
@@ -268,6 +257,15 @@ impl StatusExchange {
                 peer.location
             );
             self.members.update_rebalance();
+        }
+        // A store with a cluster size gets its id with its first list. This node must have the id before the list.
+        let is_sized = routing.cluster_size().max(status.cluster_size) > 0;
+        if is_sized
+            && history.is_some()
+            && !self.view.node.network().contains('/')
+            && self.view.node.push_pull(&peer.location).is_err()
+        {
+            return;
         }
         // A joining node checks its settings against replies, because an unsolicited status may come
         // from a different cluster. It also learns `--on-split stop` from peers that are not admitted yet.

@@ -30,6 +30,7 @@ use crate::rpc::dispatch::FastPath;
 use crate::service::handler::{BaseHandler, LocatorHandler, service_chain};
 use crate::service::http::Source;
 use crate::store::cluster::survey::{check_releases, survey};
+use crate::store::consensus::Host;
 use crate::store::rebalance_driver::handoff::leave_and_hand_off;
 use crate::store::store::Store;
 use crate::store::threads::Threads;
@@ -161,6 +162,11 @@ impl LocatorHandler for StoreHandler {
 
     fn can_spare_member(&self, member: &Location) -> bool {
         let ring = self.view.node.ring();
+        let others = ring.len() - usize::from(ring.contains(member));
+        let status = self.view.agreement.lease_status();
+        if status.is_some_and(|it| it.configuration.is_too_few(others)) {
+            return false;
+        }
         self.view
             .routing()
             .can_spare(member, |other| ring.contains(other))
@@ -178,7 +184,7 @@ impl LocatorHandler for StoreHandler {
             self.members.update_rebalance();
         }
         let is_new = bootstrapped && !self.restart.is_returning();
-        if is_new {
+        if is_new && self.view.routing().cluster_size() == 0 {
             self.restart.bootstrap();
         }
         self.consensus
@@ -199,11 +205,7 @@ impl LocatorHandler for StoreHandler {
     }
 
     fn declare_member_gone(&self, location: &Location) -> bool {
-        let was_awaited = self.view.rebalance().give_up_keys_of(location);
-        was_awaited
-            | self.consensus.declare_gone(location)
-            | self.view.node.declare_gone(location)
-            | self.view.rebalance().give_up_writes_of(location)
+        self.members.declare_gone(location) | self.view.node.declare_gone(location)
     }
 
     fn cleanup(&self) {

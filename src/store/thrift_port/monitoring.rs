@@ -16,7 +16,7 @@ use crate::service::http::metrics::Metrics;
 use crate::status::key::KeyStatus;
 use crate::status::store::StoreStatus;
 use crate::store::directory_claim::DirectoryClaim;
-use crate::store::rebalance::Phase;
+use crate::store::rebalance::{Phase, Reason};
 use crate::store::rebalance_driver::members::is_decision_due;
 use crate::store::rebalance_driver::status_exchange::MEMBERS_TIMEOUT;
 use crate::store::store::Store;
@@ -131,12 +131,11 @@ pub(super) fn node_stats(store: &Store, count_primary: bool) -> wire::NodeStats 
         routing.phase()
     };
     // While a restarted node waits for other members, its keys are still on its disk.
-    let recovered = store.storage.recovered.load_full();
-    let recovered = recovered
-        .filter(|_| !routing.missing().is_empty() || !store.view.agreement.awaited().is_empty());
-    let (keys, bytes) = match recovered {
-        Some(recovered) => (recovered.totals.keys, recovered.totals.bytes),
-        None => (store.storage.table.keys(), store.storage.table.bytes()),
+    let (keys, bytes) = match store.storage.recovered.load_full() {
+        Some(recovered) if store.guard.wait().is_some() => {
+            (recovered.totals.keys, recovered.totals.bytes)
+        }
+        _ => (store.storage.table.keys(), store.storage.table.bytes()),
     };
     let faults = store.view.node.members_out_of_service();
     let mut ages = store.view.node.out_of_reach();
@@ -147,7 +146,8 @@ pub(super) fn node_stats(store: &Store, count_primary: bool) -> wire::NodeStats 
         .into_iter()
         .partition(|member| faults.contains_key(member));
     let stalled_by: BTreeSet<Location> = needed.into_iter().chain(store.peers.stalling()).collect();
-    let has_awaited_keys = !store.view.rebalance().awaited().is_empty();
+    let missing = routing.awaited(&[Reason::Directories, Reason::Latecomers]);
+    let outdated = routing.wait().filter(|it| it.reason == Reason::Outdated);
     let tls = store.view.node.tls_status();
     let expires = tls.as_ref().and_then(|tls| tls.expires);
     let endpoint = store.view.node.endpoint();
@@ -182,9 +182,11 @@ pub(super) fn node_stats(store: &Store, count_primary: bool) -> wire::NodeStats 
                 .collect(),
         ),
         fault: store.view.node.fault(),
-        outdated: store.guard.outdated_reason(),
+        outdated: outdated.map(|it| format!("{}: {it}", routing.me().location)),
         side_keys: (count_primary && !silent.is_empty()).then(|| side_keys(store, &silent) as i64),
-        lacks_keys: Some(has_awaited_keys || store.guard.hidden.check_all_keys().is_err()),
+        lacks_keys: Some(
+            routing.waits_for(Reason::Keys) || store.guard.hidden.check_all_keys().is_err(),
+        ),
         stalled_by: Some(stalled_by.iter().map(Into::into).collect()),
         certificate_expires_at: expires.map(|seconds| seconds as i64 * 1_000),
         tls_warnings: tls.map(|tls| tls.warnings),
@@ -212,13 +214,8 @@ pub(super) fn node_stats(store: &Store, count_primary: bool) -> wire::NodeStats 
         node_id: store.restart.claim().map(DirectoryClaim::id),
         node_age: store.restart.claim().map(DirectoryClaim::age),
         program: Some(env!("CARGO_PKG_VERSION").into()),
-        missing: Some(
-            routing
-                .missing()
-                .iter()
-                .map(|node| (&node.location).into())
-                .collect(),
-        ),
+        missing: Some(missing.iter().map(Into::into).collect()),
+        waiting: routing.wait().map(ToString::to_string),
     }
 }
 
@@ -259,11 +256,13 @@ fn side_keys(store: &Store, silent: &BTreeSet<Location>) -> usize {
 
 /// Returns the members that may be on the other side of a network partition, or that this node is waiting for.
 fn out_of_reach(store: &Store) -> BTreeSet<Location> {
-    let awaited = store.view.rebalance().awaited();
     let all = [
         store.view.node.silent_members(),
-        store.view.agreement.awaited(),
-        awaited,
+        store
+            .view
+            .routing()
+            .awaited(&[Reason::Majority, Reason::Keys])
+            .to_vec(),
         Vec::from_iter(store.guard.hidden.members_away()),
     ];
     all.into_iter().flatten().collect()

@@ -140,8 +140,10 @@ impl Cluster {
     }
 
     pub fn declare_gone(&mut self, at: usize, gone: usize) -> bool {
-        let now = self.clock(at);
-        self.processes[at].core.declare_gone(now, &location(gone))
+        let mut unreached = self.lease_status(at).unwrap().unreached;
+        unreached.retain(|member| member.location == location(gone));
+        self.processes[at].view.gone.extend_from_slice(&unreached);
+        !unreached.is_empty()
     }
 
     pub fn clock(&self, at: usize) -> u64 {

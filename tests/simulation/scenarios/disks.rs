@@ -37,7 +37,8 @@ fn a_node_that_missed_a_write_does_not_serve_alone_after_a_power_cut() {
         scene.cut_power(second);
         scene.cut_power(third);
         scene.start(first);
-        sleep(ms(5_000));
+        // Even a majority would wait ten seconds for the others to boot.
+        sleep(ms(15_000));
         assert_eq!(scene.read(first), None);
         scene.start(second);
         scene.start(third);

@@ -1,6 +1,7 @@
 //! Tests the restart of a whole cluster from its data directories.
 
 use std::fs;
+use std::time::Duration;
 
 use thrifty_p2p::diststore::TStoreSyncClient;
 
@@ -19,6 +20,9 @@ use crate::run::{simulate, simulate_seeds};
 use crate::scene::{NO_PULLS, NO_REPLICATION, Scene, next_call};
 use crate::story::{has_logged, hosts_that_logged};
 
+/// Longer than a restore waits for a member that it can do without.
+const PAST_BOOT_TIME: Duration = ms(15_000);
+
 fn has_state(host: Host) -> bool {
     fs::exists(format!("{host}/node.json")).unwrap()
 }
@@ -30,7 +34,7 @@ fn most_members_do_not_serve_while_the_others_are_all_replicas_of_a_key() {
         let (mut scene, hosts) = Scene::of::<5>("--data --replicas 2");
         hosts.iter().for_each(|host| scene.cut_power(*host));
         hosts[2..].iter().for_each(|host| scene.start(*host));
-        sleep(ms(4_000));
+        sleep(PAST_BOOT_TIME);
         assert_eq!(scene.read(hosts[2]), None);
         assert_eq!(stats(hosts[2]).unwrap().missing.unwrap().len(), 2);
         scene.start(hosts[0]);
@@ -124,7 +128,7 @@ fn a_restart_with_more_replicas_waits_for_the_only_replica_on_disk() {
         hosts.iter().for_each(|host| scene.kill(*host));
         scene.set_options("--data --replicas 3");
         hosts[1..].iter().for_each(|host| scene.start(*host));
-        sleep(ms(4_000));
+        sleep(PAST_BOOT_TIME);
         assert_eq!(scene.read(hosts[1]), None);
         scene.start(hosts[0]);
         scene.finish();
@@ -267,7 +271,7 @@ fn old_directories_wait_for_the_members_of_the_newest_one_among_them() {
             scene.kill(host);
         }
         hosts[..2].iter().for_each(|host| scene.start(*host));
-        sleep(ms(4_000));
+        sleep(PAST_BOOT_TIME);
         assert_eq!(scene.read(hosts[0]), None);
         scene.start(hosts[2]);
         scene.finish();

@@ -115,6 +115,18 @@ fn a_slow_node_does_not_pass_its_probation_because_a_peer_hangs() {
 }
 
 #[test]
+fn a_faulty_node_breaks_the_tie_without_a_data_directory_too() {
+    long_test!();
+    simulate_seeds(2, |seed| {
+        let mut trial = with_node_out_of_service(3, "--on-split stop", CLOSED_PORT);
+        let crashed = trial.healthy.swap_remove(seed as usize % 2);
+        trial.assert_recovery_from(|cluster, _| cluster.cut_power(crashed));
+        trial.cluster.start(crashed);
+        trial.finish();
+    });
+}
+
+#[test]
 fn a_node_that_is_out_of_service_breaks_the_tie_when_one_of_the_others_crashes() {
     long_test!();
     simulate_seeds(amount(4, 12), |seed| {

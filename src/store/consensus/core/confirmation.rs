@@ -1,4 +1,4 @@
-//! Prevents a restarted node from imposing a saved configuration that its cluster has abandoned.
+//! Prevents a restarted node from imposing saved votes that its cluster has left behind.
 //!
 //! The release 659c03a ignores the promise file. While a cluster is downgraded to that release, its members can
 //! change, and the configuration in the file becomes outdated. This is usually harmless. Eras are numbered by the
@@ -13,7 +13,7 @@
 //! 2. If the store turns out to run without the configuration, the process drops its promises and takes a new voter id.
 
 use super::Core;
-use crate::store::consensus::configuration::ConfigurationId;
+use crate::store::consensus::configuration::{Configuration, ConfigurationId};
 use crate::store::consensus::report::Report;
 
 impl Core {
@@ -30,6 +30,19 @@ impl Core {
         let runs_without_it =
             |report: &Report| report.holds_store || self.is_competing_era(report.configuration_id);
         !self.is_confirmed && has_given_up && self.peers.fresh(now).any(runs_without_it)
+    }
+
+    /// Returns true if `newer` names a run of this node that the data directory has not seen, so that the directory
+    /// is an old copy. Together with a node that was away, it would make a majority that knows nothing of the latest
+    /// decisions and writes. Among two voters it does no harm, because every majority includes the other one.
+    pub(super) fn has_forgotten_votes(&self, newer: &Configuration) -> bool {
+        let Some(own) = newer.voters().find(|it| it.voter == self.me.voter) else {
+            return false;
+        };
+        let (generation, earlier) = (own.node.generation, &self.earlier_generations);
+        let is_seen = generation == self.me.node.generation || earlier.contains(&generation);
+        let would_be_remembered = earlier.first().is_some_and(|oldest| generation > *oldest);
+        !is_seen && would_be_remembered && newer.voters().count() > 2
     }
 
     /// Returns true if `theirs` belongs to an era that has the same number as this node's era, but another founder.

@@ -35,7 +35,7 @@ impl Core {
 
     /// Adopts the configuration `next` and starts its epoch.
     pub(super) fn learn(&mut self, now: u64, next: Configuration) {
-        let (before, me) = (&self.configuration, &mut self.me.node);
+        let (before, me) = (&self.configuration, &mut self.me.node.clone());
         if !next.contains(me) {
             self.lease_until = 0;
             // If this node has missed an epoch, it may have been added and removed without knowing it.
@@ -43,7 +43,11 @@ impl Core {
             // If this node was a member, may have been one, or has served without consensus, then the cluster
             // has continued without it. Its keys may be stale, and the others regard its `ProcessId` as gone.
             // With a new generation it joins as a new replica and catches up.
-            if before.contains(me) || has_skipped || !self.served_placement.is_empty() {
+            // A standby that has lost its vote may have been declared gone, which also holds for good.
+            let is_standby =
+                |it: &Configuration| it.standbys.iter().any(|standby| standby.node == *me);
+            let is_removed = before.contains(me) || (is_standby(before) && !is_standby(&next));
+            if is_removed || has_skipped || !self.served_placement.is_empty() {
                 me.generation = self.view.generation.max(me.generation.saturating_add(1));
             }
         }
@@ -59,6 +63,7 @@ impl Core {
         if next.is_dormant() {
             me.generation = self.view.generation;
         }
+        self.set_generation(me.generation);
         self.configuration = next;
         self.paxos = PaxosState::default();
         // Leases from the previous epoch are still running. A new `Leases` treats every member as having

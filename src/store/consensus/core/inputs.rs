@@ -1,4 +1,4 @@
-//! The inputs of a `Core`: clock ticks, requests and replies from other nodes, and commands of an operator.
+//! The inputs of a `Core`: clock ticks, and requests and replies from other nodes.
 
 use std::collections::BTreeSet;
 
@@ -28,13 +28,13 @@ impl Core {
             self.withdraw(now);
         }
         if self.configuration.is_dormant() {
-            self.me.node.generation = view.generation;
+            self.set_generation(view.generation);
             if let Some(placement) = &view.serving {
                 self.served_placement.clone_from(placement);
                 self.is_confirmed = true;
             }
         }
-        self.note_proven_exits(&view);
+        self.note_exits(&view);
         self.peers.prune(now, &self.configuration);
         self.view = view;
         self.note_contact(now);
@@ -48,7 +48,7 @@ impl Core {
     /// Gives up the lease because this node has gone out of service. It will miss writes, so it takes a new generation,
     /// as it would after a restart.
     fn withdraw(&mut self, now: u64) {
-        self.me.node.generation = self.me.node.generation.saturating_add(1);
+        self.set_generation(self.me.node.generation.saturating_add(1));
         self.lease_until = 0;
         self.leases = Leases::new(now);
         self.rest.is_resting = false;
@@ -63,7 +63,7 @@ impl Core {
     /// lease.
     pub fn on_request(&mut self, now: u64, request: &Report, random: u64) -> Report {
         if !self.is_second_process(now, &request.sender) {
-            self.merge_report(now, request, Direction::Request);
+            self.merge_report(now, request, Direction::Request, random);
         }
         self.advance(now, random);
         let is_behind = self.must_send_configuration(request.configuration_id);
@@ -94,7 +94,7 @@ impl Core {
         if self.is_second_process(now, sender) {
             return;
         }
-        self.merge_report(now, reply, Direction::Reply);
+        self.merge_report(now, reply, Direction::Reply, random);
         let current_id = self.configuration.id;
         // A grant is valid only for the epoch in which it was given, and for the generation that asked.
         if reply.grants
@@ -118,19 +118,6 @@ impl Core {
         self.advance(now, random);
     }
 
-    /// Records an operator's declaration that the member at `location` will never return. Returns false, and
-    /// does nothing, if there is no unreachable member at that address.
-    pub fn declare_gone(&mut self, now: u64, location: &Location) -> bool {
-        let mut is_declared = false;
-        for member in self.configuration.known() {
-            if member.node.location == *location && !self.reaches(now, member, CONTACT_MS) {
-                record_exit(&mut self.exit_statuses, member, ExitStatus::Declared);
-                is_declared = true;
-            }
-        }
-        is_declared
-    }
-
     /// Gives up the lease because this process is about to exit. From here on the node only votes, so that
     /// the other members still have a quorum with which to remove it.
     pub fn say_goodbye(&mut self) {
@@ -139,9 +126,12 @@ impl Core {
         self.rest.is_resting = false;
     }
 
-    /// Records a member's exit if gossip has proof that the member's process has exited.
-    fn note_proven_exits(&mut self, view: &LocalView) {
+    /// Records the members that an operator has declared gone, and those whose exit gossip has proven.
+    fn note_exits(&mut self, view: &LocalView) {
         for member in self.configuration.known() {
+            if view.gone.contains(&member.node) {
+                record_exit(&mut self.exit_statuses, member, ExitStatus::Declared);
+            }
             // Gossip and the configuration may use different generation numbers for one process. The member's
             // own report has both. Matching by address alone could mistake an earlier process for the member.
             let Some(report) = self.peers.report_of(member.voter) else {
@@ -195,10 +185,14 @@ impl Core {
     }
 
     /// Merges another node's report into this node's state.
-    fn merge_report(&mut self, now: u64, report: &Report, direction: Direction) {
+    fn merge_report(&mut self, now: u64, report: &Report, direction: Direction, random: u64) {
         let sender = &report.sender;
         // A node can reach itself under another address, and must not count itself as a second voter.
         if sender.voter == self.me.voter {
+            return;
+        }
+        // Up to this size there is at most one standby, which every release passes on.
+        if self.configuration.cluster_size > 3 && report.may_have_dropped_fields() {
             return;
         }
         // Check for lost contact before recording the report. Otherwise the first reports after a pause would
@@ -209,6 +203,9 @@ impl Core {
             && newer.id > self.configuration.id
             && !must_reject(newer, self.me.voter, &self.served_placement)
         {
+            if self.has_forgotten_votes(newer) {
+                self.me.voter = random;
+            }
             self.learn(now, newer.clone());
         }
         // Votes and exit statuses apply only to the sender's own epoch.

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::*;
 use crate::base::location::Location;
-use crate::store::rebalance::{Authority, MemberSnapshot, Phase, Reload};
+use crate::store::rebalance::{Authority, MemberSnapshot, Phase, Reason, Reload};
 
 fn node(port: u16, generation: i64) -> ProcessId {
     ProcessId::new(Location::new("127.0.0.1", port).unwrap(), generation)
@@ -56,13 +56,16 @@ fn a_node_that_stayed_alone_serves_alone_and_one_that_died_before_it_waits() {
     let [one, two] = [node(1, 1), node(2, 1)];
     let [one_again, two_again] = [node(1, 2), node(2, 2)];
     let stayed = started(&one_again, &[&one_again], Some(saved(&one, &[&one], 2)));
-    assert!(stayed.missing().is_empty() && stayed.is_serving());
+    assert!(stayed.wait().is_none() && stayed.is_serving());
     let died = started(
         &two_again,
         &[&two_again],
         Some(saved(&two, &[&one, &two], 1)),
     );
-    assert_eq!(died.missing(), std::slice::from_ref(&one));
+    assert_eq!(
+        died.awaited(&[Reason::Directories]),
+        std::slice::from_ref(&one.location)
+    );
     assert!(!died.is_serving());
 }
 
@@ -81,8 +84,14 @@ fn more_than_half_of_the_newest_placement_restore_it_and_others_offer_nothing() 
     );
     ask(&mut first, &away);
     ask(&mut away, &first);
-    assert_eq!(first.missing(), std::slice::from_ref(&two));
-    assert_eq!(away.missing(), std::slice::from_ref(&two));
+    assert_eq!(
+        first.awaited(&[Reason::Directories]),
+        std::slice::from_ref(&two.location)
+    );
+    assert_eq!(
+        away.awaited(&[Reason::Directories]),
+        std::slice::from_ref(&two.location)
+    );
     let mut second = started(&two_again, &live, Some(saved(&two, &newest, 2)));
     for _ in 0..6 {
         ask(&mut first, &second);
@@ -132,7 +141,7 @@ fn a_node_that_is_cut_off_before_consensus_does_not_forget_the_others() {
     cut_off.require_stop_on_split(true);
     cut_off.follow(
         Authority::Gossip {
-            has_out_of_reach: true,
+            out_of_reach: vec![two.location.clone()],
         },
         alone.clone(),
     );
@@ -142,7 +151,7 @@ fn a_node_that_is_cut_off_before_consensus_does_not_forget_the_others() {
     assert_eq!(cut_off.wanted_save(), None);
     cut_off.follow(
         Authority::Gossip {
-            has_out_of_reach: false,
+            out_of_reach: Vec::new(),
         },
         alone,
     );

@@ -929,6 +929,7 @@ class NodeStats(TBase):
      - redis_refusals: A sentence for each Redis command that the node has refused within the last hour.
      - redis: It is set along with `primary_keys`, if the node has a Redis port.
      - history: It is set along with `primary_keys`, if the node has a Redis port or an HTTP port.
+     - waiting: If the node is waiting for other nodes, the reason and the step that ends the wait.
 
     """
 
@@ -970,10 +971,11 @@ class NodeStats(TBase):
         'redis_refusals',
         'redis',
         'history',
+        'waiting',
     )
 
 
-    def __init__(self, keys=None, primary_keys=None, bytes=None, replicas=None, phase=None, serving=None, keys_received=None, placement_id=None, server=None, silent=None, silent_for=None, superseded=None, cut_links=None, is_stopped=None, stops_on_split=None, program=None, missing=None, full_disk=None, out_of_service=None, fault=None, stalled_by=None, certificate_expires_at=None, tls_warnings=None, full_memory=None, node_id=None, node_age=None, outdated=None, side_keys=None, lacks_keys=None, evicted_keys=None, is_making_room=None, keeps_tombstones_for=None, users_digest=None, access_warnings=None, redis_refusals=None, redis=None, history=None,):
+    def __init__(self, keys=None, primary_keys=None, bytes=None, replicas=None, phase=None, serving=None, keys_received=None, placement_id=None, server=None, silent=None, silent_for=None, superseded=None, cut_links=None, is_stopped=None, stops_on_split=None, program=None, missing=None, full_disk=None, out_of_service=None, fault=None, stalled_by=None, certificate_expires_at=None, tls_warnings=None, full_memory=None, node_id=None, node_age=None, outdated=None, side_keys=None, lacks_keys=None, evicted_keys=None, is_making_room=None, keeps_tombstones_for=None, users_digest=None, access_warnings=None, redis_refusals=None, redis=None, history=None, waiting=None,):
         self.keys = keys
         self.primary_keys = primary_keys
         self.bytes = bytes
@@ -1011,6 +1013,7 @@ class NodeStats(TBase):
         self.redis_refusals = redis_refusals
         self.redis = redis
         self.history = history
+        self.waiting = waiting
 
 
 class HeldCopy(TBase):
@@ -1393,6 +1396,8 @@ class Lineage(TBase):
      - branches
      - has_imported_keys: True from when the node copies the keys of a returning member until it has settled.
      - foundings: The first base of each store whose keys the node has. If it is absent, the oldest known base stands in.
+     - ahead: The members that have written without the node while it was out of service.
+     - gone: The members that an operator has declared gone, oldest declaration first.
 
     """
 
@@ -1405,10 +1410,12 @@ class Lineage(TBase):
         'branches',
         'has_imported_keys',
         'foundings',
+        'ahead',
+        'gone',
     )
 
 
-    def __init__(self, base=None, terms=None, gaps=None, absent=None, processes=None, branches=None, has_imported_keys=None, foundings=None,):
+    def __init__(self, base=None, terms=None, gaps=None, absent=None, processes=None, branches=None, has_imported_keys=None, foundings=None, ahead=None, gone=None,):
         self.base = base
         self.terms = terms
         self.gaps = gaps
@@ -1417,6 +1424,8 @@ class Lineage(TBase):
         self.branches = branches
         self.has_imported_keys = has_imported_keys
         self.foundings = foundings
+        self.ahead = ahead
+        self.gone = gone
 
 
 class LineageReport(TBase):
@@ -1484,6 +1493,7 @@ class RebalanceStatus(TBase):
      - older_members: Unused since version 0.1.4.
      - recurrences: A logical clock that advances when an earlier placement returns. A receiver whose clock is behind adopts this
     value and restarts its phases.
+     - cluster_size: The sender's `--cluster-size`, or 0.
 
     """
 
@@ -1512,10 +1522,11 @@ class RebalanceStatus(TBase):
         'report',
         'older_members',
         'recurrences',
+        'cluster_size',
     )
 
 
-    def __init__(self, sender=None, placement_id=None, phase=None, admitted=None, read_placement_id=None, placement_ids=None, seen_generation=None, replicas=None, sequence=None, gave_up=None, stops_on_split=None, settlement=None, saved=None, is_forced=None, saved_in_join=None, feature_level=None, holds_store=None, brings_writes=None, synced_as=None, node_id=None, missing_directories=None, report=None, older_members=None, recurrences=None,):
+    def __init__(self, sender=None, placement_id=None, phase=None, admitted=None, read_placement_id=None, placement_ids=None, seen_generation=None, replicas=None, sequence=None, gave_up=None, stops_on_split=None, settlement=None, saved=None, is_forced=None, saved_in_join=None, feature_level=None, holds_store=None, brings_writes=None, synced_as=None, node_id=None, missing_directories=None, report=None, older_members=None, recurrences=None, cluster_size=None,):
         self.sender = sender
         self.placement_id = placement_id
         self.phase = phase
@@ -1540,6 +1551,7 @@ class RebalanceStatus(TBase):
         self.report = report
         self.older_members = older_members
         self.recurrences = recurrences
+        self.cluster_size = cluster_size
 
 
 class FinishedWrites(TBase):
@@ -1901,7 +1913,10 @@ class Configuration(TBase):
      - stamp
      - seats
      - absent: Members that were removed since the store last settled. They may return with keys.
-     - tie_breaker: A node that is too faulty to be a member, but votes while the number of members is even.
+     - tie_breaker: The first standby. A standby is away or too faulty to be a member, but has a vote.
+     - more_standbys: The other standbys. There are none without `cluster_size`.
+     - cluster_size: The number of voters below which the cluster does not shrink by itself.
+     - smallest_placement: A lower bound on the number of members in each placement since the store last settled.
 
     """
 
@@ -1910,14 +1925,20 @@ class Configuration(TBase):
         'seats',
         'absent',
         'tie_breaker',
+        'more_standbys',
+        'cluster_size',
+        'smallest_placement',
     )
 
 
-    def __init__(self, stamp=None, seats=None, absent=None, tie_breaker=None,):
+    def __init__(self, stamp=None, seats=None, absent=None, tie_breaker=None, more_standbys=None, cluster_size=None, smallest_placement=None,):
         self.stamp = stamp
         self.seats = seats
         self.absent = absent
         self.tie_breaker = tie_breaker
+        self.more_standbys = more_standbys
+        self.cluster_size = cluster_size
+        self.smallest_placement = smallest_placement
 
 
 class Ballot(TBase):
@@ -2014,6 +2035,7 @@ class Report(TBase):
      - is_out_of_service: True if the sender is out of service, so that it only votes.
      - holds_store: True if the sender does not use consensus, and has keys of the store and enough members to serve them.
      - feature_level: As in `RebalanceStatus`. Nodes send it since version 0.1.4.
+     - cluster_size: The sender's `--cluster-size`, or 0. It is absent if the sender's release lacks that option.
 
     """
 
@@ -2038,10 +2060,11 @@ class Report(TBase):
         'is_out_of_service',
         'holds_store',
         'feature_level',
+        'cluster_size',
     )
 
 
-    def __init__(self, network=None, sender=None, gossip_generation=None, is_goodbye=None, stamp=None, configuration=None, vote=None, vote_counts=None, unheard=None, exited=None, lost=None, declared=None, served=None, grants=None, is_resting=None, relayed=None, grants_covered=None, is_out_of_service=None, holds_store=None, feature_level=None,):
+    def __init__(self, network=None, sender=None, gossip_generation=None, is_goodbye=None, stamp=None, configuration=None, vote=None, vote_counts=None, unheard=None, exited=None, lost=None, declared=None, served=None, grants=None, is_resting=None, relayed=None, grants_covered=None, is_out_of_service=None, holds_store=None, feature_level=None, cluster_size=None,):
         self.network = network
         self.sender = sender
         self.gossip_generation = gossip_generation
@@ -2062,6 +2085,7 @@ class Report(TBase):
         self.is_out_of_service = is_out_of_service
         self.holds_store = holds_store
         self.feature_level = feature_level
+        self.cluster_size = cluster_size
 
 
 class Promises(TBase):
@@ -2074,6 +2098,7 @@ class Promises(TBase):
      - generation
      - configuration
      - vote
+     - earlier_generations: The generations that the node had before `generation`, oldest first. The oldest are dropped.
 
     """
 
@@ -2083,15 +2108,17 @@ class Promises(TBase):
         'generation',
         'configuration',
         'vote',
+        'earlier_generations',
     )
 
 
-    def __init__(self, network=None, voter=None, generation=None, configuration=None, vote=None,):
+    def __init__(self, network=None, voter=None, generation=None, configuration=None, vote=None, earlier_generations=None,):
         self.network = network
         self.voter = voter
         self.generation = generation
         self.configuration = configuration
         self.vote = vote
+        self.earlier_generations = earlier_generations
 all_structs.append(Refused)
 Refused.thrift_spec = (
     None,  # 0
@@ -2340,6 +2367,7 @@ NodeStats.thrift_spec = (
     (47, TType.LIST, 'redis_refusals', (TType.STRING, 'UTF8', False), None, ),  # 47
     (48, TType.STRUCT, 'redis', [RedisStats, None], None, ),  # 48
     (49, TType.STRUCT, 'history', [TrafficHistory, None], None, ),  # 49
+    (50, TType.STRING, 'waiting', 'UTF8', None, ),  # 50
 )
 all_structs.append(HeldCopy)
 HeldCopy.thrift_spec = (
@@ -2460,6 +2488,8 @@ Lineage.thrift_spec = (
     (6, TType.LIST, 'branches', (TType.STRUCT, [Branch, None], False), None, ),  # 6
     (7, TType.BOOL, 'has_imported_keys', None, None, ),  # 7
     (8, TType.LIST, 'foundings', (TType.STRUCT, [TermId, None], False), None, ),  # 8
+    (9, TType.LIST, 'ahead', (TType.STRUCT, [NodeId, None], False), None, ),  # 9
+    (10, TType.LIST, 'gone', (TType.STRUCT, [NodeId, None], False), None, ),  # 10
 )
 all_structs.append(LineageReport)
 LineageReport.thrift_spec = (
@@ -2498,6 +2528,7 @@ RebalanceStatus.thrift_spec = (
     (22, TType.STRUCT, 'report', [LineageReport, None], None, ),  # 22
     (23, TType.LIST, 'older_members', (TType.STRUCT, [NodeId, None], False), None, ),  # 23
     (24, TType.I64, 'recurrences', None, None, ),  # 24
+    (25, TType.I32, 'cluster_size', None, None, ),  # 25
 )
 all_structs.append(FinishedWrites)
 FinishedWrites.thrift_spec = (
@@ -2610,6 +2641,9 @@ Configuration.thrift_spec = (
     (2, TType.LIST, 'seats', (TType.STRUCT, [Seat, None], False), None, ),  # 2
     (3, TType.LIST, 'absent', (TType.STRUCT, [Seat, None], False), None, ),  # 3
     (4, TType.STRUCT, 'tie_breaker', [Seat, None], None, ),  # 4
+    (5, TType.LIST, 'more_standbys', (TType.STRUCT, [Seat, None], False), None, ),  # 5
+    (6, TType.I32, 'cluster_size', None, None, ),  # 6
+    (7, TType.I32, 'smallest_placement', None, None, ),  # 7
 )
 all_structs.append(Ballot)
 Ballot.thrift_spec = (
@@ -2654,6 +2688,7 @@ Report.thrift_spec = (
     (18, TType.BOOL, 'is_out_of_service', None, None, ),  # 18
     (19, TType.BOOL, 'holds_store', None, None, ),  # 19
     (20, TType.I32, 'feature_level', None, None, ),  # 20
+    (21, TType.I32, 'cluster_size', None, None, ),  # 21
 )
 all_structs.append(Promises)
 Promises.thrift_spec = (
@@ -2663,6 +2698,7 @@ Promises.thrift_spec = (
     (3, TType.I64, 'generation', None, None, ),  # 3
     (4, TType.STRUCT, 'configuration', [Configuration, None], None, ),  # 4
     (5, TType.STRUCT, 'vote', [Vote, None], None, ),  # 5
+    (6, TType.LIST, 'earlier_generations', (TType.I64, None, False), None, ),  # 6
 )
 fix_spec(all_structs)
 del all_structs

@@ -1,0 +1,30 @@
+//! `Absentees`: the members that a node has lost, and what each of them may hold.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::MAX_LISTED;
+use crate::protocol::placement::ProcessId;
+
+/// The number of declarations that are kept. One member can take several, because its runs are declared separately.
+const MAX_GONE: usize = 4 * MAX_LISTED;
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Absentees {
+    /// The members that may be serving on another side, each with the number of the base in which it was lost.
+    pub silent: BTreeMap<ProcessId, u64>,
+    /// The members that have written without this node while it was out of service, until it is synced again.
+    pub ahead: BTreeSet<ProcessId>,
+    /// The members that an operator has declared gone, oldest declaration first. Nothing waits for them: neither a
+    /// vote, nor a restore, nor a gap.
+    pub gone: Vec<ProcessId>,
+}
+
+impl Absentees {
+    pub fn declare_gone(&mut self, member: &ProcessId) {
+        self.silent.remove(member);
+        self.ahead.remove(member);
+        self.gone.retain(|other| other != member);
+        self.gone.push(member.clone());
+        self.gone.drain(..self.gone.len().saturating_sub(MAX_GONE));
+    }
+}
