@@ -11,7 +11,7 @@
 # can reach all keys through the Thrift ports.
 name: store
 
-# No node may depend on another with `depends_on`, because none is healthy until a second one runs.
+# No node may depend on another with `depends_on`, because none is healthy until the others run.
 x-node: &node
   build:
     context: ../..
@@ -22,6 +22,7 @@ x-node: &node
     - --data=/data
     - --wait-for-peers
     - --on-split=stop
+    - --cluster-size=3
     - --max-memory=512mb
     - --http=9980
     - --redis-sentinel=store

@@ -93,6 +93,7 @@ spec:
           args:
             - --wait-for-peers
             - --on-split=stop
+            - --cluster-size=3
             - --max-memory=512Mi
             - --users=/etc/store/users
             # If your pods have IPv6 addresses, write [::] for 0.0.0.0.
