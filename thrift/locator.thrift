@@ -166,6 +166,11 @@ struct HealthProbeReply {
     3: bool is_isolated,
     /** True if the node is sending or receiving much data for a rebalance, which may slow it down. */
     4: bool is_transferring,
+    /** True if the node refuses values because its disk is full. */
+    5: optional bool is_disk_full,
+    /** True if the node has the disk space to take over from a member whose disk is full. Version 0.1.3 and
+     * earlier do not say. */
+    6: optional bool has_spare_room,
 }
 
 /** The reply to `health_examine`. A member that is not healthy and has no fault could not be judged. */

@@ -1126,6 +1126,11 @@ pub struct HealthProbeReply {
   pub is_isolated: Option<bool>,
   /// True if the node is sending or receiving much data for a rebalance, which may slow it down.
   pub is_transferring: Option<bool>,
+  /// True if the node refuses values because its disk is full.
+  pub is_disk_full: Option<bool>,
+  /// True if the node has the disk space to take over from a member whose disk is full. Version 0.1.3 and
+  /// earlier do not say.
+  pub has_spare_room: Option<bool>,
 }
 
 impl HealthProbeReply {
@@ -1135,6 +1140,8 @@ impl HealthProbeReply {
       sync_micros: sync_micros.into(),
       is_isolated: is_isolated.into(),
       is_transferring: is_transferring.into(),
+      is_disk_full: None,
+      has_spare_room: None,
     }
   }
 }
@@ -1146,6 +1153,8 @@ impl TSerializable for HealthProbeReply {
     let mut f_2: Option<i64> = Some(0);
     let mut f_3: Option<bool> = Some(false);
     let mut f_4: Option<bool> = Some(false);
+    let mut f_5: Option<bool> = None;
+    let mut f_6: Option<bool> = None;
     loop {
       let field_ident = i_prot.read_field_begin()?;
       if field_ident.field_type == TType::Stop {
@@ -1169,6 +1178,14 @@ impl TSerializable for HealthProbeReply {
           let val = i_prot.read_bool()?;
           f_4 = Some(val);
         },
+        5 => {
+          let val = i_prot.read_bool()?;
+          f_5 = Some(val);
+        },
+        6 => {
+          let val = i_prot.read_bool()?;
+          f_6 = Some(val);
+        },
         _ => {
           i_prot.skip(field_ident.field_type)?;
         },
@@ -1181,6 +1198,8 @@ impl TSerializable for HealthProbeReply {
       sync_micros: f_2,
       is_isolated: f_3,
       is_transferring: f_4,
+      is_disk_full: f_5,
+      has_spare_room: f_6,
     };
     Ok(ret)
   }
@@ -1207,6 +1226,16 @@ impl TSerializable for HealthProbeReply {
       o_prot.write_bool(fld_var)?;
       o_prot.write_field_end()?
     }
+    if let Some(fld_var) = self.is_disk_full {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 5))?;
+      o_prot.write_bool(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.has_spare_room {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 6))?;
+      o_prot.write_bool(fld_var)?;
+      o_prot.write_field_end()?
+    }
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
   }
@@ -1219,6 +1248,8 @@ impl Default for HealthProbeReply {
       sync_micros: Some(0),
       is_isolated: Some(false),
       is_transferring: Some(false),
+      is_disk_full: Some(false),
+      has_spare_room: Some(false),
     }
   }
 }

@@ -14,6 +14,9 @@ const SLOWDOWN: u32 = 4;
 /// How every version begins to describe a slow disk. Examiners report their findings only as text.
 pub(super) const SLOW_DISK: &str = "its disk syncs take";
 
+/// The description of a full disk.
+pub(super) const FULL_DISK: &str = "its disk is full";
+
 /// The slowness that never counts against a member, however fast its peers are.
 #[derive(Debug, Clone, Copy)]
 struct Tolerance {
@@ -66,6 +69,19 @@ pub(super) struct Answer {
     pub is_isolated: bool,
     /// True if the member is moving much data for a rebalance.
     pub is_transferring: bool,
+    pub space: Space,
+}
+
+/// How much disk space a member has left.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Space {
+    /// The member refuses values.
+    Full,
+    /// The member has no room to spare, or has not said.
+    #[default]
+    Limited,
+    /// The member can take over the keys of another member.
+    Ample,
 }
 
 /// What makes a member unusable for its peers.
@@ -77,6 +93,7 @@ pub(super) enum Fault {
     Unresponsive,
     SlowReplies { own: Duration, others: Duration },
     SlowDisk { own: Duration, others: Duration },
+    FullDisk,
 }
 
 /// The result of comparing a member with its peers.
@@ -92,7 +109,10 @@ impl Sample {
     /// Returns true if this sample is so good that the member cannot be faulty, whatever its peers do.
     pub fn is_flawless(self) -> bool {
         let (answer, noise) = (self.measured(), Tolerance::NOISE);
-        answer.delay <= noise.delay && answer.sync_time <= noise.sync_time && !answer.is_isolated
+        answer.delay <= noise.delay
+            && answer.sync_time <= noise.sync_time
+            && !answer.is_isolated
+            && answer.space != Space::Full
     }
 
     /// Returns true if the member accepted the connection, but was slow to answer or did not answer.
@@ -207,6 +227,10 @@ pub(super) fn diagnose(member: Summary, examiner: Option<Summary>, peers: &[Summ
     if !matches!(member.typical, Sample::Answered(_)) {
         return Diagnosis::Inconclusive;
     }
+    let has_room = |peer: &Summary| peer.typical.measured().space == Space::Ample;
+    if member.typical.measured().space == Space::Full && baseline.iter().all(has_room) {
+        return Diagnosis::Faulty(Fault::FullDisk);
+    }
     if stands_out(member.sync_time, slowest_sync, tolerance.sync_time) {
         return Diagnosis::Faulty(Fault::SlowDisk {
             own: member.sync_time,
@@ -226,6 +250,7 @@ impl fmt::Display for Fault {
             Fault::AcceptsNoConnections => write!(f, "it accepts no connections"),
             Fault::OpensNoConnections => write!(f, "it cannot open connections to other members"),
             Fault::LosesLargeMessages => write!(f, "it answers small messages but not large ones"),
+            Fault::FullDisk => f.write_str(FULL_DISK),
             Fault::Unresponsive => write!(f, "it does not reply within {}", rounded(PROBE_TIMEOUT)),
             Fault::SlowReplies { own, others } => {
                 let (own, others) = (rounded(own), rounded(others));
@@ -297,6 +322,22 @@ mod tests {
         assert_eq!(judge(&[answered(900, 2_000), good, good, slow]), "Healthy");
         assert_eq!(judge(&[answered(900, 2_000), slow, good, good]), "Healthy");
         assert_eq!(judge(&[Sample::NoReply, good, slow]), "Inconclusive");
+    }
+
+    #[test]
+    fn a_full_disk_is_a_fault_only_if_all_peers_report_room_to_spare() {
+        let [full, limited, ample] = [Space::Full, Space::Limited, Space::Ample].map(|space| {
+            Sample::Answered(Answer {
+                space,
+                ..Answer::default()
+            })
+        });
+        assert_eq!(judge(&[full, ample, ample]), FULL_DISK);
+        assert_eq!(judge(&[limited, ample, ample]), "Healthy");
+        for peer in [full, limited, Sample::NoReply] {
+            assert_eq!(judge(&[full, ample, ample, peer]), "Healthy");
+            assert_eq!(judge(&[full, peer, ample, ample]), "Healthy");
+        }
     }
 
     #[test]

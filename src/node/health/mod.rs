@@ -23,6 +23,10 @@
 //!
 //! A node that keeps losing contact reports that fault itself, and skips the probes of step 3 (`flapping`).
 //!
+//! A node whose disk is full refuses writes quickly, so no call to it is slow. It too asks its callers to be its
+//! accusers. The disk is a fault only if the peers have room to spare. When the store's own data fills all disks, every
+//! node must stay in service, because only deletions can free its space.
+//!
 //! The fail-slow detectors IASO (Panda et al. 2019) and Perseus (Lu et al. 2023) also compare a node with its
 //! peers.
 //!
@@ -52,6 +56,7 @@
 //!
 //! A node of version 0.1.0 does not know the methods, so it neither votes nor can be taken out of service.
 //! It treats a member that is out of service like any other member that is down.
+//! A node of version 0.1.3 does not report its disk space, and counts as having none to spare.
 
 mod diagnosis;
 mod examiner;
@@ -81,6 +86,8 @@ use crate::sys::Mutex;
 pub(super) struct Health {
     /// True while this node is out of service. Requests read it without a lock.
     is_out_of_service: AtomicBool,
+    /// True while the service refuses values because its disk is full.
+    is_disk_full: AtomicBool,
     /// The generation under which this node joined, or returned from its last probation.
     serving_since: AtomicI64,
     /// This node's own fault and probation.
@@ -101,6 +108,15 @@ impl Node {
     /// the ring and owns no keys. Never blocks.
     pub fn is_out_of_service(&self) -> bool {
         self.shared.health.is_out_of_service.load(SeqCst)
+    }
+
+    /// Records whether the service's disk is full. Never blocks.
+    pub(crate) fn set_disk_full(&self, is_full: bool) {
+        self.shared.health.is_disk_full.store(is_full, SeqCst);
+    }
+
+    fn is_disk_full(&self) -> bool {
+        self.shared.health.is_disk_full.load(SeqCst)
     }
 
     /// Returns true if this node may accuse and examine others. A node that is faulty or overloaded itself is no

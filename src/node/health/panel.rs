@@ -2,7 +2,7 @@
 
 use log::debug;
 
-use super::diagnosis::SLOW_DISK;
+use super::diagnosis::{FULL_DISK, SLOW_DISK};
 use super::news::printable_fault;
 use super::timing::{EXAMINATION_TIMEOUT, PROBE_TIMEOUT};
 use crate::base::location::Location;
@@ -48,9 +48,11 @@ impl Tally {
         self.faults.first()
     }
 
-    /// Returns true if any examiner has found a slow disk. All other faults can be symptoms of one cause.
+    /// Returns true if any examiner has found a slow or full disk. All other faults can be symptoms of one cause.
     pub fn blames_disk(&self) -> bool {
-        self.faults.iter().any(|fault| fault.starts_with(SLOW_DISK))
+        self.faults
+            .iter()
+            .any(|fault| fault.starts_with(SLOW_DISK) || fault == FULL_DISK)
     }
 
     /// Returns true if a majority of the whole panel votes for taking the member out of service. The member

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use log::{Level, warn};
 
+use super::diagnosis::FULL_DISK;
 use super::news::printable_fault;
 use super::timing::{
     EXAMINATION_PAUSE, FIRST_PROBATION, HANG_TIME, MAX_PROBATION, PROBATION_GROWTH, RELAPSE_TIME,
@@ -107,6 +108,10 @@ impl Node {
             return;
         }
         if !can_be_spared {
+            // The service reports a full disk itself, and a warning from here would outlast the repair.
+            if fault == FULL_DISK {
+                return;
+            }
             let is_news = own.fault().is_none();
             let text = format!(
                 "this node is faulty, but stays in service because the cluster needs it: {fault}"
@@ -146,10 +151,10 @@ impl Node {
         );
         // The node stops serving before any peer can learn that it is down and continue without it.
         health.is_out_of_service.store(true, SeqCst);
-        self.decide(|membership, now| membership.withdraw(now, fault));
+        self.decide(|membership, now| membership.withdraw(now, fault.clone()));
         self.log_notice(Level::Warn, self.location(), text);
 
-        let Some(reason) = self.wait_until_fit(probation) else {
+        let Some(reason) = self.wait_until_fit(&fault, probation) else {
             return;
         };
         // The new generation comes first. What the node holds under the old one is stale.
@@ -167,7 +172,7 @@ impl Node {
 
     /// Has this node examined until it may return, and returns the reason why it may. Returns `None` if the
     /// node shuts down first.
-    fn wait_until_fit(&self, probation: Duration) -> Option<&'static str> {
+    fn wait_until_fit(&self, fault: &str, probation: Duration) -> Option<&'static str> {
         let (mut healthy_since, mut was_unfit) = (None, false);
         let (mut isolations, mut judged_at) = (self.isolations(), Instant::now());
         while !self.endpoint().shutdown().wait_for(EXAMINATION_PAUSE) {
@@ -188,9 +193,11 @@ impl Node {
             // A node that hangs from time to time only asks for examinations while it runs, and may pass them all.
             let has_lost_contact = !self.has_contact() || self.isolations() != isolations;
             isolations = self.isolations();
+            // The examiners excuse a full disk once their own disks fill up, but its return would stop their writes.
+            let is_still_full = fault == FULL_DISK && self.is_disk_full();
             // A single bad result may be noise. If it restarted the probation, a long one would never end.
             let is_unfit = condition != Condition::Healthy;
-            if has_lost_contact || (is_unfit && was_unfit) {
+            if has_lost_contact || is_still_full || (is_unfit && was_unfit) {
                 healthy_since = None;
             } else if !is_unfit && healthy_since.get_or_insert(polled_at).elapsed() >= probation {
                 return Some("it has passed its probation");

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use log::debug;
 
-use super::diagnosis::{Answer, Sample};
+use super::diagnosis::{Answer, Sample, Space};
 use super::timing::PROBE_TIMEOUT;
 use crate::base::error::Error;
 use crate::base::location::Location;
@@ -25,6 +25,8 @@ pub struct Vitals {
     pub sync_time: Duration,
     /// True while the service is moving much data to or from other members. Only gross faults count then.
     pub is_transferring: bool,
+    /// True if the service has the disk space to take over from a member whose disk is full.
+    pub(crate) has_spare_room: bool,
 }
 
 impl Node {
@@ -72,6 +74,11 @@ impl Node {
                 sync_time: Duration::from_micros(reply.sync_micros.unwrap_or(0).max(0) as u64),
                 is_isolated: reply.is_isolated.unwrap_or(false),
                 is_transferring: reply.is_transferring.unwrap_or(false),
+                space: match (reply.is_disk_full, reply.has_spare_room) {
+                    (Some(true), _) => Space::Full,
+                    (_, Some(true)) => Space::Ample,
+                    _ => Space::Limited,
+                },
             }),
             Err(thrift::Error::Transport(_)) => Sample::NoLargeReply,
             Err(e) => {
@@ -85,12 +92,14 @@ impl Node {
     pub(crate) fn answer_probe(&self, mut padding: Vec<u8>, vitals: Vitals) -> HealthProbeReply {
         padding.truncate(PADDING);
         let sync_micros = vitals.sync_time.as_micros() as i64;
-        HealthProbeReply::new(
-            padding,
-            sync_micros,
-            !self.has_contact(),
-            vitals.is_transferring,
-        )
+        HealthProbeReply {
+            padding: Some(padding),
+            sync_micros: Some(sync_micros),
+            is_isolated: Some(!self.has_contact()),
+            is_transferring: Some(vitals.is_transferring),
+            is_disk_full: Some(self.is_disk_full()),
+            has_spare_room: Some(vitals.has_spare_room),
+        }
     }
 
     /// Returns false if the current process at `member` has shown that it does not know the health checks.

@@ -78,9 +78,11 @@ impl Node {
         }
     }
 
-    /// Returns this node's location if its callers should review it, because it cannot call the examiners itself.
+    /// Returns this node's location if its callers should review it, because it cannot call the examiners itself or
+    /// because its disk is full.
     pub(in crate::node) fn review_hint(&self) -> Option<&Location> {
-        (!self.has_contact() && !self.is_out_of_service()).then(|| self.location())
+        let wants_review = !self.has_contact() || self.is_disk_full();
+        (wants_review && !self.is_out_of_service()).then(|| self.location())
     }
 
     /// Returns the fault for which `peer` must go out of service, if this node is trying to tell it so. The reply to

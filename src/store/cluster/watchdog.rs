@@ -5,8 +5,8 @@
 //! direct link to that node is broken, the watchdog closes the connections to it. Calls that are in progress
 //! then fail immediately, and are retried through another member.
 //!
-//! The watchdog also asks for a health review of nodes that reply slowly, and shuts this node down when its
-//! disk has failed.
+//! The watchdog also asks for a health review of nodes that reply slowly, tells the health checks when this node's
+//! disk is full, and shuts this node down when its disk has failed.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -40,6 +40,7 @@ pub(crate) fn watch_calls(view: &View, peers: &Peers, storage: &Storage) {
         if let Some(why) = storage.disk().failure() {
             view.fail(Error::Data(why.clone()));
         }
+        view.node.set_disk_full(storage.disk().is_full());
         let now_cut: BTreeSet<Location> = view.node.cut_links().into_iter().collect();
         // Connections are closed when a link breaks, and also when it recovers. Otherwise calls would keep
         // taking the longer route through another member.

@@ -17,7 +17,7 @@
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -109,6 +109,9 @@ struct Committer {
     waiting: AtomicU64,
     /// Decides which writes there is space for. Locked only briefly.
     budget: Mutex<Budget>,
+    /// The result of the last check of the free space, which the health checks read without a lock.
+    is_full: AtomicBool,
+    has_spare_room: AtomicBool,
     /// The statistics so far. Locked only briefly.
     stats: Mutex<DiskStats>,
     /// Times the batches. Locked only briefly.
@@ -155,6 +158,8 @@ impl Disk {
             failure: OnceLock::new(),
             waiting: AtomicU64::new(0),
             budget: Mutex::new(Budget::UNLIMITED),
+            is_full: AtomicBool::new(false),
+            has_spare_room: AtomicBool::new(false),
             stats: Mutex::default(),
             timer: Mutex::default(),
         });
@@ -291,6 +296,20 @@ impl Disk {
     pub fn full(&self) -> Option<StoreError> {
         let committer = self.0.as_ref().filter(|disk| disk.budget.lock().is_full)?;
         Some(committer.refusal())
+    }
+
+    /// Returns true if the disk is full. Never blocks.
+    pub(crate) fn is_full(&self) -> bool {
+        self.0
+            .as_ref()
+            .is_some_and(|disk| disk.is_full.load(Relaxed))
+    }
+
+    /// Returns true if the disk has room for the keys of another member, or if there is no disk. Never blocks.
+    pub(crate) fn has_spare_room(&self) -> bool {
+        self.0
+            .as_ref()
+            .is_none_or(|disk| disk.has_spare_room.load(Relaxed))
     }
 
     /// Writes out the whole queue and stops the committer thread. Blocks until that is done or the disk fails.
@@ -450,7 +469,11 @@ impl Committer {
     /// Checks the free space, and logs a warning when the disk becomes full or has space again.
     fn look(&self) -> io::Result<Room> {
         let room = self.engine.room()?;
-        let has_changed = self.budget.lock().update(room);
+        let mut budget = self.budget.lock();
+        let has_changed = budget.update(room);
+        self.is_full.store(budget.is_full, Relaxed);
+        self.has_spare_room.store(room.is_ample(), Relaxed);
+        drop(budget);
         match has_changed {
             true if room.lack() > 0 => warn!("{}", self.refusal()),
             true => warn!(

@@ -36,6 +36,12 @@ impl Room {
         (self.reserve + HYSTERESIS).saturating_sub(self.free)
     }
 
+    /// Returns true if the node's data could grow by half, as it may when the node takes over another member's keys.
+    /// New data takes free space and also adds its size to the reserve.
+    pub(super) fn is_ample(self) -> bool {
+        self.free / 2 >= self.reserve
+    }
+
     /// Returns true if `bytes` of writes physically fit. The engine's overhead at most doubles their size.
     pub(super) fn fits(self, bytes: u64) -> bool {
         self.free >= FLOOR + 2 * bytes

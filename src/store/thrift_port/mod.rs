@@ -157,6 +157,7 @@ impl LocatorHandler for StoreHandler {
         Vitals {
             sync_time: self.storage.disk().measure_sync_time(),
             is_transferring: self.throttle.is_transferring(),
+            has_spare_room: self.storage.disk().has_spare_room(),
         }
     }
 

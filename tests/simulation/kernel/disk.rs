@@ -40,6 +40,8 @@ pub enum Health {
     Lying,
     /// Less than the reserve is free.
     Full,
+    /// Little more than the reserve is free.
+    NearlyFull,
 }
 
 /// Never locked while a thread blocks.
@@ -142,6 +144,7 @@ impl Disk {
     pub fn free_bytes(&self) -> u64 {
         match self.health() {
             Health::Full => 32 << 20,
+            Health::NearlyFull => 80 << 20,
             _ => 1 << 40,
         }
     }

@@ -2,9 +2,98 @@
 
 use crate::cluster::{Cluster, client, stats};
 use crate::judge::Judge;
-use crate::kernel::{Health, ms, sleep};
-use crate::run::simulate;
+use crate::kernel::{Health, eventually, ms, sleep};
+use crate::meter::RECOVERY_TIME;
+use crate::run::{simulate, simulate_seeds};
 use crate::scene::Scene;
+use crate::story::{has_logged, hosts_that_logged};
+use crate::trial::{
+    MODES, RETURN, SLOW_DISK, Trial, WITHDRAWAL, assert_nobody_was_removed, in_both_modes,
+};
+
+fn options(seed: u64) -> String {
+    format!("--data {}", MODES[seed as usize % 2])
+}
+
+#[test]
+fn a_node_is_out_of_service_for_as_long_as_its_disk_is_full() {
+    simulate_seeds(2, |seed| {
+        let (scene, [full, other, _]) = Scene::of(&options(seed));
+        scene.set_disk(full, Health::Full);
+        sleep(RECOVERY_TIME);
+        assert!(scene.put(other));
+        assert_eq!(stats(full).unwrap().fault.unwrap(), "its disk is full");
+        // The node would not have gone out beside this disk, but its return would stop the writes again.
+        scene.set_disk(other, Health::NearlyFull);
+        sleep(ms(12_000));
+        assert!(!has_logged(full, RETURN) && scene.put(other));
+        scene.set_disk(full, Health::NearlyFull);
+        assert!(eventually(RECOVERY_TIME, || has_logged(full, RETURN)));
+        scene.finish();
+    });
+}
+
+#[test]
+fn the_others_go_on_when_a_disk_is_full_and_when_its_node_restarts() {
+    long_test!();
+    in_both_modes(|mode, nodes| {
+        let mut trial = Trial::start(nodes, &format!("--data {mode}"));
+        trial.assert_recovery_from(|cluster, full| cluster.set_disk(full, Health::Full));
+        trial.assert_recovery_from(|cluster, full| {
+            cluster.kill(full);
+            cluster.start(full);
+            cluster.set_disk(full, Health::Full);
+        });
+        assert_eq!(hosts_that_logged(WITHDRAWAL), [trial.bad; 2]);
+        trial.finish();
+    });
+}
+
+#[test]
+fn deletions_reach_every_node_when_the_disks_fill_up_together() {
+    simulate_seeds(4, |seed| {
+        let (scene, [first, second, third]) = Scene::of(&options(seed));
+        let others = [Health::NearlyFull, Health::Full][seed as usize / 2 % 2];
+        scene.set_disk(second, others);
+        scene.set_disk(third, others);
+        scene.set_disk(first, Health::Full);
+        sleep(RECOVERY_TIME);
+        assert_nobody_was_removed();
+        let keys = || stats(first).unwrap().keys.unwrap();
+        let before = keys();
+        scene.delete(second);
+        assert!(eventually(ms(1_000), || keys() == before - 1));
+    });
+}
+
+#[test]
+fn a_full_node_that_cannot_be_spared_serves_reads_and_recovers_at_once() {
+    long_test!();
+    simulate_seeds(4, |seed| {
+        let (nodes, replicas) = [(2, 3), (3, 1)][seed as usize / 2 % 2];
+        let cluster = Cluster::of(nodes, &format!("{} --replicas {replicas}", options(seed)));
+        client(1).put(b"key", b"value").unwrap();
+        cluster.set_disk(1, Health::Full);
+        sleep(RECOVERY_TIME);
+        assert_nobody_was_removed();
+        assert_eq!(client(1).get(b"key").unwrap().unwrap(), b"value");
+        cluster.set_disk(1, Health::Good);
+        sleep(ms(1_000));
+        let stats = stats(1).unwrap();
+        assert_eq!((stats.full_disk, stats.fault), (None, None));
+    });
+}
+
+#[test]
+fn a_node_returns_from_another_fault_although_all_disks_have_filled_up() {
+    long_test!();
+    simulate_seeds(2, |seed| {
+        let trial = Trial::start(3, &options(seed));
+        trial.take_out(SLOW_DISK);
+        (1..=3).for_each(|host| trial.cluster.set_disk(host, Health::Full));
+        assert!(eventually(RECOVERY_TIME, || has_logged(trial.bad, RETURN)));
+    });
+}
 
 #[test]
 fn a_full_disk_refuses_only_values_also_after_a_power_cut() {
@@ -20,8 +109,10 @@ fn a_full_disk_refuses_only_values_also_after_a_power_cut() {
         client
             .put_expiring(b"soon", b"gone", ms(2_000), None)
             .unwrap();
+        // A single peer without room to spare keeps the full node in service.
+        cluster.set_disk(3, Health::NearlyFull);
         cluster.set_disk(2, Health::Full);
-        sleep(ms(3_000));
+        sleep(RECOVERY_TIME);
         assert!(stats(2).unwrap().full_disk.is_some());
         assert_eq!(accepted(), 0);
         assert_eq!(client.get(b"soon").unwrap(), None);

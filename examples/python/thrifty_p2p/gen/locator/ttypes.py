@@ -324,6 +324,9 @@ class HealthProbeReply(TBase):
     not wait for a disk.
      - is_isolated: True if none of the node's own calls has been answered recently.
      - is_transferring: True if the node is sending or receiving much data for a rebalance, which may slow it down.
+     - is_disk_full: True if the node refuses values because its disk is full.
+     - has_spare_room: True if the node has the disk space to take over from a member whose disk is full. Version 0.1.3 and
+    earlier do not say.
 
     """
 
@@ -332,14 +335,18 @@ class HealthProbeReply(TBase):
         'sync_micros',
         'is_isolated',
         'is_transferring',
+        'is_disk_full',
+        'has_spare_room',
     )
 
 
-    def __init__(self, padding=None, sync_micros=None, is_isolated=None, is_transferring=None,):
+    def __init__(self, padding=None, sync_micros=None, is_isolated=None, is_transferring=None, is_disk_full=None, has_spare_room=None,):
         self.padding = padding
         self.sync_micros = sync_micros
         self.is_isolated = is_isolated
         self.is_transferring = is_transferring
+        self.is_disk_full = is_disk_full
+        self.has_spare_room = has_spare_room
 
 
 class HealthFinding(TBase):
@@ -430,6 +437,8 @@ HealthProbeReply.thrift_spec = (
     (2, TType.I64, 'sync_micros', None, None, ),  # 2
     (3, TType.BOOL, 'is_isolated', None, None, ),  # 3
     (4, TType.BOOL, 'is_transferring', None, None, ),  # 4
+    (5, TType.BOOL, 'is_disk_full', None, None, ),  # 5
+    (6, TType.BOOL, 'has_spare_room', None, None, ),  # 6
 )
 all_structs.append(HealthFinding)
 HealthFinding.thrift_spec = (
