@@ -29,6 +29,28 @@ pub(crate) const SYNC_INTERVAL: Duration = Duration::from_millis(100);
 /// The maximum number of keys per connection. A legacy node serves no one else while a connection is open.
 const KEYS: usize = 64;
 
+/// The time limits of one connection.
+#[derive(Clone, Copy)]
+struct Limits {
+    timeouts: Timeouts,
+    /// After this time, the connection is used for no further key.
+    turn: Duration,
+}
+
+/// Background work takes short turns. On a slow link, the probes of the failure detector would otherwise time out
+/// behind its connection, and the legacy node would be declared down.
+const BACKGROUND: Limits = Limits {
+    timeouts: TIMEOUTS,
+    turn: Duration::from_millis(100),
+};
+
+/// The final handoff keeps its connection. Any other call that fails would prevent the next connection, and the
+/// page would have to start again.
+const HANDOVER: Limits = Limits {
+    timeouts: HANDOVER_TIMEOUTS,
+    turn: Duration::MAX,
+};
+
 /// The maximum size of one page of entries read from the table, in bytes.
 const PAGE: usize = 256 * 1024;
 
@@ -146,7 +168,7 @@ impl LegacyNodes {
             let mut cursor = Some(Cursor::default()).filter(|_| has_all());
             while let Some(at) = cursor {
                 let (keys, next) = self.keys_for(&doubt.peer, &at, PAGE, written_since);
-                match self.sync_keys(&doubt.peer, TIMEOUTS, doubt.since, &keys) {
+                match self.sync_keys(&doubt.peer, BACKGROUND, doubt.since, &keys) {
                     Ok(synced) if synced.open == 0 => put += synced.put,
                     Ok(_) => return false,
                     Err(e) => {
@@ -178,7 +200,7 @@ impl LegacyNodes {
             while let Some(at) = cursor {
                 let (keys, next) = self.keys_for(&peer, &at, PAGE, 0);
                 let since = self.doubts.lock().since(&peer).unwrap_or(i64::MAX);
-                match self.sync_keys(&peer, HANDOVER_TIMEOUTS, since, &keys) {
+                match self.sync_keys(&peer, HANDOVER, since, &keys) {
                     Ok(synced) => {
                         in_place += synced.in_place;
                         done_at = Instant::now();
@@ -232,16 +254,21 @@ impl LegacyNodes {
     fn sync_keys(
         &self,
         peer: &Location,
-        timeouts: Timeouts,
+        limits: Limits,
         since: i64,
         keys: &[Vec<u8>],
     ) -> Result<Synced, Error> {
         let mut synced = Synced::default();
-        for keys in keys.chunks(KEYS) {
-            self.call_legacy(peer, timeouts, |client| {
+        let mut keys = keys.iter().peekable();
+        while keys.peek().is_some() {
+            self.call_legacy(peer, limits.timeouts, |client| {
                 self.check_ring(peer, client)?;
-                for key in keys {
+                let began = Instant::now();
+                for key in keys.by_ref().take(KEYS) {
                     self.sync_key(client, since, Key::new(key), &mut synced)?;
+                    if began.elapsed() >= limits.turn {
+                        break;
+                    }
                 }
                 Ok(())
             })?;
@@ -299,7 +326,7 @@ impl Checker {
             let cursor = self.cursors.entry(peer.clone()).or_default();
             let (keys, next) = nodes.keys_for(&peer, cursor, CHECK_PAGE, 0);
             *cursor = next.unwrap_or_default();
-            let synced = nodes.sync_keys(&peer, TIMEOUTS, i64::MAX, &keys);
+            let synced = nodes.sync_keys(&peer, BACKGROUND, i64::MAX, &keys);
             if synced.is_ok_and(|synced| synced.put > 0) {
                 let now = nodes.view.node.time();
                 nodes.doubts.lock().add(&peer, now, now);

@@ -225,6 +225,21 @@ fn the_original_gets_a_batch_in_one_call_and_what_it_has_missed_before_all_else(
 }
 
 #[test]
+fn the_original_is_not_suspected_while_its_keys_are_compared_over_a_slow_link() {
+    simulate(2, || {
+        let (scene, [theirs, ours]) = Scene::before_join("");
+        let keys = their_keys(100);
+        write_all(&keys, b"value");
+        scene.spoil(&[ours], &[theirs], DelaysCalls("get", ms(60)));
+        let original = join_original(&scene);
+        let has_it = |key: &String| original.value_of(key).is_some_and(|it| it == b"value");
+        let has_all = eventually(ms(20_000), || keys.iter().all(has_it));
+        assert!(!has_logged(ours, "suspecting"));
+        assert!(has_all);
+    });
+}
+
+#[test]
 fn a_rollback_reaches_the_original_unless_the_value_came_from_there() {
     simulate(1, || {
         let (scene, [theirs, ours, full]) = Scene::before_join("--data");
