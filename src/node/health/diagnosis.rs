@@ -61,6 +61,8 @@ pub(super) enum Sample {
 /// What a successful probe has measured.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Answer {
+    /// How long the probe took.
+    pub duration: Duration,
     /// How long the probe took, not counting the time that the distance to the member explains.
     pub delay: Duration,
     /// How long a write currently waits for the member's disk.
@@ -212,7 +214,8 @@ pub(super) fn diagnose(member: Summary, examiner: Option<Summary>, peers: &[Summ
         member.typical.measured().delay,
         slowest_reply,
         tolerance.delay,
-    ) {
+    ) && !keeps_up(member, peers, tolerance)
+    {
         return Diagnosis::Faulty(match member.typical {
             Sample::NoConnection => Fault::AcceptsNoConnections,
             Sample::NoLargeReply => Fault::LosesLargeMessages,
@@ -241,6 +244,21 @@ pub(super) fn diagnose(member: Summary, examiner: Option<Summary>, peers: &[Summ
         return Diagnosis::Faulty(Fault::OpensNoConnections);
     }
     Diagnosis::Healthy
+}
+
+/// Returns true if `member` answers about as quickly as the quickest of its `peers`, whatever their distances.
+///
+/// When the whole network slows down, the peers that were first called afterwards seem distant rather than slow. A
+/// member whose distance was measured earlier must not stand out for that reason.
+fn keeps_up(member: Summary, peers: &[Summary], tolerance: Tolerance) -> bool {
+    let duration = |summary: &Summary| match summary.typical {
+        Sample::Answered(answer) => Some(answer.duration),
+        _ => None,
+    };
+    match (duration(&member), peers.iter().filter_map(duration).min()) {
+        (Some(own), Some(quickest)) => own <= quickest + tolerance.delay,
+        _ => false,
+    }
 }
 
 /// Writes a clause about the member, which operators see in the log and in `storestatus`.
@@ -278,6 +296,7 @@ mod tests {
 
     fn answered(delay_ms: u64, sync_ms: u64) -> Sample {
         Sample::Answered(Answer {
+            duration: Duration::from_millis(delay_ms),
             delay: Duration::from_millis(delay_ms),
             sync_time: Duration::from_millis(sync_ms),
             ..Answer::default()
@@ -338,6 +357,18 @@ mod tests {
             assert_eq!(judge(&[full, ample, ample, peer]), "Healthy");
             assert_eq!(judge(&[full, peer, ample, ample]), "Healthy");
         }
+    }
+
+    #[test]
+    fn distant_peers_excuse_only_a_member_that_keeps_up_with_all_of_them() {
+        let (near, slow) = (answered(1, 3), answered(120, 3));
+        let distant = Sample::Answered(Answer {
+            delay: Duration::ZERO,
+            ..slow.measured()
+        });
+        assert_eq!(judge(&[slow, near, distant, distant]), "Healthy");
+        assert!(judge(&[slow, near, distant, near]).starts_with("its replies"));
+        assert!(judge(&[answered(300, 3), near, distant]).starts_with("its replies"));
     }
 
     #[test]

@@ -68,6 +68,7 @@ impl Node {
         };
         match client.health_probe(vec![0; PADDING]) {
             Ok(reply) => Sample::Answered(Answer {
+                duration: started.elapsed(),
                 // An exchange takes two round trips and a probe takes three. TLS adds one to each. Twice the
                 // time of an exchange therefore covers a probe.
                 delay: started.elapsed().saturating_sub(distance * 2),

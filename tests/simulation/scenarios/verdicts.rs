@@ -80,16 +80,32 @@ fn a_brief_network_fault_and_a_hiccup_of_the_disk_do_not_add_up_to_a_verdict() {
 fn the_ends_of_a_cut_link_stay_in_contact_with_their_helpers() {
     long_test!();
     simulate_seeds(4, |seed| {
-        let (mut cluster, hosts) = (Cluster::new(MODES[seed as usize % 2]), [1, 2, 3, 4, 5]);
-        // At this distance, an indirect probe is often under way when a helper's own probe is due. It applies from
-        // the start, because a node whose distance has been measured would seem to have slowed down.
-        cluster.spoil(&hosts, &hosts, Link::Delays(ms(20)));
-        cluster.start_with(1, "--bootstrap");
-        hosts[1..].iter().for_each(|host| cluster.start(*host));
-        cluster.settle();
+        let cluster = Cluster::of(5, MODES[seed as usize % 2]);
+        // At this distance, an indirect probe is often under way when a helper's own probe is due.
+        cluster.spoil(&cluster.running(), &cluster.running(), Link::Delays(ms(20)));
         cluster.spoil(&[1], &[2], Link::Drops);
         cluster.spoil(&[2], &[1], Link::Drops);
         sleep(ms(120_000));
+        assert_nobody_was_removed();
+    });
+}
+
+#[test]
+fn a_node_that_becomes_as_distant_as_all_others_stays_in_service() {
+    long_test!();
+    simulate_seeds(2, |seed| {
+        let (mut cluster, others) = (Cluster::new(MODES[seed as usize % 2]), [2, 3, 4, 5]);
+        // Only the distance to the first node is measured while the network is fast.
+        cluster.spoil(&others, &others, Link::Delays(ms(20)));
+        cluster.start_with(1, "--bootstrap");
+        others.iter().for_each(|host| cluster.start(*host));
+        cluster.settle();
+        sleep(ms(5_000));
+        cluster.split(&[1], Link::Delays(ms(20)));
+        let end = now() + ms(15_000);
+        while now() < end {
+            _ = client(2).put(format!("{:?}", now()).as_bytes(), b"value");
+        }
         assert_nobody_was_removed();
     });
 }
