@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use log::debug;
 
-use super::diagnosis::{Diagnosis, Sample, Summary, diagnose};
+use super::diagnosis::{Diagnosis, Fault, Sample, Summary, diagnose};
 use super::panel::Tally;
 use super::timing::{
     EXAMINATIONS, MAX_REVIEW_PAUSE, PERSISTENCE, PROBE_TIMEOUT, REVIEW_PAUSE_PER_MEMBER,
@@ -116,8 +116,12 @@ impl Node {
     /// Runs one review from start to finish.
     fn review(&self, member: &Location) {
         let (is_own, began) = (member == self.location(), Instant::now());
-        if !is_own && !self.find_fault_alone(member) {
-            return;
+        let mut accusation = None;
+        if !is_own {
+            accusation = self.find_fault_alone(member);
+            if accusation.is_none() {
+                return;
+            }
         }
         let (mut tally, mut polled_at) = (Tally::default(), began);
         // The accuser of another member has already made one examination by itself.
@@ -147,18 +151,21 @@ impl Node {
         let Some(fault) = tally.agreed_fault() else {
             return;
         };
-        if is_own {
-            self.accept_verdict(fault, tally.allows_removal());
+        let (can_be_spared, deadline) = (tally.allows_removal(), polled_at + VOTE_TIME);
+        if let Some(accusation) = accusation {
+            self.deliver_verdict(member, accusation, fault, can_be_spared, deadline);
         } else {
-            self.deliver_verdict(member, fault, tally.allows_removal(), polled_at + VOTE_TIME);
+            self.accept_verdict(fault, can_be_spared);
         }
     }
 
     /// Sends the verdict to `member`. A faulty member is hard to reach, so this may take several attempts.
-    /// They end at `deadline`, before the examiners are free to vote for removing another member.
+    /// They end at `deadline`, before the examiners are free to vote for removing another member. `accusation` is
+    /// the fault that this node found at the start of the review.
     fn deliver_verdict(
         &self,
         member: &Location,
+        accusation: Fault,
         fault: &str,
         can_be_spared: bool,
         deadline: Instant,
@@ -170,7 +177,12 @@ impl Node {
             // The findings are some seconds old. A member that has only hung may have recovered since then. It
             // gets a moment to regain contact, and must then still look faulty.
             thread::sleep(SCREENING_PAUSE);
-            if !self.fails_screening(member) {
+            let Some(present) = self.screen_member(member) else {
+                return;
+            };
+            // A partition looks like a closed port. Once it has healed, a slow reply does not confirm that finding.
+            let closed_port = Fault::AcceptsNoConnections;
+            if accusation == closed_port && present != closed_port {
                 return;
             }
             if can_be_spared {
@@ -187,39 +199,44 @@ impl Node {
         }
     }
 
-    /// Returns true if this node finds a fault in `member` by itself. Most calls are slow for other reasons,
+    /// Returns the fault that this node finds in `member` by itself. Most calls are slow for other reasons,
     /// and these cheaper checks keep them from occupying the examiners.
-    fn find_fault_alone(&self, member: &Location) -> bool {
+    fn find_fault_alone(&self, member: &Location) -> Option<Fault> {
+        if self.screen_member(member).is_none() || !self.may_go_on(member) {
+            return None;
+        }
         // A member behind a cut link fails every probe, and accusing it would take this node's vote from a faulty
         // member. That is checked last, because the first failed call comes before the search for a relay.
-        self.fails_screening(member)
-            && self.may_go_on(member)
-            && matches!(self.examine(member), Diagnosis::Faulty(_))
-            && !self.cut_links().contains(member)
+        match self.examine(member) {
+            Diagnosis::Faulty(fault) if !self.cut_links().contains(member) => Some(fault),
+            _ => None,
+        }
     }
 
-    /// Returns true if either of two quick probes suggests a fault in `member`.
-    fn fails_screening(&self, member: &Location) -> bool {
-        if self.seems_worse_than_this_node(member) {
-            return true;
+    /// Returns the fault that either of two quick probes suggests in `member`.
+    fn screen_member(&self, member: &Location) -> Option<Fault> {
+        if let Some(fault) = self.compare_with_this_node(member) {
+            return Some(fault);
         }
         thread::sleep(SCREENING_PAUSE);
-        self.seems_worse_than_this_node(member)
+        self.compare_with_this_node(member)
     }
 
     /// Compares a single probe of `member` with a single probe of this node.
-    fn seems_worse_than_this_node(&self, member: &Location) -> bool {
+    fn compare_with_this_node(&self, member: &Location) -> Option<Fault> {
         // A member that is off the ring and cannot be reached has exited, or is behind a partition. The ring is read
         // first, because the partition may heal while the probe waits.
         let is_on_ring = self.ring().contains(member);
         let sample = self.probe_health(member);
         let is_gone = !is_on_ring && sample == Sample::NoConnection;
         if sample.is_flawless() || is_gone {
-            return false;
+            return None;
         }
         let own = Summary::of(vec![self.probe_health(self.location())]);
-        Summary::of(vec![sample])
-            .is_some_and(|summary| matches!(diagnose(summary, own, &[]), Diagnosis::Faulty(_)))
+        match diagnose(Summary::of(vec![sample])?, own, &[]) {
+            Diagnosis::Faulty(fault) => Some(fault),
+            Diagnosis::Healthy | Diagnosis::Inconclusive => None,
+        }
     }
 
     fn set_stage(&self, member: &Location, stage: Stage) {

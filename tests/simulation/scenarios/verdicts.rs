@@ -231,6 +231,26 @@ fn nobody_goes_out_of_service_when_a_partition_heals() {
 }
 
 #[test]
+fn a_link_that_is_briefly_slow_after_a_partition_does_not_confirm_a_verdict() {
+    simulate(3, || {
+        kernel::end_random_delays();
+        let cluster = Cluster::of(3, "");
+        sleep(ms(3_000));
+        cluster.split(&[3], Link::Drops);
+        // The examination begins before the node is declared down, and most of its probes fail.
+        sleep(ms(3_000));
+        next_call("health_examine");
+        sleep(ms(2_000));
+        cluster.split(&[3], Link::Delays(ms(50)));
+        sleep(ms(1_500));
+        cluster.heal();
+        sleep(ms(5_000));
+        assert!(!has_logged(3, "accepts no connections"));
+        assert_nobody_was_removed();
+    });
+}
+
+#[test]
 fn a_crashed_node_is_not_given_the_time_of_a_node_behind_a_firewall() {
     simulate(6, || {
         let (scene, [primary, next, _]) = Scene::of("");
