@@ -51,6 +51,8 @@ struct Peer {
     is_alive: bool,
     /// Writes since this time may be missing on the node.
     unsure_since: Option<i64>,
+    /// The time of the write that the node was last known to miss, until a resend succeeds.
+    latest_since: Option<i64>,
     /// Counts the events that may have caused missed writes, so that an event during a resend is not lost.
     reasons: u64,
     /// The node is not called until this time.
@@ -70,6 +72,8 @@ pub struct Lag {
     pub peer: Location,
     /// Writes since this time may be missing on the node.
     pub since: i64,
+    /// A time after `since`, if the node has missed further writes from then on that have not been resent yet.
+    pub again_since: Option<i64>,
     /// True if the writes have already been resent once since the node last missed any.
     pub is_repeat: bool,
     /// A snapshot of the node's event counter, which [`LagTracker::resolve`] uses to detect newer misses.
@@ -149,6 +153,7 @@ impl LagTracker {
     /// Records that a write made at `since` did not reach the legacy node.
     pub fn add(&mut self, peer: &Location, since: i64, now: i64) {
         if let Some(peer) = self.peers.get_mut(peer) {
+            peer.latest_since = Some(since);
             peer.doubt(since);
             peer.miss(now);
         }
@@ -220,9 +225,11 @@ impl LagTracker {
         let callable = self.peers.iter().filter(|(at, _)| self.may_call(at, now));
         let callable = callable.filter(|(_, peer)| peer.repeat_at <= now);
         let doubt = |(at, peer): (&Location, &Peer)| {
+            let since = peer.unsure_since?;
             Some(Lag {
                 peer: at.clone(),
-                since: peer.unsure_since?,
+                since,
+                again_since: peer.latest_since.filter(|latest| *latest > since),
                 is_repeat: peer.is_repeat,
                 reasons: peer.reasons,
             })
@@ -245,6 +252,7 @@ impl LagTracker {
         if peer.reasons != doubt.reasons {
             return;
         }
+        peer.latest_since = None;
         if now < peer.repeat_until {
             peer.is_repeat = true;
             peer.repeat_at = now + REPEAT_INTERVAL;
@@ -262,6 +270,7 @@ impl LagTracker {
             is_alive,
             // For an unresponsive node, the last known sign of life is the time of its membership record.
             unsure_since: Some(if is_alive { now } else { member.incarnation } - NOTICE),
+            latest_since: None,
             reasons: 0,
             paused_until: 0,
             is_repeat: false,

@@ -164,7 +164,8 @@ impl LegacyNodes {
         let mut put = 0;
         // Send the missed writes before checking all other keys, because only this node knows which they are.
         let all = (!doubt.is_repeat).then_some(0);
-        for written_since in [doubt.since].into_iter().chain(all) {
+        let missed = doubt.again_since.into_iter().chain([doubt.since]);
+        for written_since in missed.chain(all) {
             let mut cursor = Some(Cursor::default()).filter(|_| has_all());
             while let Some(at) = cursor {
                 let (keys, next) = self.keys_for(&doubt.peer, &at, PAGE, written_since);

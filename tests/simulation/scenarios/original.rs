@@ -225,6 +225,22 @@ fn the_original_gets_a_batch_in_one_call_and_what_it_has_missed_before_all_else(
 }
 
 #[test]
+fn a_write_that_the_original_has_missed_does_not_wait_for_earlier_resends() {
+    simulate(2, || {
+        let (scene, [theirs, ours]) = Scene::before_join("");
+        // For ten seconds after its join, the original is sent all recent writes again and again.
+        let (original, keys) = (join_original(&scene), their_keys(600));
+        write_all(&keys, b"old");
+        sleep(ms(3_000));
+        scene.spoil(&[ours], &[theirs], Drops);
+        write_all(&keys[..10], b"new");
+        scene.spoil(&[ours], &[theirs], DelaysCalls("get", ms(40)));
+        let has_it = |key: &String| original.value_of(key).is_some_and(|it| it == b"new");
+        assert!(eventually(ms(8_000), || keys[..10].iter().all(has_it)));
+    });
+}
+
+#[test]
 fn the_original_is_not_suspected_while_its_keys_are_compared_over_a_slow_link() {
     simulate(2, || {
         let (scene, [theirs, ours]) = Scene::before_join("");
