@@ -207,7 +207,11 @@ impl Disk {
             return Duration::ZERO;
         };
         let is_idle = committer.timer.lock().is_outdated() && committer.waiting.load(Relaxed) == 0;
-        if is_idle && !committer.budget.lock().is_full {
+        if is_idle {
+            // A full disk gets no test write, so an old measurement would keep the node out of service for good.
+            if committer.budget.lock().is_full {
+                return Duration::ZERO;
+            }
             committer.append(vec![RowWrite::without_effect()], false);
         }
         committer.timer.lock().sync_time()
