@@ -5,7 +5,7 @@
 //! their source may be lost, and it sends nothing while a page from that source may still arrive.
 
 use super::progress::Phase;
-use super::state::{AttemptId, MemberSnapshot, Rebalance};
+use super::state::{MemberSnapshot, Rebalance};
 use crate::protocol::placement::ProcessId;
 
 impl Rebalance {
@@ -44,37 +44,14 @@ impl Rebalance {
         })
     }
 
-    fn is_importing_from_leaver(&self) -> bool {
-        let has_more_pages = |node| self.sources.get(node).is_some_and(Option::is_some);
+    pub(super) fn is_importing_from_leaver(&self) -> bool {
+        let has_more_pages = |node| self.attempt.sources.contains_key(node);
         self.sources_of_imports()
             .any(|node| self.members.leaving.contains(node) && has_more_pages(node))
-    }
-
-    /// Returns true if this node may yet store keys that its peers cannot get from their source any more.
-    pub(super) fn expects_keys_to_pass_on(&self) -> bool {
-        self.is_importing_from_leaver()
-            || self
-                .storing
-                .values()
-                .any(|attempt| *attempt != self.attempt_id)
     }
 
     /// Returns true if `members`, which are not applied yet, include a process that has joined and left unseen.
     pub(super) fn has_missed_source(&self, members: &MemberSnapshot) -> bool {
         members.leaving.iter().any(|node| self.is_down(node))
-    }
-
-    /// Returns true if the caller may store a page from `source`, and must then call
-    /// [`end_storing`](Rebalance::end_storing). The page of an abandoned attempt may come too late to be passed on.
-    pub(crate) fn begin_storing(&mut self, attempt_id: AttemptId, source: &ProcessId) -> bool {
-        if attempt_id != self.attempt_id {
-            return false;
-        }
-        self.storing.insert(source.clone(), attempt_id);
-        true
-    }
-
-    pub(crate) fn end_storing(&mut self, source: &ProcessId) {
-        self.storing.remove(source);
     }
 }

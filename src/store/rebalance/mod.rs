@@ -83,6 +83,7 @@
 
 mod absentees;
 mod admission;
+mod attempt;
 mod decision;
 mod exchange;
 mod facts;
@@ -110,12 +111,13 @@ mod vetting;
 mod witnesses;
 
 pub use super::lineage::Gap;
+pub use attempt::AttemptId;
 pub(crate) use progress::{LineageReport, Role};
 pub use progress::{Phase, PlacementHistory, RebalanceStatus};
 pub use routing::{ReadRoute, Routing};
 pub use saved::{LostKeys, Reload, Restored, Saved};
 pub use standing::Doubt;
 pub(crate) use standing::{Reason, Wait, waits_for};
-pub use state::{AttemptId, Authority, DEFAULT_REPLICAS, MemberSnapshot, Rebalance};
+pub use state::{Authority, DEFAULT_REPLICAS, MemberSnapshot, Rebalance};
 pub use ticket::WriteTicket;
 pub use transfer::{Pull, SharedKeys, TransferFilter};

@@ -5,14 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
 use std::sync::Arc;
 
+use super::attempt::Attempt;
 use super::progress::{Phase, RebalanceStatus};
 use super::routing::Routing;
 use super::saved::{DiskState, Restored};
 use super::terms::Record;
-use super::ticket::WriteCounter;
+use super::ticket::Drain;
 use crate::base::location::Location;
 use crate::protocol::placement::{Placement, ProcessId};
-use crate::protocol::stripes::Cursor;
 
 /// The replication factor that a cluster uses unless a node requires a different value.
 pub const DEFAULT_REPLICAS: usize = 3;
@@ -77,10 +77,6 @@ impl Authority {
     }
 }
 
-/// Identifies one attempt to copy keys from other nodes. If the copy restarts, pages of keys that arrive for
-/// an earlier attempt do not count as progress.
-pub type AttemptId = u64;
-
 /// One node's state in the rebalancing protocol.
 #[derive(Debug)]
 pub struct Rebalance {
@@ -108,17 +104,8 @@ pub struct Rebalance {
     pub(super) recurrences: i64,
     /// Counts the changes that must be reported to peers or that a thread may be waiting for.
     pub(super) changes: u64,
-    /// Whether requests can see a routing snapshot that has the current write counter. From then on, new
-    /// writes use that counter, so the older counters only have to run down to zero.
-    pub(super) is_published: bool,
-    /// The write counters of earlier placements, which may still have writes in progress.
-    pub(super) draining: Vec<Arc<WriteCounter>>,
-    /// The id of the current attempt to copy keys.
-    pub(super) attempt_id: AttemptId,
-    /// The position of the next page to request from each source, or None if the source has sent everything.
-    pub(super) sources: BTreeMap<ProcessId, Option<Cursor>>,
-    /// The sources whose pages are being stored, each with the attempt that has requested the page.
-    pub(super) storing: BTreeMap<ProcessId, AttemptId>,
+    pub(super) drain: Drain,
+    pub(crate) attempt: Attempt,
     /// The number that orders the read placement in time. A later read placement has a higher number.
     pub(super) switch_number: u64,
     /// The latest runs of this node whose keys it holds: the runs that its directory lists, and each later run
@@ -166,11 +153,8 @@ impl Rebalance {
             statuses: BTreeMap::new(),
             recurrences: 0,
             changes: 0,
-            is_published: false,
-            draining: Vec::new(),
-            attempt_id: 0,
-            sources: BTreeMap::new(),
-            storing: BTreeMap::new(),
+            drain: Drain::default(),
+            attempt: Attempt::default(),
             switch_number: 0,
             synced_as: Vec::new(),
             expected_members: BTreeSet::new(),
@@ -255,11 +239,7 @@ impl Rebalance {
 
     /// Returns to the first phase of the current placement.
     pub(super) fn restart_phases(&mut self) {
-        // New writes get a new counter, so that this node can tell when the older writes have ended. With a
-        // shared counter, a steady stream of writes would keep the count above zero forever.
-        self.draining
-            .push(std::mem::take(&mut self.routing.write_counter));
-        self.is_published = false;
+        self.drain.retire(&mut self.routing.write_counter);
         self.changes += 1;
         self.routing.phase = Phase::Installed;
         // The source of the imported keys may be gone, and no other node would send them to their new replicas.
@@ -274,14 +254,10 @@ impl Rebalance {
         if self.phase > Phase::Drained {
             return;
         }
-        self.attempt_id += 1;
-        self.sources.clear();
         // A leaving node is not a replica of any key, so it has nothing to copy.
-        if self.current().contains(&self.me) {
-            for peer in self.peers() {
-                self.sources.insert(peer, Some(Cursor::default()));
-            }
-        }
+        let is_member = self.current().contains(&self.me);
+        let sources = if is_member { self.peers() } else { Vec::new() };
+        self.attempt.restart(sources);
     }
 
     /// Returns true if the read placement is the current placement.

@@ -134,7 +134,6 @@ impl Rebalance {
         // must start again, so that the next replica of each such key sends it.
         if is_news {
             self.restart_transfer();
-            self.sources.remove(node);
             self.changes += 1;
             self.advance();
         }
@@ -144,7 +143,7 @@ impl Rebalance {
     /// Records that the caller has published a snapshot of the current state (see
     /// [`routing`](Rebalance::routing)), and makes the transitions that have become possible.
     pub fn on_published(&mut self) {
-        self.is_published = true;
+        self.drain.is_published = true;
         self.advance();
     }
 
@@ -298,7 +297,7 @@ impl Rebalance {
             .is_some_and(|base| base.holder != self.me);
         // Peers copy from this node as soon as it is drained. By then its table must contain the writes
         // that started earlier and the keys that it reloads from disk, or the peers would miss them.
-        if self.phase == Phase::Installed && self.is_drained() && self.must_reload().is_none() {
+        if self.phase == Phase::Installed && self.drain.is_done() && self.must_reload().is_none() {
             self.routing.phase = Phase::Drained;
         }
         self.record_imported_keys();
@@ -345,7 +344,7 @@ impl Rebalance {
             (Phase::Drained, Phase::Synced) => {
                 // Every source must have sent its last page of keys. This node also waits for absent members
                 // that may hold a key's only replica, or reads by the new placement would not find that key.
-                self.sources.values().all(Option::is_none)
+                self.attempt.sources.is_empty()
                     && self.read_placement.is_some()
                     && !(self.is_agreed && self.wait.is_some())
                     && !self.lacks_source()
@@ -371,18 +370,6 @@ impl Rebalance {
         let ids = status.placement_ids.iter();
         let mut from_first_shared = ids.skip_while(|id| !self.knows(**id));
         from_first_shared.any(|id| !self.knows(*id))
-    }
-
-    /// Returns true once all writes that started before the current placement was installed have ended.
-    fn is_drained(&mut self) -> bool {
-        // Until the new snapshot is published, a write can still start with the previous snapshot. A counter that
-        // is zero may then rise again, so it must stay on the list.
-        if !self.is_published {
-            return false;
-        }
-        self.draining
-            .retain(|write_counter| write_counter.has_writes());
-        self.draining.is_empty()
     }
 
     /// Returns true if all peers have switched their reads to the current placement. Leaving peers count too,

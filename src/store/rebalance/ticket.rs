@@ -19,11 +19,38 @@ pub(super) struct WriteCounter(pub AtomicUsize);
 
 impl WriteCounter {
     /// Returns true if any of the counted writes is still in progress.
-    pub fn has_writes(&self) -> bool {
+    fn has_writes(&self) -> bool {
         // The counter must be read after the new snapshot is published, or a writer could go unnoticed.
         // This fence pairs with the fence in `Routing::issue_ticket`.
         fence(SeqCst);
         self.0.load(SeqCst) > 0
+    }
+}
+
+/// Waits for the end of the writes that started before the current placement was installed.
+#[derive(Debug, Default)]
+pub(super) struct Drain {
+    /// The counters of earlier placements, which may still have writes in progress.
+    counters: Vec<Arc<WriteCounter>>,
+    /// Whether requests can see a routing snapshot that has none of these counters.
+    pub is_published: bool,
+}
+
+impl Drain {
+    /// Replaces `counter` with a new one. A steady stream of writes would keep a shared counter above zero forever.
+    pub fn retire(&mut self, counter: &mut Arc<WriteCounter>) {
+        self.counters.push(std::mem::take(counter));
+        self.is_published = false;
+    }
+
+    pub fn is_done(&mut self) -> bool {
+        // Until the new snapshot is published, a write can still start with the previous snapshot. A counter that
+        // is zero may then rise again, so it must stay on the list.
+        if !self.is_published {
+            return false;
+        }
+        self.counters.retain(|counter| counter.has_writes());
+        self.counters.is_empty()
     }
 }
 

@@ -9,8 +9,9 @@ use std::iter;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
+use super::attempt::AttemptId;
 use super::progress::Phase;
-use super::state::{AttemptId, Rebalance};
+use super::state::Rebalance;
 use crate::protocol::placement::{Key, Placement, ProcessId};
 use crate::protocol::stripes::Cursor;
 use crate::store::table::Digests;
@@ -155,10 +156,7 @@ impl Rebalance {
             None
         };
         let mut pulls = Vec::new();
-        for (source, cursor) in &self.sources {
-            let Some(cursor) = cursor else {
-                continue;
-            };
+        for (source, cursor) in &self.attempt.sources {
             // Only the source's status shows that it has begun this rebalance, and whether it has imported keys.
             // This node must record an import before it stores the first page.
             if !self.has_reached(source, Phase::Installed) {
@@ -180,7 +178,7 @@ impl Rebalance {
     /// Returns the id of the current attempt to copy keys. The caller passes it to
     /// [`pulled`](Rebalance::pulled) after it has applied a page.
     pub fn attempt_id(&self) -> AttemptId {
-        self.attempt_id
+        self.attempt.id
     }
 
     /// Records that a page from `source` has been applied. `next` is the start of the next page, or None if
@@ -188,8 +186,11 @@ impl Rebalance {
     pub fn pulled(&mut self, attempt_id: AttemptId, source: &ProcessId, next: Option<Cursor>) {
         // The transfer may have restarted while the page was in flight. Accepting the old cursor would
         // skip keys that the new attempt needs, or even mark the source as complete.
-        if attempt_id == self.attempt_id && self.phase == Phase::Drained {
-            self.sources.insert(source.clone(), next);
+        if attempt_id == self.attempt.id && self.phase == Phase::Drained {
+            match next {
+                Some(cursor) => self.attempt.sources.insert(source.clone(), cursor),
+                None => self.attempt.sources.remove(source),
+            };
             self.changes += 1;
             self.advance();
         }
@@ -228,7 +229,8 @@ impl Rebalance {
         if !self.is_vetted {
             return None;
         }
-        if self.expects_keys_to_pass_on() {
+        // This node may yet store keys that the puller cannot get from their source any more.
+        if self.is_importing_from_leaver() || self.attempt.is_storing_abandoned_page() {
             return None;
         }
         // Without a placement list, this node cannot tell which keys it is responsible for.

@@ -157,7 +157,12 @@ impl Puller {
                 if !self.restore_matching_buckets(digested, &omitted_buckets(&pull, &page)) {
                     return false;
                 }
-                if !self.view.rebalance().begin_storing(attempt_id, source) {
+                if !self
+                    .view
+                    .rebalance()
+                    .attempt
+                    .begin_storing(attempt_id, source)
+                {
                     return false;
                 }
                 let mut last_receipt = Receipt::default();
@@ -168,7 +173,7 @@ impl Puller {
                     self.dedup.on_missed(key, entry.version);
                     last_receipt = self.storage.keep(key, entry).max(last_receipt);
                 }
-                self.view.rebalance().end_storing(source);
+                self.view.rebalance().attempt.end_storing(source);
                 // The page must be on disk before it counts as copied. Once this node is synced, the former
                 // replicas may drop the keys, and a power failure would then lose them.
                 if !self.storage.disk().wait(last_receipt) {
