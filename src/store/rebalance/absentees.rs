@@ -84,7 +84,11 @@ impl Rebalance {
 
     /// Returns true if this node or one of its peers holds the store. Otherwise no node can answer a read.
     pub fn is_store_held(&self) -> bool {
-        let holds_store = |peer| self.statuses.get(peer).is_some_and(|it| it.holds_store);
+        let holds_store = |peer| {
+            self.participants
+                .status(peer)
+                .is_some_and(|it| it.holds_store)
+        };
         self.holds_store() || self.active_peers.iter().any(holds_store)
     }
 

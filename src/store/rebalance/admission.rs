@@ -33,13 +33,13 @@ impl Rebalance {
 
     /// Rejoins the cluster as the new process `me`, after the other members have declared this node down.
     pub(super) fn rejoin_as(&mut self, me: ProcessId) {
-        self.is_considered_gone = false;
+        self.participants.have_given_up = false;
         self.record.vetted_by.clear();
         // This node may hold writes that the other members never received, so it will send all its keys to
         // their replicas. A node that never had a placement list has no keys to send yet, because it only
         // reloads its data directory once it gets a list.
         self.offers_all |= self.read_placement.is_some();
-        self.confirmed_by.clear();
+        self.participants.confirmations.clear();
         let current = self.current().clone();
         let routing = &mut self.routing;
         // Replacing the write sequence stops this node from committing writes that its old process started.
@@ -68,7 +68,7 @@ impl Rebalance {
         self.switch_number = self.switch_number.max(history.switch_number);
         self.take_part_in_restore(history.restored, Some(history.heard_at));
         // Members have so far confirmed only the old list. They must confirm the new list to admit this node.
-        self.confirmed_by.clear();
+        self.participants.confirmations.clear();
         self.install(current);
     }
 
@@ -78,14 +78,15 @@ impl Rebalance {
     /// member with the adopted list, and the cluster would then have two different lists.
     pub(super) fn is_to_start_store(&self) -> bool {
         // For a brand-new node without a cluster size, the caller decides, by calling `bootstrap`.
-        let knows_a_cluster = self.had_peers || self.recovered().is_some() || self.cluster_size > 0;
+        let knows_a_cluster =
+            self.participants.have_met || self.recovered().is_some() || self.cluster_size > 0;
         self.has_joined && knows_a_cluster && self.is_first_without_list()
     }
 
     /// Starts a new placement list with the keys of all members. If a member requires a replication factor or an
     /// `--on-split` mode, the cluster takes over that setting.
     pub(super) fn start_store(&mut self) {
-        let mut statuses = self.statuses.values();
+        let mut statuses = self.participants.statuses.values();
         let required = statuses.clone().find_map(|status| status.replicas);
         let stops = statuses.find_map(|status| status.stops_on_split);
         self.routing.stops_on_split = self.stops_on_split.or(stops);
@@ -104,7 +105,7 @@ impl Rebalance {
             if *node == self.me {
                 return self.read_placement.is_some();
             }
-            let status = self.statuses.get(node);
+            let status = self.participants.status(node);
             status.is_some_and(|status| status.read_placement_id.is_some())
         };
         self.current().members().find(|node| !has_list(node)) == Some(&self.me)
@@ -112,7 +113,8 @@ impl Rebalance {
 
     /// Admits this node once it has a placement list and all other members confirm that they share that list.
     pub(super) fn admit_if_confirmed(&mut self) {
-        let is_confirmed = |node: &ProcessId| *node == self.me || self.confirmed_by.contains(node);
+        let is_confirmed =
+            |node: &ProcessId| *node == self.me || self.participants.confirmations.contains(node);
         // As the primary of another store, this node would overwrite the keys in its data directory.
         let is_admitted = self.read_placement.is_some()
             && !self.awaits_verdict

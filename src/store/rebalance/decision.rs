@@ -31,8 +31,8 @@
 
 use std::collections::BTreeSet;
 
+use super::participants::Authority;
 use super::standing::{Reason, Standing, Wait};
-use super::state::Authority;
 use super::verdict::{Contents, Evidence};
 use crate::base::location::Location;
 use crate::protocol::placement::ProcessId;
@@ -105,13 +105,14 @@ impl Facts<'_> {
         {
             return verdict;
         }
-        if !self.lost_sources.is_empty() && self.authority.is_member() {
+        let is_member = self.authority.vote.as_ref().is_none_or(|it| it.is_member);
+        if !self.lost_sources.is_empty() && is_member {
             return wait(Reason::Outdated, &self.lost_sources);
         }
-        if self.stops_on_split && !self.authority.awaited().is_empty() {
-            return wait(Reason::Majority, self.authority.awaited());
+        if self.stops_on_split && !self.authority.awaited.is_empty() {
+            return wait(Reason::Majority, &self.authority.awaited);
         }
-        if !self.authority.is_member() {
+        if !is_member {
             return Standing::Serve;
         }
         match &self.stage {
@@ -122,12 +123,12 @@ impl Facts<'_> {
 
     fn standing_with_list(&self, lost: &[Location]) -> Standing {
         let mut awaited = lost.to_vec();
-        awaited.retain(|member| self.authority.absent().contains(member));
+        awaited.retain(|member| self.absent().contains(member));
         if !awaited.is_empty() && !self.is_complete_by_vote() {
             return wait(Reason::Keys, &awaited);
         }
         // Only the vote enforces the size, and by then every founder has saved its state.
-        if self.cluster_size > 0 && matches!(self.authority, Authority::Gossip { .. }) {
+        if self.cluster_size > 0 && self.authority.vote.is_none() {
             return wait(Reason::FirstVote, &[]);
         }
         Standing::Serve
@@ -138,7 +139,7 @@ impl Facts<'_> {
         let is_complete = |it: &Holders| it.have_every_key() && it.have_majority();
         let is_complete =
             self.holders.as_ref().is_some_and(is_complete) || self.is_complete_by_vote();
-        let absent = self.authority.absent();
+        let absent = self.absent();
         if !missing.is_empty() && !is_complete {
             return wait(Reason::Directories, &[&missing, absent].concat());
         }
@@ -173,6 +174,10 @@ impl Facts<'_> {
         Standing::Start
     }
 
+    fn absent(&self) -> &[Location] {
+        self.authority.vote.as_ref().map_or(&[], |it| &it.absent)
+    }
+
     /// Returns the missing holders that a restore has to take into account.
     fn missing(&self, nodes: &Gathering<'_>) -> Vec<Location> {
         if nodes.is_forced || (nodes.has_survivor && !self.stops_on_split) {
@@ -185,18 +190,11 @@ impl Facts<'_> {
 
     /// Returns true if every write since the store last settled has reached a node that is at hand.
     fn is_complete_by_vote(&self) -> bool {
-        let (
-            Authority::Consensus {
-                absent,
-                smallest_placement,
-                ..
-            },
-            Some(holders),
-        ) = (self.authority, &self.holders)
-        else {
+        let (Some(vote), Some(holders)) = (&self.authority.vote, &self.holders) else {
             return false;
         };
-        holders.have_every_key() && absent.len() < holders.replicas.min(*smallest_placement)
+        holders.have_every_key()
+            && vote.absent.len() < holders.replicas.min(vote.smallest_placement)
     }
 }
 

@@ -15,8 +15,8 @@ const MAX_PLACEMENTS: usize = 1_000;
 impl Rebalance {
     /// Returns the status to send to `receiver`.
     pub fn status_for(&self, receiver: &ProcessId) -> RebalanceStatus {
-        let is_leaving = self.members.leaving.contains(receiver);
-        let is_receiver_gone = self.gone.contains(receiver);
+        let is_leaving = self.participants.leaving.contains(receiver);
+        let is_receiver_gone = self.participants.unresponsive.contains(receiver);
         let is_known = self.current().contains(receiver) || (is_leaving && !is_receiver_gone);
         RebalanceStatus {
             sender: self.me.clone(),
@@ -65,10 +65,6 @@ impl Rebalance {
         !self.is_admitted
     }
 
-    pub(crate) fn has_status_of(&self, peer: &ProcessId) -> bool {
-        self.statuses.contains_key(peer)
-    }
-
     /// Returns the peers that this node should poll for their status.
     ///
     /// These are the peers that have not reached this node's phase in the current placement, and the peers
@@ -79,10 +75,10 @@ impl Rebalance {
         let reconfirmed_by = self.reconfirmed_by.as_ref();
         peers.retain(|node| {
             !self.has_reached(node, self.phase)
-                || self.members.leaving.contains(node)
+                || self.participants.leaving.contains(node)
                 || !self.knows_role_of(node)
                 || reconfirmed_by.is_some_and(|confirmed| !confirmed.contains(node))
-                || (!self.is_admitted && !self.confirmed_by.contains(node))
+                || (!self.is_admitted && !self.participants.confirmations.contains(node))
         });
         peers
     }
@@ -99,14 +95,13 @@ impl Rebalance {
         history: Option<PlacementHistory>,
     ) {
         let sender = &status.sender;
-        let is_peer = self.members.live.contains(sender) || self.members.leaving.contains(sender);
-        if !is_peer || status.placement_ids.len() > MAX_PLACEMENTS {
+        if self.participants.is_down(sender) || status.placement_ids.len() > MAX_PLACEMENTS {
             // Ignoring the status of an unknown peer is safe, because the peer will send it again.
             return;
         }
         // Ignore a status that arrives after a newer status. The same placement can occur twice, so an old
         // status could claim a phase that the peer has not reached in the current rebalance.
-        let known = self.statuses.get(sender);
+        let known = self.participants.status(sender);
         if known.is_some_and(|known| known.sequence > status.sequence) {
             return;
         }
@@ -118,10 +113,12 @@ impl Rebalance {
         {
             confirmed.insert(status.sender.clone());
         }
-        self.is_considered_gone |= asked_at.is_some() && status.is_receiver_gone;
+        self.participants.have_given_up |= asked_at.is_some() && status.is_receiver_gone;
         self.hear_recurrences(&status);
         self.hear_lineage(&mut status);
-        self.statuses.insert(status.sender.clone(), status.clone());
+        self.participants
+            .statuses
+            .insert(status.sender.clone(), status.clone());
         if let Some(history) = history
             && self.should_adopt_list_of(&status)
         {
@@ -131,7 +128,9 @@ impl Rebalance {
         // process, so that its writes arrive here. The two nodes must also share a placement list, so that
         // each node's writes reach the replicas from which the other node reads.
         if self.is_counted_on_by(&status) && self.shares_list_with(&status) {
-            self.confirmed_by.insert(status.sender.clone());
+            self.participants
+                .confirmations
+                .insert(status.sender.clone());
         }
         self.changes += 1;
         self.advance();
@@ -140,8 +139,9 @@ impl Rebalance {
     /// Returns true if a member has continued without this leaving node, or if no member treats it as a peer.
     /// The other members may then have switched to the new placement without copying this node's keys.
     pub(crate) fn was_left_out(&self) -> bool {
-        self.is_considered_gone
+        self.participants.have_given_up
             || !self
+                .participants
                 .statuses
                 .values()
                 .any(|status| self.is_counted_on_by(status))
@@ -166,6 +166,7 @@ impl Rebalance {
         // as another admitted node shares it. Otherwise each status from the other cluster would make it
         // change lists and start copying keys from the beginning.
         let mut others = self
+            .participants
             .statuses
             .iter()
             .filter(|(node, _)| **node != status.sender);

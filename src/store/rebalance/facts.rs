@@ -20,7 +20,7 @@ impl Rebalance {
             ),
             None => (self.saved_holders(), Stage::Gathering(self.gathering())),
         };
-        let peers = || self.statuses.values();
+        let peers = || self.participants.statuses.values();
         let stops_on_split = self
             .stops_on_split
             .or_else(|| peers().find_map(|it| it.stops_on_split))
@@ -47,7 +47,7 @@ impl Rebalance {
             || !self
                 .active_peers
                 .iter()
-                .all(|peer| self.statuses.contains_key(peer))
+                .all(|peer| self.participants.statuses.contains_key(peer))
         {
             return Vec::new();
         }
@@ -101,8 +101,8 @@ impl Rebalance {
         let newest = self.newest_saved().and_then(|saved| saved.placement);
         let is_survivor = |(node, lineage): (&ProcessId, &Arc<Lineage>)| {
             let holds_store = self
-                .statuses
-                .get(node)
+                .participants
+                .status(node)
                 .map_or(self.holds_store(), |it| it.holds_store);
             holds_store
                 && lineage.base_term().map(|base| base.placement)
@@ -110,7 +110,7 @@ impl Rebalance {
         };
         let mut faulty_holders = Vec::new();
         if !self.is_store_held() {
-            faulty_holders.extend(self.out_of_service.iter().cloned());
+            faulty_holders.extend(self.participants.liveness.out_of_service.iter().cloned());
         }
         Gathering {
             nodes: self.current().members().len(),

@@ -33,7 +33,7 @@ impl Rebalance {
         let known = index.map(|index| self.routing.gaps.remove(index));
         // Under consensus, the rebalance waits for the lost members. But the consensus does not know the members
         // that were lost before it began, so the gaps of earlier placements remain.
-        if self.is_agreed {
+        if self.is_agreed() {
             return;
         }
         if let (Some(mut gap), Some(replicas)) = (self.losses(), self.replicas) {
@@ -116,7 +116,7 @@ impl Rebalance {
         let mut gap = Gap::new(Arc::new(base.placement()), lost, self.now);
         gap.term = Some(base.term.number);
         // Under consensus, all members are synced only once nobody is awaited.
-        if self.is_agreed {
+        if self.is_agreed() {
             gap.awaited.clear();
         }
         Some(gap)
@@ -209,20 +209,12 @@ impl Rebalance {
         }
     }
 
-    pub(super) fn largest_other_side(&self) -> usize {
-        let is_silent = |node: &&ProcessId| self.silent_members.contains(&node.location);
-        self.gaps
-            .iter()
-            .map(|gap| gap.awaited.iter().filter(is_silent).count())
-            .max()
-            .unwrap_or(0)
-    }
-
     /// Returns true if a lost member may come back with its keys. Once it has exited, that takes a data directory,
     /// which it is assumed to have if this node has one.
     fn may_return(&self, node: &ProcessId) -> bool {
         self.all_declared_gone().all(|gone| gone != node)
-            && (self.storage.is_some() || self.expected_members.contains(&node.location))
+            && (self.storage.is_some()
+                || self.participants.liveness.expected.contains(&node.location))
     }
 
     /// Returns true if the node of a lost process is back, or if a new node has replaced it. A directory that has
@@ -253,7 +245,9 @@ impl Rebalance {
         if *member == self.me {
             return &self.synced_as;
         }
-        self.statuses.get(member).map_or(&[], |it| &it.synced_as)
+        self.participants
+            .status(member)
+            .map_or(&[], |it| &it.synced_as)
     }
 
     /// Returns true if the directory of `node` lacks a clearance in which the node has taken part.

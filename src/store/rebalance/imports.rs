@@ -5,7 +5,7 @@
 //! their source may be lost, and it sends nothing while a page from that source may still arrive.
 
 use super::progress::Phase;
-use super::state::{MemberSnapshot, Rebalance};
+use super::state::Rebalance;
 use crate::protocol::placement::ProcessId;
 
 impl Rebalance {
@@ -47,11 +47,6 @@ impl Rebalance {
     pub(super) fn is_importing_from_leaver(&self) -> bool {
         let has_more_pages = |node| self.attempt.sources.contains_key(node);
         self.sources_of_imports()
-            .any(|node| self.members.leaving.contains(node) && has_more_pages(node))
-    }
-
-    /// Returns true if `members`, which are not applied yet, include a process that has joined and left unseen.
-    pub(super) fn has_missed_source(&self, members: &MemberSnapshot) -> bool {
-        members.leaving.iter().any(|node| self.is_down(node))
+            .any(|node| self.participants.leaving.contains(node) && has_more_pages(node))
     }
 }

@@ -11,7 +11,6 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::SeqCst;
 
 use super::progress::Phase;
 use super::state::Rebalance;
@@ -19,39 +18,6 @@ use crate::protocol::placement::ProcessId;
 use crate::store::lineage::{Knowledge, Lineage};
 
 impl Rebalance {
-    /// Records that this node has settled, and has therefore merged its keys with all members that are not silent.
-    pub(super) fn end_merge(&mut self) {
-        self.record
-            .update(|lineage| lineage.has_imported_keys = false);
-        self.served_without.clone_from(&self.silent_members);
-        if self.silent_members.is_empty() {
-            self.has_written_apart.store(false, SeqCst);
-        }
-    }
-
-    /// Notes the silent members without which this node is taking writes.
-    pub(super) fn track_other_sides(&mut self) {
-        let read = self.read_placement.as_ref();
-        if !self.is_serving() || !read.is_some_and(|read| read.contains(&self.me)) {
-            return;
-        }
-        for member in &self.silent_members {
-            if self.routing.current().member_at(member).is_none() {
-                self.served_without.insert(member.clone());
-            }
-        }
-    }
-
-    /// Returns true if this node may have acknowledged writes that some of the present members never saw.
-    pub(super) fn brings_writes(&self) -> bool {
-        if self.stops_on_split() {
-            return false;
-        }
-        let has_returned = |member| self.current().member_at(member).is_some();
-        let has_written = self.has_written_apart.load(SeqCst);
-        has_written && self.served_without.iter().any(has_returned)
-    }
-
     /// Returns the members that this node has served without, and that do not share its placement list yet.
     pub(super) fn still_apart(&self) -> Vec<ProcessId> {
         if self.stops_on_split() {
@@ -59,7 +25,8 @@ impl Rebalance {
         }
         let mut nodes = self.peers();
         nodes.retain(|node| {
-            self.served_without.contains(&node.location) && !self.confirmed_by.contains(node)
+            self.sides.served_without.contains(&node.location)
+                && !self.participants.confirmations.contains(node)
         });
         nodes
     }
@@ -73,7 +40,7 @@ impl Rebalance {
         let statuses = || {
             self.current()
                 .members()
-                .filter_map(|node| self.statuses.get(node))
+                .filter_map(|node| self.participants.status(node))
         };
         let admitted =
             || statuses().filter(|it| it.admitted && it.placement_id == self.current().id());
@@ -111,7 +78,11 @@ impl Rebalance {
     /// Returns the processes that may bring writes, which may include this node.
     pub(super) fn merging_nodes(&self) -> Vec<ProcessId> {
         let mut nodes = self.peers();
-        nodes.retain(|node| self.statuses.get(node).is_some_and(|it| it.brings_writes));
+        nodes.retain(|node| {
+            self.participants
+                .status(node)
+                .is_some_and(|it| it.brings_writes)
+        });
         // A node that has restarted knows of its writes only from its lineage.
         for (node, theirs) in self.other_sides() {
             if self.has_news_for(theirs, self.lineage()) {

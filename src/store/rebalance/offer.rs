@@ -148,7 +148,7 @@ impl Rebalance {
     /// whether it takes part in a restore, so two directories never wait for each other.
     pub(super) fn may_yet_offer_directory(&self) -> bool {
         let has_reported = |peer| {
-            self.statuses.get(peer).is_some_and(|status| {
+            self.participants.status(peer).is_some_and(|status| {
                 let has_list = status.read_placement_id.is_some();
                 status.report.lineage.is_some()
                     && (has_list || status.report.role != Role::Undecided)
@@ -170,8 +170,8 @@ impl Rebalance {
         let is_given_up =
             |gap: &Gap| self.was_replica_in(gap) && self.has_forgotten_deletions_in(gap);
         let has_list = |node| {
-            self.statuses
-                .get(node)
+            self.participants
+                .status(node)
                 .is_some_and(|it| it.read_placement_id.is_some())
         };
         let beginners = self

@@ -80,7 +80,12 @@ impl Rebalance {
 
     /// Returns true if this node or any peer was started with `--force-bootstrap`.
     pub(super) fn is_any_forced(&self) -> bool {
-        self.is_forced() || self.statuses.values().any(|status| status.is_forced)
+        self.is_forced()
+            || self
+                .participants
+                .statuses
+                .values()
+                .any(|status| status.is_forced)
     }
 
     /// Returns true if the data directory is ready for the `Synced` phase, or if there is no data directory.
@@ -117,7 +122,7 @@ impl Rebalance {
         // A node that has already switched to the current placement has already incremented its number.
         // Incrementing it again would give the same placement different numbers on different nodes.
         let number_of_peer = |node: &ProcessId| {
-            let status = self.statuses.get(node)?;
+            let status = self.participants.status(node)?;
             let has_switched = status.read_placement_id == Some(current.id());
             Some(status.switch_number + u64::from(!has_switched))
         };
@@ -131,7 +136,7 @@ impl Rebalance {
 
     /// Returns the states that this node and its peers have saved on disk, leaving out the admitted nodes.
     pub(super) fn all_saved(&self) -> impl Iterator<Item = Saved> {
-        let statuses = self.statuses.values();
+        let statuses = self.participants.statuses.values();
         let saved_by_peers = statuses.filter_map(|status| status.recovered.clone());
         self.recovered().into_iter().chain(saved_by_peers)
     }
@@ -169,9 +174,12 @@ impl Rebalance {
     /// and a node with an empty disk knows the number only from its peers.
     pub(super) fn replicas_on_disk(&self) -> Option<usize> {
         let saved_replicas = self.storage.as_ref().and_then(|storage| storage.replicas);
-        saved_replicas
-            .or(self.replicas)
-            .or_else(|| self.statuses.values().find_map(|status| status.replicas))
+        saved_replicas.or(self.replicas).or_else(|| {
+            self.participants
+                .statuses
+                .values()
+                .find_map(|status| status.replicas)
+        })
     }
 
     /// Starts to restore the cluster from the state that its nodes have saved, if there is any.
@@ -180,7 +188,11 @@ impl Rebalance {
         let saved_number = newest.as_ref().map_or(0, |saved| saved.switch_number);
         // The new list needs a higher switch number than every known placement. Otherwise a later restart
         // from disk could mistake an older placement for the newest.
-        let peer_numbers = self.statuses.values().map(|status| status.switch_number);
+        let peer_numbers = self
+            .participants
+            .statuses
+            .values()
+            .map(|status| status.switch_number);
         self.switch_number = peer_numbers.fold(self.switch_number.max(saved_number), u64::max) + 1;
         let mut placement = newest.and_then(|saved| saved.placement);
         if placement.is_none() {

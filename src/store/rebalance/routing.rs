@@ -6,9 +6,11 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
-use std::sync::atomic::{AtomicBool, fence};
+use std::sync::atomic::fence;
 
+use super::participants::Authority;
 use super::sequence::WriteSequence;
+use super::sides::Sides;
 use super::ticket::{WriteCounter, WriteTicket};
 use super::{Phase, Reason, Wait};
 use crate::base::location::Location;
@@ -37,10 +39,7 @@ pub struct Routing {
     /// Whether only the majority side keeps serving during a network partition. None until this node
     /// knows the cluster's setting.
     pub(super) stops_on_split: Option<bool>,
-    /// Whether the members are chosen by consensus instead of gossip.
-    pub(super) is_agreed: bool,
-    /// Whether the members come from gossip, and some are down but may still be running.
-    pub(super) has_out_of_reach: bool,
+    pub(super) authority: Authority,
     /// The placement list, from the last settled placement to the current placement. It is never empty.
     pub(super) placements: Arc<Vec<Arc<Placement>>>,
     /// The entry of `placements` that is used to route reads. None until this node has adopted or started
@@ -68,18 +67,7 @@ pub struct Routing {
     /// Whether a peer may still have writes in progress as the primary in a placement that this node does not
     /// know.
     pub(super) has_unknown_writer: bool,
-    /// Whether some member is down and may still be serving clients.
-    pub(super) has_silent_members: bool,
-    /// The largest number of silent members that one gap awaits.
-    pub(super) other_side: usize,
-    /// Whether this node has stored a client's write while some member was silent. All snapshots share it.
-    pub(super) has_written_apart: Arc<AtomicBool>,
-    /// The processes that may bring writes from another side of a network partition.
-    pub(super) merging_nodes: Vec<ProcessId>,
-    /// The members that have returned from another side, and may still be serving that side's keys.
-    pub(super) still_apart: Vec<ProcessId>,
-    /// Whether this node cannot be admitted before the switch, because two sides have kept their placement lists.
-    pub(super) is_between_sides: bool,
+    pub(super) sides: Sides,
     /// The losses of the read placement, and the earlier losses whose members may still return.
     pub(super) gaps: Vec<Gap>,
     /// Whether this node has removed the values that its peers have deleted without it.
@@ -115,13 +103,10 @@ impl Routing {
             is_vetted: false,
             awaits_verdict: false,
             has_returned: false,
-            is_between_sides: false,
             recorded_writes: None,
             me,
             replicas,
             stops_on_split: None,
-            is_agreed: false,
-            has_out_of_reach: false,
             placements: Arc::new(vec![alone]),
             read_placement: None,
             holds_read_placement: false,
@@ -133,14 +118,11 @@ impl Routing {
             active_peers: BTreeSet::new(),
             drained_peers: BTreeSet::new(),
             has_unknown_writer: false,
-            has_silent_members: false,
-            has_written_apart: Arc::default(),
-            merging_nodes: Vec::new(),
-            still_apart: Vec::new(),
             gaps: Vec::new(),
             returns: 0,
-            other_side: 0,
             wait: None,
+            authority: Authority::default(),
+            sides: Sides::default(),
             declared_gone: Vec::new(),
             cluster_size: 0,
             write_counter: Arc::default(),
@@ -191,13 +173,18 @@ impl Routing {
 
     /// Returns true if clients may be writing on another side of a network partition.
     pub fn may_have_other_side(&self) -> bool {
-        self.has_silent_members && !self.stops_on_split()
+        !self.sides.silent.is_empty() && !self.stops_on_split()
+    }
+
+    /// Returns true if this node may have acknowledged writes that some of the present members never saw.
+    pub(super) fn brings_writes(&self) -> bool {
+        !self.stops_on_split() && self.sides.has_writes_for(self.current())
     }
 
     /// Records that this node is storing a client's write, which another side may lack.
     pub fn note_clients_write(&self) {
-        if self.may_have_other_side() && !self.has_written_apart.load(SeqCst) {
-            self.has_written_apart.store(true, SeqCst);
+        if self.may_have_other_side() && !self.sides.has_written.load(SeqCst) {
+            self.sides.has_written.store(true, SeqCst);
         }
     }
 
@@ -233,13 +220,13 @@ impl Routing {
 
     /// Returns true if the members are chosen by consensus.
     pub fn is_agreed(&self) -> bool {
-        self.is_agreed
+        self.authority.vote.is_some()
     }
 
     /// Returns true if this node must stop, because a member is out of reach before the consensus has started. Nobody
     /// can be voted out yet, so no side of a partition may go on without the other.
     pub(crate) fn lacks_founder(&self) -> bool {
-        self.stops_on_split() && self.has_out_of_reach
+        self.stops_on_split() && !self.is_agreed() && !self.authority.awaited.is_empty()
     }
 
     /// Returns the phase that this node has reached in its current placement.
@@ -280,7 +267,9 @@ impl Routing {
 
     /// Returns the largest number of silent members that one gap awaits.
     pub(crate) fn other_side(&self) -> usize {
-        self.other_side
+        let is_silent = |node: &&ProcessId| self.sides.silent.contains(&node.location);
+        let silent = |gap: &Gap| gap.awaited.iter().filter(is_silent).count();
+        self.gaps.iter().map(silent).max().unwrap_or(0)
     }
 
     /// Returns true if a lost member may hold the real entry of `key`, for which a lookup has found `entry`.
@@ -383,7 +372,7 @@ impl Routing {
     /// Returns true if the replicas in `placement` have not copied the keys of some node that
     /// [brings writes](super::merge) from another side of a network partition.
     fn may_lack_writes(&self, placement: &Placement) -> bool {
-        let mut merging = self.merging_nodes.iter();
+        let mut merging = self.sides.merging.iter();
         merging.any(|node| !placement.contains(node))
     }
 
@@ -448,7 +437,7 @@ impl Routing {
     /// Returns true if writes may be sent to `primary`. A member that returns from another side of a network
     /// partition executes them on that side's values until it has heard of the [merge](super::merge).
     pub fn may_forward_to(&self, primary: &ProcessId) -> bool {
-        !self.still_apart.contains(primary)
+        !self.sides.still_apart.contains(primary)
     }
 
     /// Returns true if a previous primary of `key` may still have a write of the key in progress.
@@ -583,7 +572,7 @@ impl Routing {
         self.reconfirmed_by.is_none()
             && !self.waits_for(Reason::Outdated)
             && self.read_placement.is_some()
-            && (self.is_admitted || is_leaving || self.is_between_sides)
+            && (self.is_admitted || is_leaving || self.sides.is_between)
     }
 
     /// Returns true if the placement list has just one placement, and had only that placement when the write

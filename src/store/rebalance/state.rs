@@ -1,105 +1,34 @@
 //! `Rebalance`: what one node knows about the members and their placements. This file defines the state and
 //! its basic operations. The phase transitions are in `state_machine`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::ops::Deref;
 use std::sync::Arc;
 
 use super::attempt::Attempt;
+use super::participants::Participants;
 use super::progress::{Phase, RebalanceStatus};
 use super::routing::Routing;
 use super::saved::{DiskState, Restored};
 use super::terms::Record;
 use super::ticket::Drain;
-use crate::base::location::Location;
 use crate::protocol::placement::{Placement, ProcessId};
 
 /// The replication factor that a cluster uses unless a node requires a different value.
 pub const DEFAULT_REPLICAS: usize = 3;
-
-/// The processes that take part in the cluster, as reported by gossip or by consensus.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct MemberSnapshot {
-    /// This process.
-    pub me: ProcessId,
-    /// The members on the ring. This node is not included while it is leaving.
-    pub live: BTreeSet<ProcessId>,
-    /// The members that have left the ring but still reply to calls.
-    pub leaving: BTreeSet<ProcessId>,
-}
-
-/// The mechanism that decides which processes are members.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Authority {
-    /// Each node decides for itself, based on gossip.
-    Gossip {
-        /// The members that are marked down but may still be running.
-        out_of_reach: Vec<Location>,
-    },
-    /// The members decide together, by consensus.
-    Consensus {
-        /// Whether this process is one of the agreed members.
-        is_member: bool,
-        /// The members that were removed since the store last settled, and that may still return.
-        absent: Vec<Location>,
-        /// A lower bound on the number of members in each placement since then.
-        smallest_placement: usize,
-        /// The unreachable voters, if this node has stopped serving for lack of a majority.
-        awaited: Vec<Location>,
-    },
-}
-
-impl Authority {
-    /// Returns false until consensus has made this process a member. It does not know its peers before that.
-    pub(super) fn is_member(&self) -> bool {
-        !matches!(
-            self,
-            Authority::Consensus {
-                is_member: false,
-                ..
-            }
-        )
-    }
-
-    /// Returns the members without which a store with `--on-split stop` cannot serve.
-    pub(super) fn awaited(&self) -> &[Location] {
-        match self {
-            Authority::Gossip { out_of_reach } => out_of_reach,
-            Authority::Consensus { awaited, .. } => awaited,
-        }
-    }
-
-    pub(super) fn absent(&self) -> &[Location] {
-        match self {
-            Authority::Gossip { .. } => &[],
-            Authority::Consensus { absent, .. } => absent,
-        }
-    }
-}
 
 /// One node's state in the rebalancing protocol.
 #[derive(Debug)]
 pub struct Rebalance {
     /// The part of the state that requests use.
     pub(super) routing: Routing,
-    pub(super) members: MemberSnapshot,
-    pub(super) authority: Authority,
-    /// The leaving members that have stopped replying.
-    pub(super) gone: BTreeSet<ProcessId>,
-    /// Whether a member has continued without this node, because this node was leaving and did not reply.
-    pub(super) is_considered_gone: bool,
-    /// Whether this node has ever known another member.
-    pub(super) had_peers: bool,
+    pub(crate) participants: Participants,
     /// Whether this node has joined its cluster or has found that there is no cluster to join.
     pub(super) has_joined: bool,
     /// Whether this node sends a requesting peer every key that the peer should hold. Normally it sends only
     /// its share of the keys that move. This is set after a rejoin, a new placement list, a reload from
     /// disk, or an interrupted merge.
     pub(super) offers_all: bool,
-    /// The members that have confirmed that they treat this node as a peer and share its placement list.
-    pub(super) confirmed_by: BTreeSet<ProcessId>,
-    /// The latest status received from each member.
-    pub(super) statuses: BTreeMap<ProcessId, RebalanceStatus>,
     /// The highest count of [recurrences](super::recurrence) that this node has reached or heard of.
     pub(super) recurrences: i64,
     /// Counts the changes that must be reported to peers or that a thread may be waiting for.
@@ -112,15 +41,8 @@ pub struct Rebalance {
     /// that has reached the `Synced` phase.
     pub(super) synced_as: Vec<ProcessId>,
     pub(super) record: Record,
-    /// The members that are running or out of reach.
-    pub(super) expected_members: BTreeSet<Location>,
-    /// The cluster time at which the caller last reported those members.
+    /// The cluster time at which the caller last reported what gossip knows.
     pub(super) now: i64,
-    pub(super) out_of_service: Vec<Location>,
-    /// The members that are down and may still be serving clients.
-    pub(super) silent_members: BTreeSet<Location>,
-    /// The silent members without which this node has served since it was last settled with them.
-    pub(super) served_without: BTreeSet<Location>,
     /// What this node has saved on disk. None if it has no data directory.
     pub(super) storage: Option<DiskState>,
     /// The saved placement from which the cluster was restored. None if it was not restored from disk.
@@ -133,38 +55,25 @@ impl Rebalance {
     pub fn new(me: ProcessId, replicas: Option<usize>) -> Rebalance {
         let live = BTreeSet::from([me.clone()]);
         Rebalance {
-            members: MemberSnapshot {
-                me: me.clone(),
+            participants: Participants {
                 live,
-                leaving: BTreeSet::new(),
+                ..Participants::default()
             },
             // A generation is a cluster time. A restore can open a gap before the caller has reported the time.
             now: me.generation,
             routing: Routing::new(me, replicas),
-            authority: Authority::Gossip {
-                out_of_reach: Vec::new(),
-            },
-            gone: BTreeSet::new(),
-            is_considered_gone: false,
-            had_peers: false,
             has_joined: false,
             offers_all: false,
-            confirmed_by: BTreeSet::new(),
-            statuses: BTreeMap::new(),
             recurrences: 0,
             changes: 0,
             drain: Drain::default(),
             attempt: Attempt::default(),
             switch_number: 0,
             synced_as: Vec::new(),
-            expected_members: BTreeSet::new(),
             record: Record {
                 term_number: 1,
                 ..Record::default()
             },
-            out_of_service: Vec::new(),
-            silent_members: BTreeSet::new(),
-            served_without: BTreeSet::new(),
             storage: None,
             restored: None,
         }
@@ -202,15 +111,8 @@ impl Rebalance {
     /// Returns the other processes that take part: the live members, and the leaving members that still
     /// reply.
     pub fn peers(&self) -> Vec<ProcessId> {
-        let leaving = self.members.leaving.iter();
-        let leaving = leaving.filter(|node| !self.gone.contains(*node));
-        let all = self.members.live.iter().chain(leaving);
+        let all = self.participants.active();
         all.filter(|node| **node != self.me).cloned().collect()
-    }
-
-    /// Returns true if the process is down. A process that is leaving does not count as down.
-    pub fn is_down(&self, node: &ProcessId) -> bool {
-        !self.members.live.contains(node) && !self.members.leaving.contains(node)
     }
 
     /// Returns true if this node is leaving and has completed its handoff, or cannot complete it.
@@ -224,7 +126,7 @@ impl Rebalance {
         let is_handed_over = self.phase >= Phase::Drained && self.all_have_reached(Phase::Switched);
         !current.is_empty()
             && !current.contains(&self.me)
-            && (is_handed_over || self.is_considered_gone)
+            && (is_handed_over || self.participants.have_given_up)
     }
 
     /// Makes `placement` the current placement and restarts the phases.
@@ -277,7 +179,7 @@ impl Rebalance {
     /// Returns true if `node` has reported at least `phase` for the current placement, since its last recurrence.
     pub(super) fn has_reached(&self, node: &ProcessId, phase: Phase) -> bool {
         let current = self.current().id();
-        self.statuses.get(node).is_some_and(|status| {
+        self.participants.status(node).is_some_and(|status| {
             let is_stale = status.recurrences < self.recurrences;
             status.placement_id == current && status.phase >= phase && !is_stale
         })
@@ -293,7 +195,7 @@ impl Rebalance {
     pub(super) fn none_is_admitted(&self) -> bool {
         let current = self.current().id();
         self.peers().iter().all(|node| {
-            let status = self.statuses.get(node);
+            let status = self.participants.status(node);
             status.is_some_and(|status| status.placement_id == current && !status.admitted)
         })
     }

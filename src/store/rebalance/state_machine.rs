@@ -3,13 +3,13 @@
 //! An event updates the state and then calls `advance`, which makes every transition that has become
 //! possible.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use super::participants::{Authority, Liveness, MemberSnapshot};
 use super::progress::Phase;
 use super::saved::{Reload, Saved};
 use super::standing::{Reason, Standing};
-use super::state::{Authority, MemberSnapshot, Rebalance};
+use super::state::Rebalance;
 use crate::base::location::Location;
 use crate::protocol::placement::{Placement, ProcessId};
 
@@ -40,22 +40,14 @@ impl Rebalance {
         self.advance();
     }
 
-    /// Records the members that are down and may still be serving clients, and those that are out of service.
-    pub fn set_down_members(&mut self, silent: BTreeSet<Location>, out_of_service: Vec<Location>) {
-        if self.silent_members != silent || self.out_of_service != out_of_service {
-            self.routing.has_silent_members = !silent.is_empty();
-            self.silent_members = silent;
-            self.out_of_service = out_of_service;
-            self.changes += 1;
-            self.advance();
-        }
-    }
-
-    /// Records the members that are running or out of reach, and the present cluster time.
-    pub fn set_expected_members(&mut self, expected: BTreeSet<Location>, now: i64) {
+    /// Records what gossip knows at the cluster time `now`.
+    pub(crate) fn observe(&mut self, liveness: Liveness, now: i64) {
         self.now = now;
-        if self.expected_members != expected {
-            self.expected_members = expected;
+        self.record_silent(&liveness.silent);
+        if self.participants.liveness != liveness {
+            let silent = liveness.silent.iter().map(|node| node.location.clone());
+            self.routing.sides.silent = silent.collect();
+            self.participants.liveness = liveness;
             self.changes += 1;
             self.advance();
         } else if self.waits_for(Reason::Latecomers) {
@@ -88,12 +80,14 @@ impl Rebalance {
 
     /// Applies a new set of members, and installs a new placement if the live members have changed.
     pub fn update_members(&mut self, members: MemberSnapshot) {
-        if members == self.members {
+        let known = &self.participants;
+        if members.me == self.me && members.live == known.live && members.leaving == known.leaving {
             return;
         }
         let placement = Placement::new(members.live.iter().cloned());
-        let must_install =
-            placement.id() != self.current().id() || self.has_missed_source(&members);
+        // Other nodes may have imported keys from a process that has joined and left unseen.
+        let has_missed_source = members.leaving.iter().any(|node| known.is_down(node));
+        let must_install = placement.id() != self.current().id() || has_missed_source;
         if must_install {
             self.count_recurrence(&placement);
             self.end_term();
@@ -101,11 +95,7 @@ impl Rebalance {
         if members.me != self.me {
             self.rejoin_as(members.me.clone());
         }
-        self.members = members;
-        // Leaving members count too, because a peer may have joined and left between two updates.
-        let is_alone = self.members.live.iter().all(|node| *node == self.me);
-        self.had_peers |= !is_alone || !self.members.leaving.is_empty();
-
+        self.participants.update(members);
         if must_install {
             self.install(Arc::new(placement));
         } else {
@@ -113,13 +103,9 @@ impl Rebalance {
             // also send keys, so a different node may now be responsible for sending a key.
             self.restart_transfer();
         }
-        let members = &self.members;
-        self.statuses
-            .retain(|node, _| members.live.contains(node) || members.leaving.contains(node));
-        self.gone.retain(|node| members.leaving.contains(node));
         self.record
             .vetted_by
-            .retain(|node| self.statuses.contains_key(node));
+            .retain(|node| self.participants.statuses.contains_key(node));
         self.changes += 1;
         self.advance();
     }
@@ -127,9 +113,9 @@ impl Rebalance {
     /// Records that a call to `node` has failed, which marks the node as gone if it is leaving. Returns
     /// true if this call marked it as gone. The call has no effect if the members are chosen by consensus.
     pub fn mark_gone(&mut self, node: &ProcessId) -> bool {
-        let is_news = !self.is_agreed
-            && self.members.leaving.contains(node)
-            && self.gone.insert(node.clone());
+        let is_news = !self.is_agreed()
+            && self.participants.leaving.contains(node)
+            && self.participants.unresponsive.insert(node.clone());
         // The remaining sources have skipped the keys that the gone node was supposed to send. The copy
         // must start again, so that the next replica of each such key sends it.
         if is_news {
@@ -148,21 +134,18 @@ impl Rebalance {
     }
 
     /// Applies a new set of members, and records whether gossip or consensus (the `authority`) chose them.
-    pub fn follow(&mut self, authority: Authority, members: MemberSnapshot) {
-        let is_agreed = matches!(authority, Authority::Consensus { .. });
-        if is_agreed {
+    pub(crate) fn follow(&mut self, authority: Authority, members: MemberSnapshot) {
+        if authority.vote.is_some() {
             // Under consensus, a lease decides whether this node may serve. Confirmations are not needed.
             self.routing.reconfirmed_by = None;
         }
-        self.routing.is_agreed = is_agreed;
-        self.routing.has_out_of_reach = !is_agreed && !authority.awaited().is_empty();
         if self.authority != authority {
             self.changes += 1;
         }
         // The authority and the members must change together, with no phase transition in between. A
         // returning node moves from the authority's absent set to the members. In between it would be in
         // neither set, so this node would stop waiting for its keys.
-        self.authority = authority;
+        self.routing.authority = authority;
         self.update_members(members);
         self.advance();
     }
@@ -243,11 +226,14 @@ impl Rebalance {
         self.routing
             .declared_gone
             .clone_from(&self.record.lineage.absentees.gone);
-        self.track_other_sides();
-        self.routing.other_side = self.largest_other_side();
-        self.routing.merging_nodes = self.merging_nodes();
-        self.routing.still_apart = self.still_apart();
-        self.routing.is_between_sides = !self.is_admitted && self.has_rival_lists();
+        let read = self.read_placement.as_ref();
+        if self.is_serving() && read.is_some_and(|read| read.contains(&self.me)) {
+            let current = self.current().clone();
+            self.routing.sides.on_serving(&current);
+        }
+        self.routing.sides.merging = self.merging_nodes();
+        self.routing.sides.still_apart = self.still_apart();
+        self.routing.sides.is_between = !self.is_admitted && self.has_rival_lists();
         debug_assert!(
             self.phase < Phase::Switched || self.reads_by_current(),
             "a node that has switched must read by the current placement"
@@ -332,7 +318,9 @@ impl Rebalance {
             // this placement need this node to keep answering.
             self.routing.synced.insert(current.id());
             self.offers_all = false;
-            self.end_merge();
+            self.record
+                .update(|lineage| lineage.has_imported_keys = false);
+            self.routing.sides.on_settled();
             self.end_restore();
             self.routing.phase = Phase::Settled;
         }
@@ -346,7 +334,7 @@ impl Rebalance {
                 // that may hold a key's only replica, or reads by the new placement would not find that key.
                 self.attempt.sources.is_empty()
                     && self.read_placement.is_some()
-                    && !(self.is_agreed && self.wait.is_some())
+                    && !(self.is_agreed() && self.wait.is_some())
                     && !self.lacks_source()
                     && self.is_vetted
             }
@@ -361,7 +349,7 @@ impl Rebalance {
 
     /// Returns true if the peer may have used a placement that is not on this node's list.
     fn may_have_unknown_placement(&self, node: &ProcessId) -> bool {
-        let Some(status) = self.statuses.get(node) else {
+        let Some(status) = self.participants.status(node) else {
             // The peer has not reported its placements, so assume the worst of any member of the oldest placement.
             return self.placements[0].contains(node);
         };

@@ -392,11 +392,13 @@ fn a_minority_keeps_the_placement_by_which_it_is_one() {
 
     let alone = MemberSnapshot {
         live: BTreeSet::from([one.clone()]),
-        ..minority.members.clone()
+        me: one.clone(),
+        leaving: BTreeSet::new(),
     };
     minority.follow(
-        Authority::Gossip {
-            out_of_reach: vec!["127.0.0.1:2".parse().unwrap()],
+        Authority {
+            vote: None,
+            awaited: vec!["127.0.0.1:2".parse().unwrap()],
         },
         alone.clone(),
     );
@@ -409,11 +411,6 @@ fn a_minority_keeps_the_placement_by_which_it_is_one() {
     );
 
     // The other two processes have exited, so they do not count towards the quorum.
-    minority.follow(
-        Authority::Gossip {
-            out_of_reach: Vec::new(),
-        },
-        alone,
-    );
+    minority.follow(Authority::default(), alone);
     assert!(minority.is_settled() && !minority.routing().knows(before));
 }

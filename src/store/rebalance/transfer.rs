@@ -222,7 +222,7 @@ impl Rebalance {
             return None;
         }
         // If the other members may have continued without this node, its keys may be stale.
-        if self.reconfirmed_by.is_some() || self.is_considered_gone || self.lacks_source() {
+        if self.reconfirmed_by.is_some() || self.participants.have_given_up || self.lacks_source() {
             return None;
         }
         // A value that a witness has deleted must not spread.

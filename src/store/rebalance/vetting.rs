@@ -40,7 +40,7 @@ impl Rebalance {
     /// Returns true if `peer` has heard of this node, and has said whether it is a witness.
     pub(super) fn knows_role_of(&self, peer: &ProcessId) -> bool {
         self.is_fellow(peer)
-            || self.statuses.get(peer).is_some_and(|status| {
+            || self.participants.status(peer).is_some_and(|status| {
                 // In an earlier placement, the peer may have dropped tombstones since it sent the status.
                 status.placement_id == self.current().id()
                     // If this node is leaving, a peer can have the same placement without knowing of it.

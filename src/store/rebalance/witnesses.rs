@@ -18,7 +18,7 @@ impl Rebalance {
     }
 
     pub(super) fn report_of(&self, peer: &ProcessId) -> Option<&LineageReport> {
-        Some(&self.statuses.get(peer)?.report)
+        Some(&self.participants.status(peer)?.report)
     }
 
     /// Returns the lineages of this node and of its peers.

@@ -229,7 +229,7 @@ impl Handoff<'_> {
             return alone_for >= RECALL_TIMEOUT;
         }
         let mut successors = self.successors.members();
-        let have_died = successors.any(|node| rebalance.is_down(node));
+        let have_died = successors.any(|node| rebalance.participants.is_down(node));
         !have_died || alone_for >= LAST_NODE_GRACE
     }
 

@@ -14,7 +14,9 @@ use crate::store::cluster::peers::Peers;
 use crate::store::cluster::view::View;
 use crate::store::consensus::{Host, LeaseStatus, LocalView};
 use crate::store::partitions::losses::PartitionLosses;
-use crate::store::rebalance::{Authority, MemberSnapshot, Reason, Rebalance, Routing};
+use crate::store::rebalance::{
+    Authority, Liveness, MemberSnapshot, Reason, Rebalance, Routing, Vote,
+};
 
 /// Applies membership changes to the rebalance. Threads share one instance.
 pub(crate) struct Members {
@@ -53,20 +55,13 @@ impl Members {
         self.losses.update(&self.view);
         let mut rebalance = self.view.rebalance();
         let has_changed = self.view.members_revision() != revision;
-        let out_of_service = self.view.node.members_out_of_service();
-        let silent: BTreeSet<ProcessId> = self
-            .view
-            .node
-            .silent_records()
-            .iter()
-            .map(Into::into)
-            .collect();
-        rebalance.record_silent(&silent);
-        rebalance.set_down_members(
-            silent.into_iter().map(|node| node.location).collect(),
-            out_of_service.into_keys().collect(),
-        );
-        rebalance.set_expected_members(self.view.node.expected_members(), self.view.node.time());
+        let node = &self.view.node;
+        let liveness = Liveness {
+            out_of_service: node.members_out_of_service().into_keys().collect(),
+            silent: node.silent_records().iter().map(Into::into).collect(),
+            expected: node.expected_members(),
+        };
+        rebalance.observe(liveness, node.time());
         // Under consensus, gossip knows this process by another generation than the rebalance does.
         let own = ProcessId {
             generation: self.view.node.generation(),
@@ -178,12 +173,11 @@ fn by_gossip(node: &Node) -> (Authority, MemberSnapshot) {
         live: snapshot.live.iter().map(ProcessId::from).collect(),
         leaving: snapshot.leaving.iter().map(ProcessId::from).collect(),
     };
-    (
-        Authority::Gossip {
-            out_of_reach: node.out_of_reach().into_iter().map(|(at, _)| at).collect(),
-        },
-        members,
-    )
+    let authority = Authority {
+        vote: None,
+        awaited: node.out_of_reach().into_iter().map(|(at, _)| at).collect(),
+    };
+    (authority, members)
 }
 
 /// Returns the members that consensus has chosen. A process that is not a voting member sees only itself.
@@ -211,10 +205,12 @@ fn by_consensus(lease_status: &LeaseStatus) -> (Authority, MemberSnapshot) {
         .iter()
         .map(|member| member.node.location.clone())
         .collect();
-    let authority = Authority::Consensus {
-        is_member,
-        absent: absent.into_iter().collect(),
-        smallest_placement: configuration.smallest_placement,
+    let authority = Authority {
+        vote: Some(Vote {
+            is_member,
+            absent: absent.into_iter().collect(),
+            smallest_placement: configuration.smallest_placement,
+        }),
         awaited: lease_status.awaited.clone(),
     };
     (authority, members)

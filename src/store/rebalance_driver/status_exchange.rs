@@ -187,7 +187,7 @@ impl StatusExchange {
 
     /// Returns true if `peer` may run a retired release. A status from this node would admit it.
     fn may_be_retired(&self, peer: &ProcessId) -> bool {
-        if !self.releases.are_mixed() || self.view.rebalance().has_status_of(peer) {
+        if !self.releases.are_mixed() || self.view.rebalance().participants.status(peer).is_some() {
             return false;
         }
         match self.peers.call(peer, |client| client.stats(false)) {

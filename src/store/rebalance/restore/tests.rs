@@ -137,11 +137,16 @@ fn a_node_switches_only_when_that_is_saved() {
 fn a_node_that_is_cut_off_before_consensus_does_not_forget_the_others() {
     let [one, two] = [node(1, 1), node(2, 1)];
     let mut cut_off = started(&one, &[&one], Some(saved(&one, &[&one, &two], 1)));
-    let alone = cut_off.members.clone();
+    let alone = MemberSnapshot {
+        me: one.clone(),
+        live: BTreeSet::from([one.clone()]),
+        leaving: BTreeSet::new(),
+    };
     cut_off.require_stop_on_split(true);
     cut_off.follow(
-        Authority::Gossip {
-            out_of_reach: vec![two.location.clone()],
+        Authority {
+            vote: None,
+            awaited: vec![two.location.clone()],
         },
         alone.clone(),
     );
@@ -149,12 +154,7 @@ fn a_node_that_is_cut_off_before_consensus_does_not_forget_the_others() {
     cut_off.on_published();
     assert_eq!(cut_off.phase(), Phase::Synced);
     assert_eq!(cut_off.wanted_save(), None);
-    cut_off.follow(
-        Authority::Gossip {
-            out_of_reach: Vec::new(),
-        },
-        alone,
-    );
+    cut_off.follow(Authority::default(), alone);
     let saved = cut_off.wanted_save().unwrap();
     assert_eq!(saved.placement.unwrap().members().len(), 1);
 }
