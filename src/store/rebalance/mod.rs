@@ -67,7 +67,7 @@
 //! | `admission` | How a new node gets a placement list, and when it may start to serve. |
 //! | `facts`, `decision`, `standing` | What a node that starts or returns may do, and what ends its wait. |
 //! | `absentees` | Which members a node has lost, and which of them an operator has declared gone. |
-//! | `terms`, `witnesses`, `vetting` | How a node keeps its lineage, and whom it asks about missed deletions. |
+//! | `record`, `witnesses`, `vetting` | How a node keeps its lineage, and whom it asks about missed deletions. |
 //! | `imports` | How a returning member's keys reach all their replicas, even if it dies meanwhile. |
 //! | `recurrence` | How all members repeat the rebalance when an earlier placement returns. |
 //! | `gaps` | Which keys have lost all their replicas, and who may bring them back. |
@@ -93,6 +93,7 @@ mod merge;
 mod offer;
 mod participants;
 mod progress;
+mod record;
 mod recurrence;
 mod restore;
 mod routing;
@@ -103,7 +104,6 @@ mod spare;
 mod standing;
 mod state;
 mod state_machine;
-mod terms;
 #[cfg(test)]
 mod tests;
 mod ticket;

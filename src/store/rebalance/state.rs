@@ -8,9 +8,9 @@ use std::sync::Arc;
 use super::attempt::Attempt;
 use super::participants::Participants;
 use super::progress::{Phase, RebalanceStatus};
+use super::record::Record;
 use super::routing::Routing;
 use super::saved::{DiskState, Restored};
-use super::terms::Record;
 use super::ticket::Drain;
 use crate::protocol::placement::{Placement, ProcessId};
 
