@@ -253,6 +253,22 @@ impl Placement {
         self.ring.arc_starts(points)
     }
 
+    /// Returns true if some key has all its replicas among the selected members.
+    pub(crate) fn has_keys_only_on(
+        &self,
+        replicas: usize,
+        is_selected: impl Fn(&ProcessId) -> bool,
+    ) -> bool {
+        let selected = self.members().filter(|node| is_selected(node)).count();
+        // All keys in one arc of the ring have the same replicas, so one point of each arc is checked.
+        let mut points = self.arc_starts(0..=u32::MAX).chain([0]);
+        selected >= replicas.min(self.members().len())
+            && points.any(|point| {
+                self.owners(Key { bytes: b"", point }, replicas)
+                    .all(&is_selected)
+            })
+    }
+
     /// Returns the member indexes of the first `count` nodes of an arc's preference list. The result for a
     /// smaller count is always a prefix of the result for a larger count.
     fn indexes_on(&self, arc: usize, count: usize) -> Vec<u16> {

@@ -175,7 +175,7 @@ impl Store {
             && view.routing().is_serving()
             && view.has_quorum()
             && self.guard.wait().is_none()
-            && view.rebalance().is_store_held()
+            && view.rebalance().facts().is_store_held()
     }
 
     /// Returns the present date on the clock by which values expire.

@@ -58,8 +58,7 @@ impl DirectoryClaim {
     ) -> DirectoryClaim {
         let state = directory.state();
         let saved = state.map(|state| &state.saved);
-        let placement = saved.and_then(|saved| saved.placement.as_ref());
-        let members = placement.iter().flat_map(|placement| placement.members());
+        let members = saved.iter().flat_map(|saved| saved.members());
         let former_address = match directory.provenance() {
             Some(provenance) => Some(&provenance.address),
             None => saved.and_then(|saved| Some(&saved.processes.last()?.location)),

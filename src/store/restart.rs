@@ -25,7 +25,7 @@ use super::dedup::deduplicator::Deduplicator;
 use super::directory_claim::DirectoryClaim;
 use super::durable::directory::{Directory, State};
 use super::durable::row::Stored;
-use super::rebalance::{DEFAULT_REPLICAS, LostKeys, Reload, Saved};
+use super::rebalance::{DEFAULT_REPLICAS, Disk, Gap, Reload, Saved};
 use super::storage::Storage;
 use super::storage::recovered::Recovered;
 use crate::base::error::Error;
@@ -156,14 +156,15 @@ impl Restart {
                  written again before they return"
             );
         }
-        self.view.rebalance().use_storage(saved, is_forced);
-        self.view.rebalance().set_saved_replicas(replicas);
         if directory.origin() == Origin::OtherCluster {
             lineage.absentees = Default::default();
         } else if is_forced {
             lineage.absentees.ahead.clear();
         }
-        self.view.rebalance().use_lineage(lineage, has_values);
+        let here = self.view.node.location();
+        let mut disk = Disk::new(saved, replicas, lineage, has_values, here);
+        disk.is_forced = is_forced;
+        self.view.rebalance().use_disk(disk);
         self.storage.attach(&directory, recovered)?;
         self.directory = Some(directory);
         Ok(())
@@ -292,7 +293,7 @@ impl Restart {
         match (&must_reload, &wanted) {
             (Some(Reload::Refused(doubt)), _) => self.view.fail((*doubt).into()),
             (Some(Reload::All), _) => {
-                let absent = self.view.rebalance().absent_before_restore();
+                let absent = self.view.rebalance().facts().absent_before_restore();
                 for member in absent {
                     self.view
                         .node
@@ -300,7 +301,7 @@ impl Restart {
                 }
                 self.reload_all()?;
                 let keys = counted(self.storage.table.keys(), "key");
-                if self.view.rebalance().is_restored() {
+                if self.view.rebalance().facts().is_restored() {
                     info!(
                         "the cluster is being restored from its data directories; this node holds {keys}"
                     );
@@ -311,8 +312,8 @@ impl Restart {
                 }
                 self.view.rebalance().on_reloaded(false);
             }
-            (Some(Reload::Lost(keys)), _) => {
-                let found = self.reload_lost(keys)?;
+            (Some(Reload::Lost(gaps)), _) => {
+                let found = self.reload_lost(gaps)?;
                 self.view.rebalance().on_reloaded(found > 0);
             }
             (None, Some(wanted)) => {
@@ -359,13 +360,14 @@ impl Restart {
         Ok(())
     }
 
-    /// Loads the recovered entries of the `lost` keys into the table. A key is lost if all of its replicas are gone.
-    /// Returns the number of entries that the table accepted.
-    fn reload_lost(&self, lost: &LostKeys) -> io::Result<usize> {
+    /// Loads the recovered entries in the `gaps` into the table. Returns the number that the table accepted.
+    fn reload_lost(&self, gaps: &[Gap]) -> io::Result<usize> {
         let Some(recovered) = self.storage.recovered.load_full() else {
             return Ok(0);
         };
-        let found = recovered.restore(&self.storage, |key, _| lost.include(key))?;
+        let replicas = self.view.routing().replicas().unwrap_or(1);
+        let is_lost = |key: Key<'_>| gaps.iter().any(|gap| gap.contains(key, replicas));
+        let found = recovered.restore(&self.storage, |key, _| is_lost(key))?;
         if found > 0 {
             let keys = counted(found, "key");
             info!(
@@ -383,10 +385,7 @@ impl Restart {
         };
         let routing = self.view.routing().clone();
         let (current, replicas) = (routing.current(), routing.replicas().unwrap_or(0));
-        let has_switched = wanted
-            .placement
-            .as_ref()
-            .is_some_and(|p| p.id() == current.id());
+        let has_switched = wanted.is_of(current);
         // An entry that is moving to other nodes stays on disk until this node switches its reads to the new
         // placement. After a power failure before that switch, the cluster would restart with the old
         // placement and expect to find the entry here.

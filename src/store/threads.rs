@@ -103,7 +103,7 @@ fn move_keys(store: &Store) {
         // The counter is read first, so that a change during this iteration ends the wait below at once.
         let changes = view.changes();
         // If this process crashes while it joins or rejoins, the next one can tell the members that it has exited.
-        let has_unsaved_members = view.rebalance().has_unsaved_members();
+        let has_unsaved_members = view.rebalance().record.has_unsaved_members();
         if has_unsaved_members {
             view.save_lineage();
         }
@@ -113,9 +113,9 @@ fn move_keys(store: &Store) {
         }
         let rebalance = view.rebalance();
         let (pulls, is_settled) = (rebalance.pulls(), rebalance.is_settled());
-        let has_imported_keys = rebalance.lineage().has_imported_keys;
+        let has_imported_keys = rebalance.record.lineage.has_imported_keys;
         if !pulls.is_empty()
-            && let Some(since) = rebalance.diverged_at()
+            && let Some(since) = rebalance.facts().diverged_at()
         {
             store.losses.on_divergence(since);
         }

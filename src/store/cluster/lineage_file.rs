@@ -49,8 +49,8 @@ impl View {
         };
         let rebalance = self.rebalance();
         let (lineage, saved) = (
-            rebalance.lineage().clone(),
-            rebalance.saved_lineage().clone(),
+            rebalance.record.lineage.clone(),
+            rebalance.record.durable().clone(),
         );
         drop(rebalance);
         // The thread that had the lock before may have saved enough.

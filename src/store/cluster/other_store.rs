@@ -30,7 +30,7 @@ impl View {
             });
         if let Ok(reply) = reply
             && let Ok(theirs) = RebalanceStatus::try_from(reply.status.unwrap_or_default())
-            && self.rebalance().is_of_other_store(&theirs)
+            && self.rebalance().facts().is_of_other_store(&theirs)
         {
             return Err(Doubt::OtherStore.into());
         }

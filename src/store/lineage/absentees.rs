@@ -23,8 +23,13 @@ impl Absentees {
     pub fn declare_gone(&mut self, member: &ProcessId) {
         self.silent.remove(member);
         self.ahead.remove(member);
-        self.gone.retain(|other| other != member);
-        self.gone.push(member.clone());
-        self.gone.drain(..self.gone.len().saturating_sub(MAX_GONE));
+        push_latest(&mut self.gone, member, MAX_GONE);
     }
+}
+
+/// Makes `process` the last item of `list`, and drops the oldest items beyond `limit`.
+pub(crate) fn push_latest(list: &mut Vec<ProcessId>, process: &ProcessId, limit: usize) {
+    list.retain(|other| other != process);
+    list.push(process.clone());
+    list.drain(..list.len().saturating_sub(limit));
 }

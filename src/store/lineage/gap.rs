@@ -45,7 +45,11 @@ impl Gap {
         !self.lost.is_empty() && self.lost.len() >= replicas.min(self.placement.members().len())
     }
 
-    fn contains(&self, key: Key<'_>, replicas: usize) -> bool {
+    pub(crate) fn covers(&self, other: &Gap) -> bool {
+        self.placement == other.placement && self.lost.is_superset(&other.lost)
+    }
+
+    pub(crate) fn contains(&self, key: Key<'_>, replicas: usize) -> bool {
         let mut owners = self.placement.owners(key, replicas);
         owners.all(|owner| self.lost.contains(owner))
     }

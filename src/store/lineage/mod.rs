@@ -70,7 +70,7 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-pub(crate) use self::absentees::Absentees;
+pub(crate) use self::absentees::{Absentees, push_latest};
 pub(crate) use self::branch::MAX_BRANCHES;
 pub use self::gap::Gap;
 pub(crate) use self::term::{Knowledge, Term, TermId, Writes};
@@ -110,6 +110,27 @@ pub(crate) struct Lineage {
 }
 
 impl Base {
+    pub fn new(number: u64, placement: &Placement, holder: &ProcessId, replicas: usize) -> Base {
+        Base {
+            term: TermId {
+                number,
+                placement: placement.id(),
+            },
+            members: placement.members().cloned().collect(),
+            holder: holder.clone(),
+            replicas,
+        }
+    }
+
+    /// Returns the gap that the lost members leave, if they can be all replicas of a key.
+    pub fn gap(&self, is_lost: impl Fn(&ProcessId) -> bool, now: i64) -> Option<Gap> {
+        let lost = BTreeSet::from_iter(self.members.iter().filter(|it| is_lost(it)).cloned());
+        (lost.len() >= self.replicas.min(self.members.len())).then(|| Gap {
+            term: Some(self.term.number),
+            ..Gap::new(self.placement().into(), lost, now)
+        })
+    }
+
     pub fn placement(&self) -> Placement {
         Placement::new(self.members.iter().cloned())
     }
@@ -221,9 +242,7 @@ impl Lineage {
 
     /// Returns true if this node has gone on without all the members that `gap` has lost, so that it cannot fill it.
     pub fn shares(&self, gap: &Gap) -> bool {
-        self.gaps
-            .iter()
-            .any(|own| own.placement == gap.placement && own.lost.is_superset(&gap.lost))
+        self.gaps.iter().any(|own| own.covers(gap))
     }
 
     /// Notes the terms of a peer from which this node may get keys. It has not seen them yet, but must be able to
@@ -343,15 +362,6 @@ impl Lineage {
             }
             self.gaps
                 .retain(|gap| gap.placement.id() != id.placement || !gap.awaited.is_empty());
-        }
-    }
-
-    /// Records that this node runs as `process`.
-    pub fn add_process(&mut self, process: &ProcessId) {
-        if !self.processes.contains(process) {
-            self.processes.push(process.clone());
-            self.processes
-                .drain(..self.processes.len().saturating_sub(MAX_LISTED));
         }
     }
 }

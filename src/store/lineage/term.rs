@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use crate::protocol::versions::{writer_of, written_at};
 
 /// Identifies a term. A later term of a node never has a lower number.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct TermId {
     pub number: u64,
     pub placement: u64,

@@ -231,7 +231,6 @@ impl TryFrom<wire::PlacementHistory> for PlacementHistory {
             switch_number: history.settlement.unwrap_or(0) as u64,
             restored: history.restored.map(restored).transpose()?,
             gaps: gaps(history.gaps.unwrap_or_default())?,
-            heard_at: 0,
             placements,
             read_placement_id,
             replicas,

@@ -13,11 +13,60 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use super::disk::{Disk, Reload};
 use super::progress::PlacementHistory;
+use super::saved::Restored;
+use super::standing::Standing;
 use super::state::{DEFAULT_REPLICAS, Rebalance};
 use crate::protocol::placement::ProcessId;
 
 impl Rebalance {
+    /// Does what this node's standing calls for, until it can only serve or wait. Each action changes the fact that
+    /// has led to it, so none is taken twice.
+    pub(super) fn act_on_standing(&mut self) {
+        let wait = loop {
+            match self.facts().standing() {
+                Standing::Start if self.is_to_start_store() => self.start_store(),
+                Standing::Merge => self.request_reload(Reload::All),
+                Standing::GiveWay(proof) => self.judged_disk().contents.proof = Some(proof),
+                Standing::Refuse(doubt) => self.request_reload(Reload::Refused(doubt)),
+                Standing::Wait(wait) => break Some(wait),
+                Standing::Start | Standing::Serve => break None,
+            }
+        };
+        let awaits_verdict = self.disk.as_ref().is_some_and(Disk::awaits_verdict);
+        if self.wait != wait || self.awaits_verdict != awaits_verdict {
+            (self.routing.wait, self.routing.awaits_verdict) = (wait, awaits_verdict);
+            self.changes += 1;
+        }
+        if let Some(gaps) = self.facts().gaps_to_fill() {
+            self.request_reload(Reload::Lost(gaps));
+        }
+    }
+
+    fn judged_disk(&mut self) -> &mut Disk {
+        self.disk.as_mut().expect("only a directory gets a verdict")
+    }
+
+    fn request_reload(&mut self, reload: Reload) {
+        self.offers_all |= matches!(reload, Reload::All);
+        self.record.is_witness |=
+            self.record.lineage.base.is_some() && !matches!(reload, Reload::Refused(_));
+        self.judged_disk().request(reload);
+        self.changes += 1;
+    }
+
+    /// Reloads all keys if the cluster is being `restored` from them, and otherwise keeps them in reserve.
+    fn take_part_in_restore(&mut self, restored: Option<Restored>) {
+        if let Some(disk) = self.disk.as_mut().filter(|disk| !disk.is_loaded) {
+            disk.reserve = Some(Vec::new());
+            if restored.iter().any(|it| disk.takes_part_in(it, self.now)) {
+                self.request_reload(Reload::All);
+            }
+        }
+        self.restored = restored;
+    }
+
     /// Starts a new placement list that contains only the current placement, and admits this node.
     pub(super) fn start_list(&mut self, replicas: usize) {
         let current = self.current().clone();
@@ -50,8 +99,8 @@ impl Rebalance {
         routing.read_placement = None;
         routing.replace_list(vec![current]);
         // Until this node has a list again, it cannot tell which members are gone.
-        if let Some(storage) = &mut self.storage {
-            storage.reserve = None;
+        if let Some(disk) = &mut self.disk {
+            disk.reserve = None;
         }
         self.restart_phases();
     }
@@ -66,7 +115,7 @@ impl Rebalance {
         routing.holds_read_placement = false;
         routing.gaps = history.gaps;
         self.switch_number = self.switch_number.max(history.switch_number);
-        self.take_part_in_restore(history.restored, Some(history.heard_at));
+        self.take_part_in_restore(history.restored);
         // Members have so far confirmed only the old list. They must confirm the new list to admit this node.
         self.participants.confirmations.clear();
         self.install(current);
@@ -76,26 +125,28 @@ impl Rebalance {
     ///
     /// A node that has already adopted a list never starts a new list. It may have helped to admit another
     /// member with the adopted list, and the cluster would then have two different lists.
-    pub(super) fn is_to_start_store(&self) -> bool {
+    fn is_to_start_store(&self) -> bool {
         // For a brand-new node without a cluster size, the caller decides, by calling `bootstrap`.
         let knows_a_cluster =
-            self.participants.have_met || self.recovered().is_some() || self.cluster_size > 0;
+            self.participants.have_met || self.saved().is_some() || self.cluster_size > 0;
         self.has_joined && knows_a_cluster && self.is_first_without_list()
     }
 
     /// Starts a new placement list with the keys of all members. If a member requires a replication factor or an
     /// `--on-split` mode, the cluster takes over that setting.
-    pub(super) fn start_store(&mut self) {
-        let mut statuses = self.participants.statuses.values();
-        let required = statuses.clone().find_map(|status| status.replicas);
-        let stops = statuses.find_map(|status| status.stops_on_split);
-        self.routing.stops_on_split = self.stops_on_split.or(stops);
+    fn start_store(&mut self) {
+        let facts = self.facts();
+        let replicas = facts.setting(|it| it.replicas).unwrap_or(DEFAULT_REPLICAS);
+        let stops_on_split = facts.setting(|it| it.stops_on_split) == Some(true);
+        let (gaps, restored) = (facts.first_gaps(), facts.new_restore());
+        // With a lower number, a later restart from disk could mistake an older placement for the newest.
+        let highest = facts.statuses().map(|node| node.switch_number).max();
+        self.switch_number = highest.unwrap_or(0) + 1;
+        self.agree_on(replicas, stops_on_split);
         self.offers_all = true;
-        self.record_unseen_store();
-        self.collect_gaps();
-        let restored = self.begin_restore();
-        self.take_part_in_restore(restored, None);
-        self.start_list(required.unwrap_or(DEFAULT_REPLICAS));
+        self.routing.gaps = gaps;
+        self.take_part_in_restore(restored);
+        self.start_list(replicas);
     }
 
     /// Returns true if this node sorts first among the members that have no placement list. A process never

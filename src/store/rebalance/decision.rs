@@ -31,64 +31,24 @@
 
 use std::collections::BTreeSet;
 
-use super::participants::Authority;
+use super::facts::Facts;
 use super::standing::{Reason, Standing, Wait};
-use super::verdict::{Contents, Evidence};
 use crate::base::location::Location;
-use crate::protocol::placement::ProcessId;
+use crate::protocol::placement::{Placement, ProcessId};
+use crate::store::lineage::Absentees;
 
 /// With `--on-split continue`, a restore gives a missing member this many milliseconds to boot.
 const BOOT_TIME_MS: u64 = 10_000;
 
-/// What a node knows from its directory, its record of absentees and the answers of its peers.
-pub(super) struct Facts<'a> {
-    /// The stored keys that are neither loaded nor discarded, once the members have described their store.
-    pub reserve: Option<(&'a Contents, Evidence<'a>)>,
-    /// The members whose writes this node has missed, if all peers have said that they lack them too.
-    pub lost_sources: Vec<Location>,
-    pub authority: &'a Authority,
-    pub stops_on_split: bool,
-    pub cluster_size: usize,
-    /// The placement that had every write when it was last heard of.
-    pub holders: Option<Holders>,
-    pub stage: Stage<'a>,
-}
-
-pub(super) struct Holders {
-    pub members: usize,
-    pub replicas: usize,
+/// The placement that had every write when it was last heard of.
+struct Holders<'a> {
+    members: usize,
+    replicas: usize,
     /// The members whose keys no node at hand has.
-    pub missing: Vec<ProcessId>,
+    missing: Vec<&'a ProcessId>,
 }
 
-pub(super) enum Stage<'a> {
-    /// The node has a placement list. If some key has no replica left in it, `lost` has the members that are gone.
-    Listed {
-        lost: Vec<Location>,
-    },
-    Gathering(Gathering<'a>),
-}
-
-/// Describes a node without a placement list together with its peers.
-#[derive(Default)]
-pub(super) struct Gathering<'a> {
-    pub nodes: usize,
-    /// How many of them have saved a state.
-    pub directories: usize,
-    /// Whether all peers have answered, and none is admitted.
-    pub is_store_down: bool,
-    /// Whether one of them has never stopped, and has lost its list only because two sides of a partition met.
-    pub has_survivor: bool,
-    /// The members that are out of service, if no node at hand has keys.
-    pub faulty_holders: Vec<Location>,
-    pub gone: BTreeSet<&'a ProcessId>,
-    /// Whether one of them was started with `--force-bootstrap`.
-    pub is_forced: bool,
-    /// The time since the last of them arrived.
-    pub waited_ms: u64,
-}
-
-impl Holders {
+impl Holders<'_> {
     fn have_every_key(&self) -> bool {
         self.missing.len() < self.replicas.min(self.members)
     }
@@ -99,106 +59,166 @@ impl Holders {
 }
 
 impl Facts<'_> {
-    pub fn standing(&self) -> Standing {
-        if let Some((contents, evidence)) = &self.reserve
-            && let Some(verdict) = contents.new_verdict(evidence)
-        {
+    pub(super) fn standing(&self) -> Standing {
+        if let Some(verdict) = self.verdict() {
             return verdict;
         }
         let is_member = self.authority.vote.as_ref().is_none_or(|it| it.is_member);
-        if !self.lost_sources.is_empty() && is_member {
-            return wait(Reason::Outdated, &self.lost_sources);
+        if is_member && self.is_outdated() && self.have_all_answered() {
+            let ahead = self.record.lineage.absentees.ahead.iter();
+            return wait(Reason::Outdated, ahead.map(|it| &it.location));
         }
-        if self.stops_on_split && !self.authority.awaited.is_empty() {
+        if self.uses_stop() && !self.authority.awaited.is_empty() {
             return wait(Reason::Majority, &self.authority.awaited);
         }
-        if !is_member {
-            return Standing::Serve;
-        }
-        match &self.stage {
-            Stage::Listed { lost } => self.standing_with_list(lost),
-            Stage::Gathering(gathering) => self.standing_without_list(gathering),
+        match &self.read_placement {
+            _ if !is_member => Standing::Serve,
+            Some(read) => self.standing_with_list(read),
+            None => self.standing_without_list(),
         }
     }
 
-    fn standing_with_list(&self, lost: &[Location]) -> Standing {
-        let mut awaited = lost.to_vec();
-        awaited.retain(|member| self.absent().contains(member));
-        if !awaited.is_empty() && !self.is_complete_by_vote() {
+    fn standing_with_list(&self, read: &Placement) -> Standing {
+        let is_gone = |node: &ProcessId| self.is_gone(node);
+        let mut awaited = self.absent().to_vec();
+        awaited.retain(|at| read.member_at(at).is_some_and(is_gone));
+        if !awaited.is_empty()
+            && (self.is_first(read) || read.has_keys_only_on(self.replicas.unwrap_or(1), is_gone))
+            && !self.is_complete_by_vote()
+        {
             return wait(Reason::Keys, &awaited);
         }
         // Only the vote enforces the size, and by then every founder has saved its state.
-        if self.cluster_size > 0 && self.authority.vote.is_none() {
-            return wait(Reason::FirstVote, &[]);
+        if !self.is_agreed() && self.size() > 0 {
+            return wait(Reason::FirstVote, []);
         }
         Standing::Serve
     }
 
-    fn standing_without_list(&self, nodes: &Gathering<'_>) -> Standing {
-        let missing = self.missing(nodes);
-        let is_complete = |it: &Holders| it.have_every_key() && it.have_majority();
-        let is_complete =
-            self.holders.as_ref().is_some_and(is_complete) || self.is_complete_by_vote();
-        let absent = self.absent();
+    fn standing_without_list(&self) -> Standing {
+        let (holders, missing, absent) = (self.holders(), self.missing(), self.absent());
+        let is_complete = |it: &Holders<'_>| it.have_every_key() && it.have_majority();
+        let is_complete = holders.as_ref().is_some_and(is_complete) || self.is_complete_by_vote();
         if !missing.is_empty() && !is_complete {
-            return wait(Reason::Directories, &[&missing, absent].concat());
+            return wait(Reason::Directories, missing.iter().chain(absent));
         }
-        if !nodes.is_store_down {
+        let current = self.current();
+        let may_be_running = self
+            .statuses()
+            .any(|node| node.admitted || node.placement_id != current.id());
+        if may_be_running || !self.have_all_answered() {
             return Standing::Serve;
         }
         // Without a directory, the nodes at hand may all be new.
-        if absent.len() >= self.holders.as_ref().map_or(1, |it| it.replicas) {
+        if absent.len() >= holders.as_ref().map_or(1, |it| it.replicas) {
             return wait(Reason::Keys, absent);
         }
-        if nodes.directories > 0 && self.holders.is_none() && !nodes.is_forced {
-            return wait(Reason::FirstJoin, &[]);
+        let directories = self.all_saved().count();
+        if directories > 0 && holders.is_none() && !self.is_any_forced() {
+            return wait(Reason::FirstJoin, []);
         }
-        if !nodes.faulty_holders.is_empty() {
-            return wait(Reason::OutOfService, &nodes.faulty_holders);
+        let faulty = &self.participants.liveness.out_of_service;
+        if !faulty.is_empty() && !self.is_store_held() {
+            return wait(Reason::OutOfService, faulty);
         }
         // A lone directory that needs nobody is from before the cluster had this size, and may be an old backup.
-        let size = self.cluster_size;
-        let is_overridden = nodes.is_forced || (nodes.directories > 0 && !nodes.gone.is_empty());
-        if nodes.nodes < size && 2 * nodes.directories <= size && !is_overridden {
-            return wait(
-                Reason::Nodes {
-                    present: nodes.nodes,
-                    size,
-                },
-                &[],
-            );
+        let (present, size) = (current.members().len(), self.size());
+        if present < size && 2 * directories <= size && !self.is_size_overridden() {
+            return wait(Reason::Nodes { present, size }, []);
         }
-        if !missing.is_empty() && !self.stops_on_split && nodes.waited_ms < BOOT_TIME_MS {
+        let waited_ms = self.now.abs_diff(self.term_began_at);
+        if !missing.is_empty() && !self.uses_stop() && waited_ms < BOOT_TIME_MS {
             return wait(Reason::Latecomers, &missing);
         }
         Standing::Start
+    }
+
+    fn uses_stop(&self) -> bool {
+        self.setting(|node| node.stops_on_split) == Some(true)
+    }
+
+    /// Returns the cluster size, or 0. A node that has one must not make a store wait that uses `continue`.
+    fn size(&self) -> usize {
+        let sizes = self.statuses().map(|node| node.cluster_size);
+        if self.uses_stop() {
+            sizes.max().unwrap_or(0)
+        } else {
+            0
+        }
+    }
+
+    fn is_size_overridden(&self) -> bool {
+        self.is_any_forced() || (self.is_store_held() && self.declared_gone().next().is_some())
     }
 
     fn absent(&self) -> &[Location] {
         self.authority.vote.as_ref().map_or(&[], |it| &it.absent)
     }
 
+    /// Returns true if the keys are not yet where `read` assigns them, because it is the first placement of its list.
+    fn is_first(&self, read: &Placement) -> bool {
+        read.contains(&self.me) && !self.holds_read_placement
+    }
+
+    fn holders(&self) -> Option<Holders<'_>> {
+        // The cluster may be restarting with a new `--replicas`.
+        let on_disk = self.disk.and_then(|disk| disk.replicas);
+        let on_disk = on_disk.or_else(|| self.setting(|node| node.replicas));
+        let (placement, replicas) = match (&self.read_placement, self.restored) {
+            (None, _) => (self.newest_placement()?, on_disk),
+            (_, Some(from)) if from.is_unfinished && !self.holds_read_placement => {
+                (&from.placement, on_disk)
+            }
+            (Some(read), _) if self.is_first(read) => return None,
+            (Some(read), _) => (read, self.replicas),
+        };
+        let is_missing = |member: &&ProcessId| match self.read_placement {
+            Some(_) => self.is_lost(member),
+            None => !self.all_saved().any(|it| it.processes.contains(member)),
+        };
+        Some(Holders {
+            members: placement.members().len(),
+            replicas: replicas.unwrap_or(1),
+            missing: placement.members().filter(is_missing).collect(),
+        })
+    }
+
     /// Returns the missing holders that a restore has to take into account.
-    fn missing(&self, nodes: &Gathering<'_>) -> Vec<Location> {
-        if nodes.is_forced || (nodes.has_survivor && !self.stops_on_split) {
+    fn missing(&self) -> Vec<Location> {
+        // A survivor has never stopped, and has lost its list only because two sides of a partition met.
+        let newest = self.newest_placement().map(|it| it.id());
+        let has_survivor = self.witnesses().any(|(node, lineage)| {
+            node.holds_store && lineage.base_term().map(|base| base.placement) == newest
+        });
+        if self.is_any_forced() || (has_survivor && !self.uses_stop()) {
             return Vec::new();
         }
-        let missing = self.holders.iter().flat_map(|it| &it.missing);
-        let expected = missing.filter(|member| !nodes.gone.contains(member));
+        let missing = self.holders().into_iter().flat_map(|it| it.missing);
+        let expected = missing.filter(|member| self.declared_gone().all(|it| it != *member));
         expected.map(|member| member.location.clone()).collect()
     }
 
     /// Returns true if every write since the store last settled has reached a node that is at hand.
     fn is_complete_by_vote(&self) -> bool {
-        let (Some(vote), Some(holders)) = (&self.authority.vote, &self.holders) else {
+        let (Some(vote), Some(holders)) = (&self.authority.vote, self.holders()) else {
             return false;
         };
         holders.have_every_key()
             && vote.absent.len() < holders.replicas.min(vote.smallest_placement)
     }
+
+    /// Returns the absent processes that the present wait or a later one can be for.
+    pub(super) fn absentees(&self) -> impl Iterator<Item = &ProcessId> {
+        let lineage = &self.record.lineage;
+        let Absentees { silent, ahead, .. } = &lineage.absentees;
+        let in_gaps = lineage.gaps.iter().flat_map(|gap| &gap.awaited);
+        let missing = self.holders().into_iter().flat_map(|it| it.missing);
+        let all = silent.keys().chain(ahead).chain(in_gaps).chain(missing);
+        all.filter(|member| self.is_gone(member))
+    }
 }
 
-fn wait(reason: Reason, members: &[Location]) -> Standing {
-    let members = Vec::from_iter(BTreeSet::from_iter(members.iter().cloned()));
+fn wait<'a>(reason: Reason, members: impl IntoIterator<Item = &'a Location>) -> Standing {
+    let members = Vec::from_iter(BTreeSet::from_iter(members.into_iter().cloned()));
     Standing::Wait(Wait { reason, members })
 }

@@ -1,9 +1,18 @@
-//! The status exchange: what a node reports about its rebalance, and how it reacts to a peer's status.
+//! The status exchange: whom a node polls, and how it reacts to a peer's status.
 //!
 //! A status can arrive very late. For example, it may sit in the socket buffer of a hung process while the
 //! other members declare that process down and it rejoins with a new [`ProcessId`]. Two fields protect against
 //! stale statuses. Each status names the generation of the receiver that it is meant for, and it carries a
 //! sequence number, so that an older status never replaces a newer status.
+//!
+//! # Recurrences
+//!
+//! If a node joins and then leaves or dies, the placement from before its join returns, with the same id. Some members
+//! may have imported keys from that node, while another member has never heard of it and is still settled. The id
+//! cannot tell that member's status from a new one.
+//!
+//! Nodes therefore count the recurrences in a logical clock. A node that hears of a higher count restarts its phases,
+//! and the phase in a status with a lower count is ignored.
 
 use super::progress::{PlacementHistory, RebalanceStatus};
 use super::state::Rebalance;
@@ -13,53 +22,6 @@ use crate::protocol::placement::ProcessId;
 const MAX_PLACEMENTS: usize = 1_000;
 
 impl Rebalance {
-    /// Returns the status to send to `receiver`.
-    pub fn status_for(&self, receiver: &ProcessId) -> RebalanceStatus {
-        let is_leaving = self.participants.leaving.contains(receiver);
-        let is_receiver_gone = self.participants.unresponsive.contains(receiver);
-        let is_known = self.current().contains(receiver) || (is_leaving && !is_receiver_gone);
-        RebalanceStatus {
-            sender: self.me.clone(),
-            placement_id: self.current().id(),
-            phase: self.phase,
-            admitted: self.is_admitted,
-            read_placement_id: self.read_placement.as_ref().map(|read| read.id()),
-            placement_ids: self.placements.iter().map(|known| known.id()).collect(),
-            seen_generation: is_known.then_some(receiver.generation),
-            is_receiver_gone,
-            replicas: self.replicas,
-            stops_on_split: self.stops_on_split,
-            sequence: self.changes,
-            switch_number: self.switch_number,
-            recovered: self.recovered(),
-            is_forced: self.is_forced(),
-            holds_store: self.holds_store(),
-            brings_writes: self.brings_writes(),
-            synced_as: self.synced_as.clone(),
-            recurrences: self.recurrences,
-            cluster_size: self.cluster_size,
-            report: self.report_for(receiver),
-        }
-    }
-
-    /// Returns the placement list for a joining node to adopt, or None if this node is not admitted itself.
-    pub fn history(&self) -> Option<PlacementHistory> {
-        if !self.is_admitted {
-            return None;
-        }
-        let read = self.read_placement.as_ref()?;
-        Some(PlacementHistory {
-            placements: self.placements.to_vec(),
-            read_placement_id: read.id(),
-            replicas: self.replicas?,
-            stops_on_split: self.stops_on_split(),
-            switch_number: self.switch_number,
-            restored: self.restored.clone(),
-            gaps: self.gaps.clone(),
-            heard_at: 0,
-        })
-    }
-
     /// Returns true if this node needs the placement list of an admitted node.
     pub fn wants_history(&self) -> bool {
         !self.is_admitted
@@ -71,12 +33,12 @@ impl Rebalance {
     /// whose confirmation this node needs before it may serve. Leaving peers are always included. Their keys
     /// may be slow to arrive, and polling is then the only way to tell that they are still running.
     pub fn lagging_peers(&self) -> Vec<ProcessId> {
-        let mut peers = self.peers();
+        let (mut peers, facts) = (self.peers(), self.facts());
         let reconfirmed_by = self.reconfirmed_by.as_ref();
         peers.retain(|node| {
             !self.has_reached(node, self.phase)
                 || self.participants.leaving.contains(node)
-                || !self.knows_role_of(node)
+                || !facts.knows_role_of(node)
                 || reconfirmed_by.is_some_and(|confirmed| !confirmed.contains(node))
                 || (!self.is_admitted && !self.participants.confirmations.contains(node))
         });
@@ -95,7 +57,8 @@ impl Rebalance {
         history: Option<PlacementHistory>,
     ) {
         let sender = &status.sender;
-        if self.participants.is_down(sender) || status.placement_ids.len() > MAX_PLACEMENTS {
+        let is_peer = *sender != self.me && !self.participants.is_down(sender);
+        if !is_peer || status.placement_ids.len() > MAX_PLACEMENTS {
             // Ignoring the status of an unknown peer is safe, because the peer will send it again.
             return;
         }
@@ -114,8 +77,13 @@ impl Rebalance {
             confirmed.insert(status.sender.clone());
         }
         self.participants.have_given_up |= asked_at.is_some() && status.is_receiver_gone;
-        self.hear_recurrences(&status);
-        self.hear_lineage(&mut status);
+        if status.recurrences > self.recurrences {
+            self.recurrences = status.recurrences;
+            self.end_term();
+            self.restart_phases();
+        }
+        let previous = self.participants.status(&status.sender);
+        self.record.hear(&mut status, previous);
         self.participants
             .statuses
             .insert(status.sender.clone(), status.clone());
@@ -139,12 +107,8 @@ impl Rebalance {
     /// Returns true if a member has continued without this leaving node, or if no member treats it as a peer.
     /// The other members may then have switched to the new placement without copying this node's keys.
     pub(crate) fn was_left_out(&self) -> bool {
-        self.participants.have_given_up
-            || !self
-                .participants
-                .statuses
-                .values()
-                .any(|status| self.is_counted_on_by(status))
+        let mut statuses = self.participants.statuses.values();
+        self.participants.have_given_up || !statuses.any(|it| self.is_counted_on_by(it))
     }
 
     /// Returns true if this node should adopt the placement list of the sender of `status`.
@@ -165,11 +129,8 @@ impl Rebalance {
         // When two clusters merge, their placement lists are unrelated. This node keeps its own list as long
         // as another admitted node shares it. Otherwise each status from the other cluster would make it
         // change lists and start copying keys from the beginning.
-        let mut others = self
-            .participants
-            .statuses
-            .iter()
-            .filter(|(node, _)| **node != status.sender);
+        let statuses = self.participants.statuses.iter();
+        let mut others = statuses.filter(|(node, _)| **node != status.sender);
         !others.any(|(_, known)| known.admitted && self.shares_list_with(known))
     }
 

@@ -1,126 +1,119 @@
-//! Collects the facts from which a node's [standing](super::standing) is decided.
+//! `Facts`: a read-only view of a node's directory, its record and the answers of its peers.
+//!
+//! Every question about who holds which keys is a pure function of these. The node describes itself with the status
+//! that it sends to its peers, so it is judged like any of them.
 
-use std::iter;
+use std::ops::Deref;
 use std::sync::Arc;
 
-use super::decision::{Facts, Gathering, Holders, Stage};
-use super::state::Rebalance;
-use crate::base::location::Location;
-use crate::protocol::placement::{Key, Placement, ProcessId};
+use super::disk::Disk;
+use super::participants::Participants;
+use super::progress::{RebalanceStatus, Role};
+use super::record::Record;
+use super::routing::Routing;
+use super::saved::Restored;
+use crate::protocol::placement::ProcessId;
 use crate::store::lineage::Lineage;
 
-impl Rebalance {
-    pub(super) fn facts(&self) -> Facts<'_> {
-        let (holders, stage) = match &self.read_placement {
-            Some(read) => (
-                self.listed_holders(read),
-                Stage::Listed {
-                    lost: self.lost_replicas(read),
-                },
-            ),
-            None => (self.saved_holders(), Stage::Gathering(self.gathering())),
+/// A node's status, and the lineage in it.
+pub(super) type Described<'a> = (&'a RebalanceStatus, &'a Arc<Lineage>);
+
+pub(crate) struct Facts<'a> {
+    pub(super) routing: &'a Routing,
+    pub(super) disk: Option<&'a Disk>,
+    pub(super) record: &'a Record,
+    pub(super) participants: &'a Participants,
+    pub(super) restored: Option<&'a Restored>,
+    pub(super) own: RebalanceStatus,
+    pub(super) now: i64,
+}
+
+impl Facts<'_> {
+    /// Returns the statuses of the *nodes at hand*, which are the peers that have answered and this node.
+    pub(super) fn statuses(&self) -> impl Iterator<Item = &RebalanceStatus> {
+        let peers = self.active_peers.iter();
+        peers
+            .filter_map(|peer| self.participants.status(peer))
+            .chain([&self.own])
+    }
+
+    pub(super) fn have_all_answered(&self) -> bool {
+        self.statuses().count() > self.active_peers.len()
+    }
+
+    /// Returns this node's setting, or else a peer's.
+    pub(super) fn setting<T>(&self, of: impl Fn(&RebalanceStatus) -> Option<T>) -> Option<T> {
+        of(&self.own).or_else(|| self.statuses().find_map(of))
+    }
+
+    pub(super) fn lineages(&self) -> impl Iterator<Item = Described<'_>> {
+        self.statuses()
+            .filter_map(|node| Some((node, node.report.lineage.as_ref()?)))
+    }
+
+    pub(super) fn witnesses(&self) -> impl Iterator<Item = Described<'_>> {
+        self.lineages()
+            .filter(|(node, _)| node.report.role == Role::Witness)
+    }
+
+    /// Returns the processes that the nodes at hand have been, wherever they ran.
+    pub fn former_processes(&self) -> impl Iterator<Item = &ProcessId> {
+        self.lineages().flat_map(|(_, lineage)| &lineage.processes)
+    }
+
+    pub(super) fn declared_gone(&self) -> impl Iterator<Item = &ProcessId> {
+        self.lineages().flat_map(|(_, it)| &it.absentees.gone)
+    }
+
+    /// Returns true if a node at hand was started with `--force-bootstrap`.
+    pub(super) fn is_any_forced(&self) -> bool {
+        self.statuses().any(|node| node.is_forced)
+    }
+
+    /// Returns false if no node at hand can answer a read.
+    pub fn is_store_held(&self) -> bool {
+        self.statuses().any(|node| node.holds_store)
+    }
+
+    /// Returns true if this node has missed writes while it was out of service, and no peer is known to have them. The
+    /// members that had them may all have been replaced by empty processes.
+    pub(super) fn is_outdated(&self) -> bool {
+        !self.record.lineage.absentees.ahead.is_empty() && !self.is_store_held()
+    }
+
+    /// Returns true if `node` is this process, or has been with it ever since its base.
+    pub(super) fn is_fellow(&self, node: &ProcessId) -> bool {
+        let base = self.record.lineage.base.as_ref();
+        *node == self.me
+            || base.is_some_and(|base| base.holder == self.me && base.members.contains(node))
+    }
+
+    /// Returns true if a node at hand holds the keys that `process` held.
+    pub(super) fn is_inherited(&self, process: &ProcessId) -> bool {
+        self.statuses()
+            .any(|heir| heir.synced_as.contains(process) && !self.is_old_copy(heir))
+    }
+
+    pub(super) fn is_lost(&self, process: &ProcessId) -> bool {
+        self.is_gone(process) && !self.is_inherited(process)
+    }
+
+    /// Returns true if the directory of `node` lacks a clearance in which the node has taken part.
+    pub(super) fn is_old_copy(&self, node: &RebalanceStatus) -> bool {
+        let Some(lineage) = &node.report.lineage else {
+            return false;
         };
-        let peers = || self.participants.statuses.values();
-        let stops_on_split = self
-            .stops_on_split
-            .or_else(|| peers().find_map(|it| it.stops_on_split))
-            == Some(true);
-        // A node with a cluster size cannot join a store that uses `continue`, and must not make that store wait.
-        let sizes = peers().map(|it| it.cluster_size).chain([self.cluster_size]);
-        Facts {
-            reserve: self.reserve_with_evidence(),
-            lost_sources: self.lost_sources(),
-            authority: &self.authority,
-            stops_on_split,
-            cluster_size: if stops_on_split {
-                sizes.max().unwrap_or(0)
-            } else {
-                0
-            },
-            holders,
-            stage,
-        }
+        let mut others = self.lineages();
+        lineage
+            .base_term()
+            .is_some_and(|base| others.any(|(_, other)| lineage.has_missed_clearance(other, base)))
     }
+}
 
-    fn lost_sources(&self) -> Vec<Location> {
-        if !self.lacks_source()
-            || !self
-                .active_peers
-                .iter()
-                .all(|peer| self.participants.statuses.contains_key(peer))
-        {
-            return Vec::new();
-        }
-        let ahead = self.absentees().ahead.iter();
-        ahead.map(|member| member.location.clone()).collect()
-    }
+impl Deref for Facts<'_> {
+    type Target = Routing;
 
-    /// Returns true if the keys are not yet where `read` assigns them, because it is the first placement of its list.
-    fn is_first_placement(&self, read: &Placement) -> bool {
-        read.contains(&self.me) && !self.holds_read_placement
-    }
-
-    fn listed_holders(&self, read: &Placement) -> Option<Holders> {
-        let (placement, replicas) = match &self.restored {
-            Some(from) if from.is_unfinished && !self.holds_read_placement => {
-                (&*from.placement, self.replicas_on_disk()?)
-            }
-            _ if self.is_first_placement(read) => return None,
-            _ => (read, self.replicas?),
-        };
-        let is_missing = |node: &&ProcessId| self.is_gone(node) && !self.is_inherited(node);
-        Some(Holders {
-            members: placement.members().len(),
-            replicas,
-            missing: placement.members().filter(is_missing).cloned().collect(),
-        })
-    }
-
-    /// Returns the members of `read` that are gone, if they may have been all replicas of some key.
-    fn lost_replicas(&self, read: &Placement) -> Vec<Location> {
-        let gone = read.members().filter(|node| self.is_gone(node));
-        let gone = Vec::from_iter(gone.map(|node| node.location.clone()));
-        let replicas = self.replicas.unwrap_or(1);
-        let has_no_replica = |point| {
-            read.owners(Key { bytes: b"", point }, replicas)
-                .all(|node| self.is_gone(node))
-        };
-        // All keys in one arc of the ring have the same replicas, so one point of each arc is checked.
-        let may_lack_keys = gone.len() >= replicas.min(read.members().len())
-            && iter::once(0)
-                .chain(read.arc_starts(0..=u32::MAX))
-                .any(has_no_replica);
-        if may_lack_keys || self.is_first_placement(read) {
-            gone
-        } else {
-            Vec::new()
-        }
-    }
-
-    fn gathering(&self) -> Gathering<'_> {
-        let newest = self.newest_saved().and_then(|saved| saved.placement);
-        let is_survivor = |(node, lineage): (&ProcessId, &Arc<Lineage>)| {
-            let holds_store = self
-                .participants
-                .status(node)
-                .map_or(self.holds_store(), |it| it.holds_store);
-            holds_store
-                && lineage.base_term().map(|base| base.placement)
-                    == newest.as_ref().map(|it| it.id())
-        };
-        let mut faulty_holders = Vec::new();
-        if !self.is_store_held() {
-            faulty_holders.extend(self.participants.liveness.out_of_service.iter().cloned());
-        }
-        Gathering {
-            nodes: self.current().members().len(),
-            directories: self.all_saved().count(),
-            is_store_down: self.none_is_admitted(),
-            has_survivor: self.witnesses().any(is_survivor),
-            faulty_holders,
-            gone: self.all_declared_gone().collect(),
-            is_forced: self.is_any_forced(),
-            waited_ms: self.now.abs_diff(self.term_began_at),
-        }
+    fn deref(&self) -> &Routing {
+        self.routing
     }
 }

@@ -10,25 +10,23 @@
 //! Until a returning member has heard of the merge, no writes are forwarded to it.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
+use super::facts::{Described, Facts};
 use super::progress::Phase;
-use super::state::Rebalance;
 use crate::protocol::placement::ProcessId;
 use crate::store::lineage::{Knowledge, Lineage};
 
-impl Rebalance {
+impl Facts<'_> {
     /// Returns the members that this node has served without, and that do not share its placement list yet.
     pub(super) fn still_apart(&self) -> Vec<ProcessId> {
         if self.stops_on_split() {
             return Vec::new();
         }
-        let mut nodes = self.peers();
-        nodes.retain(|node| {
-            self.sides.served_without.contains(&node.location)
-                && !self.participants.confirmations.contains(node)
-        });
-        nodes
+        let unconfirmed = self
+            .active_peers
+            .difference(&self.participants.confirmations);
+        let was_apart = |node: &&ProcessId| self.sides.served_without.contains(&node.location);
+        unconfirmed.filter(was_apart).cloned().collect()
     }
 
     /// Returns true if one admitted member reads by a placement to which another does not write. Both sides keep their
@@ -37,29 +35,27 @@ impl Rebalance {
         if self.stops_on_split() || self.phase >= Phase::Switched {
             return false;
         }
-        let statuses = || {
-            self.current()
-                .members()
-                .filter_map(|node| self.participants.status(node))
-        };
-        let admitted =
-            || statuses().filter(|it| it.admitted && it.placement_id == self.current().id());
+        let current = self.current();
+        let members = || self.statuses().filter(|it| current.contains(&it.sender));
+        let admitted = || members().filter(|it| it.admitted && it.placement_id == current.id());
         let reads: BTreeSet<u64> = admitted().filter_map(|it| it.read_placement_id).collect();
         admitted().any(|it| reads.iter().any(|id| !it.placement_ids.contains(id)))
     }
 
     /// Returns the peers of the same store that may have served apart from this node.
-    fn other_sides(&self) -> impl Iterator<Item = (&ProcessId, &Arc<Lineage>)> {
+    fn other_sides(&self) -> impl Iterator<Item = Described<'_>> {
         let may_have_sides = self.record.is_witness && !self.stops_on_split();
         self.lineages().filter(move |(node, theirs)| {
-            may_have_sides && !self.is_fellow(node) && theirs.is_related_to(self.lineage())
+            may_have_sides
+                && !self.is_fellow(&node.sender)
+                && theirs.is_related_to(&self.record.lineage)
         })
     }
 
     /// Returns the cluster time since which this node and some peer have each taken writes that the other lacks. The
     /// two sides need not have run at the same time.
     pub(crate) fn diverged_at(&self) -> Option<i64> {
-        let own = self.lineage();
+        let own = &self.record.lineage;
         let first_unseen = |holder: &Lineage, other: &Lineage| {
             let unseen = holder.writes_unseen_by(other);
             // The writes of the rebalance under way reach both nodes, although neither has seen all of them yet.
@@ -77,21 +73,14 @@ impl Rebalance {
 
     /// Returns the processes that may bring writes, which may include this node.
     pub(super) fn merging_nodes(&self) -> Vec<ProcessId> {
-        let mut nodes = self.peers();
-        nodes.retain(|node| {
-            self.participants
-                .status(node)
-                .is_some_and(|it| it.brings_writes)
-        });
+        let mut nodes = Vec::from_iter(self.statuses().filter(|node| node.brings_writes));
         // A node that has restarted knows of its writes only from its lineage.
         for (node, theirs) in self.other_sides() {
-            if self.has_news_for(theirs, self.lineage()) {
-                nodes.push(node.clone());
+            let mut unseen = theirs.writes_unseen_by(&self.record.lineage);
+            if unseen.any(|(term, _)| !self.knows(term.placement)) {
+                nodes.push(node);
             }
         }
-        if self.brings_writes() {
-            nodes.push(self.me.clone());
-        }
-        nodes
+        nodes.iter().map(|node| node.sender.clone()).collect()
     }
 }

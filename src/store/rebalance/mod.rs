@@ -57,34 +57,26 @@
 //! replicas, and the highest version of each key wins. With `--on-split stop`, the members are chosen by
 //! consensus and the assumption always holds.
 //!
-//! # Files
+//! # Types
 //!
-//! | file | job |
+//! | type | holds |
 //! |---|---|
-//! | `state`, `state_machine` | The state of one node, and its transitions through the five phases. |
-//! | `progress`, `exchange` | The status that nodes report to each other, and how a node reacts to it. |
-//! | `transfer` | Which keys a puller requests, and which keys a source sends. |
-//! | `admission` | How a new node gets a placement list, and when it may start to serve. |
-//! | `facts`, `decision`, `standing` | What a node that starts or returns may do, and what ends its wait. |
-//! | `absentees` | Which members a node has lost, and which of them an operator has declared gone. |
-//! | `record`, `witnesses`, `vetting` | How a node keeps its lineage, and whom it asks about missed deletions. |
-//! | `imports` | How a returning member's keys reach all their replicas, even if it dies meanwhile. |
-//! | `recurrence` | How all members repeat the rebalance when an earlier placement returns. |
-//! | `gaps` | Which keys have lost all their replicas, and who may bring them back. |
-//! | `merge` | The rules for nodes that return from a network partition. |
-//! | `saved`, `restore`, `offer` | What a node saves on disk, and with which keys a cluster restarts from it. |
-//! | `verdict` | Whether a data directory may discard the keys that its cluster lacks. |
-//! | `routing` | The snapshot of the state that is used to route requests. |
-//! | `ticket`, `sequence` | Counting and numbering the writes in progress. |
+//! | `Routing`, with `Sides` | The placement list, and all else that requests need. |
+//! | `Participants` | The members, and their latest statuses. |
+//! | `Record` | The lineage: which writes this node has seen, and which absent members may hold others. |
+//! | `Disk` | The saved placement, and what has become of the stored keys. |
+//! | `Drain`, `Attempt` | The progress towards the phases Drained and Synced. |
+//! | `Facts` | A read-only view of the first four. `decision` derives the node's `Standing` from it. |
+//! | `Rebalance` | One of each. It applies an event to them, asks the facts, and makes the transitions. |
 //!
 //! This module only makes decisions. It does no I/O, reads no clock and starts no threads; `rebalance_driver`
 //! makes the calls. The caller keeps the [`Rebalance`] behind a lock. Requests avoid that lock by using an
 //! immutable [`Routing`] snapshot.
 
-mod absentees;
 mod admission;
 mod attempt;
 mod decision;
+mod disk;
 mod exchange;
 mod facts;
 mod gaps;
@@ -93,8 +85,9 @@ mod merge;
 mod offer;
 mod participants;
 mod progress;
+mod rebase;
 mod record;
-mod recurrence;
+mod report;
 mod restore;
 mod routing;
 mod saved;
@@ -110,16 +103,17 @@ mod ticket;
 mod transfer;
 mod verdict;
 mod vetting;
-mod witnesses;
 
 pub use super::lineage::Gap;
 pub use attempt::AttemptId;
+pub(crate) use disk::Disk;
+pub use disk::Reload;
 pub use participants::MemberSnapshot;
 pub(crate) use participants::{Authority, Liveness, Vote};
 pub(crate) use progress::{LineageReport, Role};
 pub use progress::{Phase, PlacementHistory, RebalanceStatus};
 pub use routing::{ReadRoute, Routing};
-pub use saved::{LostKeys, Reload, Restored, Saved};
+pub use saved::{Restored, Saved};
 pub use standing::Doubt;
 pub(crate) use standing::{Reason, Wait, waits_for};
 pub use state::{DEFAULT_REPLICAS, Rebalance};

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::progress::RebalanceStatus;
+use super::progress::{RebalanceStatus, Role};
 use crate::base::location::Location;
 use crate::protocol::placement::ProcessId;
 
@@ -83,6 +83,17 @@ impl Participants {
     /// Returns true if the process is neither live nor leaving.
     pub fn is_down(&self, node: &ProcessId) -> bool {
         !self.live.contains(node) && !self.leaving.contains(node)
+    }
+
+    /// Returns true if the peers of `me` have said which keys they bring. A peer that has a placement list has said
+    /// whether it takes part in a restore, so two directories never wait for each other.
+    pub(super) fn have_described_store(&self, me: &ProcessId) -> bool {
+        let is_complete = |it: &RebalanceStatus| {
+            let is_decided = it.read_placement_id.is_some() || it.report.role != Role::Undecided;
+            is_decided && it.report.lineage.is_some()
+        };
+        self.active()
+            .all(|node| node == me || self.status(node).is_some_and(is_complete))
     }
 
     pub fn status(&self, node: &ProcessId) -> Option<&RebalanceStatus> {

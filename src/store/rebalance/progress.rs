@@ -63,7 +63,7 @@ pub struct RebalanceStatus {
     pub brings_writes: bool,
     /// The latest processes whose keys the sender holds. They include the sender once it is synced.
     pub synced_as: Vec<ProcessId>,
-    /// The sender's count of [recurrences](super::recurrence).
+    /// The sender's count of [recurrences](super::exchange).
     pub(crate) recurrences: i64,
     /// The sender's `--cluster-size`, or 0.
     pub(crate) cluster_size: usize,
@@ -113,6 +113,4 @@ pub struct PlacementHistory {
     pub restored: Option<Restored>,
     /// The losses of members that may have held the only replicas of some keys.
     pub gaps: Vec<Gap>,
-    /// When this node received the history, in milliseconds since 1970. It is 0 in a node's own history.
-    pub heard_at: i64,
 }

@@ -1,35 +1,36 @@
-//! Keeps this node's [lineage](crate::store::lineage) up to date: its terms, their writes and their clearances.
+//! `Record`: keeps this node's [lineage](crate::store::lineage) up to date, with its terms, writes and absentees.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::{Phase, Rebalance, RebalanceStatus, Role};
+use super::progress::{RebalanceStatus, Role};
 use crate::protocol::placement::ProcessId;
-use crate::protocol::versions::{writer_of, written_at};
-use crate::store::lineage::{Base, Knowledge, Lineage, TermId, Writes};
+use crate::store::lineage::{Lineage, MAX_LISTED, TermId, Writes, push_latest};
 
 /// The time of a clearance is saved to within this many milliseconds, so that most clearances of a large cluster
 /// need no save. A tombstone must be older than this before it is dropped.
 const CLEARANCE_PRECISION_MS: i64 = 1_000;
 
-/// A node's lineage, with the state that is not saved.
 #[derive(Debug, Default)]
-pub(super) struct Record {
+pub(crate) struct Record {
     pub lineage: Arc<Lineage>,
     /// Counts the changes of the lineage.
-    pub revision: u64,
-    /// The lineage that is on disk.
-    pub saved: Arc<Lineage>,
-    /// The number of the current term.
-    pub term_number: u64,
+    pub(super) revision: u64,
+    /// The lineage that is on disk, if the node has a data directory.
+    pub(super) saved: Option<Arc<Lineage>>,
+    /// The current term.
+    pub(super) term: TermId,
     /// Whether this node brings the keys of its base. A directory that gives way to the cluster does not.
-    pub is_witness: bool,
+    pub(super) is_witness: bool,
     /// The witnesses against which this node has vetted its values.
-    pub vetted_by: BTreeSet<ProcessId>,
+    pub(super) vetted_by: BTreeSet<ProcessId>,
+    /// The latest runs of this node whose keys it holds: the runs that its directory lists, and each later run
+    /// that has reached the `Synced` phase.
+    pub(super) synced_as: Vec<ProcessId>,
 }
 
 impl Record {
-    pub fn update(&mut self, change: impl FnOnce(&mut Lineage)) {
+    pub(super) fn update(&mut self, change: impl FnOnce(&mut Lineage)) {
         let mut lineage = Lineage::clone(&self.lineage);
         change(&mut lineage);
         if lineage != *self.lineage {
@@ -37,58 +38,33 @@ impl Record {
             self.revision += 1;
         }
     }
-}
 
-impl Rebalance {
-    pub(super) fn current_term(&self) -> TermId {
-        TermId {
-            number: self.record.term_number,
-            placement: self.current().id(),
-        }
+    /// Returns the latest lineage that lasts as long as this node's keys do.
+    pub fn durable(&self) -> &Arc<Lineage> {
+        self.saved.as_ref().unwrap_or(&self.lineage)
     }
 
-    pub(crate) fn saved_lineage(&self) -> &Arc<Lineage> {
-        &self.record.saved
+    /// Returns the writes of the current term that need no further save.
+    pub(super) fn durable_writes(&self) -> Option<&Writes> {
+        self.durable().terms.get(&self.term)?.writes.as_ref()
     }
 
-    pub(crate) fn on_lineage_saved(&mut self, lineage: Arc<Lineage>) {
-        self.record.saved = lineage;
-        self.publish_recorded_writes();
+    /// Returns true if this node's process or a change of its absentees is not on disk yet.
+    pub fn has_unsaved_members(&self) -> bool {
+        let (own, saved) = (&self.lineage, self.durable());
+        own.processes != saved.processes
+            || own.absentees.ahead != saved.absentees.ahead
+            || own.absentees.gone != saved.absentees.gone
     }
 
-    /// Adds a write to the current term. The writes that the members make from now on are included in advance.
-    pub(crate) fn record_write(&mut self, version: i64) {
-        let members = self.current().members().map(|node| node.writer_id().into());
-        let writes = Writes {
-            since: written_at(version).min(self.term_began_at),
-            writers: Some(members.chain([version]).map(writer_of).collect()),
-        };
-        let term = self.current_term();
-        self.record
-            .update(|lineage| lineage.term(term).add_writes(&writes));
-        self.publish_recorded_writes();
-    }
-
-    /// Tells requests which writes need no further save.
-    pub(super) fn publish_recorded_writes(&mut self) {
-        let durable = if self.storage.is_some() {
-            &self.record.saved
-        } else {
-            &self.record.lineage
-        };
-        let recorded = durable
-            .terms
-            .get(&self.current_term())
-            .and_then(|term| term.writes.as_ref());
-        if self.recorded_writes.as_ref() != recorded {
-            self.routing.recorded_writes = recorded.cloned();
-            self.changes += 1;
-        }
+    /// Returns true if the current term is the base.
+    pub(super) fn is_merged(&self) -> bool {
+        self.lineage.base_term() == Some(self.term)
     }
 
     /// Records that this node takes part in a clearance at the cluster time `now`.
-    pub(crate) fn record_clearance(&mut self, now: i64) {
-        self.record.update(|lineage| {
+    pub fn add_clearance(&mut self, now: i64) {
+        self.update(|lineage| {
             if let Some(base) = lineage.base_term()
                 && now >= lineage.term(base).cleared_at + CLEARANCE_PRECISION_MS
             {
@@ -97,57 +73,51 @@ impl Rebalance {
         });
     }
 
-    /// Records that this node is going to drop tombstones from before `time`, which were cleared in `base`. Returns
-    /// false if it must not, because a rebalance has begun and the peers may have its lineage already.
-    pub(crate) fn forget_deletions(&mut self, base: Option<TermId>, time: i64) -> bool {
-        let current = self.current_term();
-        if !self.is_settled() || base != Some(current) {
-            return false;
-        }
-        self.record.update(|lineage| {
-            let term = lineage.term(current);
-            term.forgotten_before = term.forgotten_before.max(time);
-        });
-        true
-    }
-
     /// Records a process id of this node, so that the node is recognized if it returns at another address.
-    pub(crate) fn record_process(&mut self, process: &ProcessId) {
-        if !self.lineage().processes.contains(process) {
-            self.record.update(|lineage| lineage.add_process(process));
+    pub fn add_process(&mut self, process: &ProcessId) {
+        if !self.lineage.processes.contains(process) {
+            self.update(|it| push_latest(&mut it.processes, process, MAX_LISTED));
         }
     }
 
-    /// Returns true if this node's process or a change of its absentees is not on disk yet.
-    pub(crate) fn has_unsaved_members(&self) -> bool {
-        let (own, saved) = (self.lineage(), &self.record.saved);
-        self.storage.is_some()
-            && (own.processes != saved.processes
-                || own.absentees.ahead != saved.absentees.ahead
-                || own.absentees.gone != saved.absentees.gone)
+    /// Records the members that may be serving on another side.
+    pub(super) fn set_silent(&mut self, silent: &BTreeSet<ProcessId>) {
+        let silent = || silent.iter().take(MAX_LISTED);
+        if self.lineage.absentees.silent.keys().eq(silent()) {
+            return;
+        }
+        self.update(|lineage| {
+            let base = lineage.base_term().map_or(0, |term| term.number);
+            let since = |node| lineage.absentees.silent.get(node).copied().unwrap_or(base);
+            lineage.absentees.silent = silent().map(|node| (node.clone(), since(node))).collect();
+        });
     }
 
-    /// Takes in the lineage of a peer's status, or fills it in from the previous status if it has not changed.
-    pub(super) fn hear_lineage(&mut self, status: &mut RebalanceStatus) {
+    /// Takes in the lineage of a peer's status, or fills it in from the `previous` status if it has not changed.
+    pub(super) fn hear(
+        &mut self,
+        status: &mut RebalanceStatus,
+        previous: Option<&RebalanceStatus>,
+    ) {
         let report = &mut status.report;
-        if status.placement_id == self.current().id() {
-            self.record.term_number = self.record.term_number.max(report.term_number);
+        let is_in_term = status.placement_id == self.term.placement;
+        if is_in_term {
+            self.term.number = self.term.number.max(report.term_number);
         }
         if report.lineage.is_none()
-            && let Some(known) = self.report_of(&status.sender)
-            && known.revision == report.revision
+            && let Some(previous) = previous
+            && previous.report.revision == report.revision
         {
-            report.lineage.clone_from(&known.lineage);
-            if known.role == report.role {
+            report.lineage.clone_from(&previous.report.lineage);
+            if previous.report.role == report.role {
                 return;
             }
         }
         let Some(theirs) = &report.lineage else {
             return;
         };
-        let is_merged = status.placement_id == self.current().id()
-            && self.lineage().base_term() == Some(self.current_term());
-        self.record.update(|lineage| {
+        let is_merged = is_in_term && self.is_merged();
+        self.update(|lineage| {
             if report.role == Role::Witness {
                 lineage.hear(theirs);
                 // A new node belongs to the store that it joins, even if the members die before it has their keys.
@@ -162,67 +132,5 @@ impl Rebalance {
                 lineage.link_to_base();
             }
         });
-    }
-
-    /// Ends the current term, because the phases are about to restart.
-    pub(super) fn end_term(&mut self) {
-        let term = self.current_term();
-        if self.read_placement.is_some() {
-            self.record.update(|lineage| {
-                lineage.term(term);
-                lineage.fold(term);
-            });
-        }
-        // Some member may have made the term its base. If an earlier placement returns, that member must not take
-        // the new writes for ones that it has seen.
-        self.record.term_number += u64::from(self.phase >= Phase::Synced);
-        self.routing.term_began_at = self.now;
-    }
-
-    /// Makes the current term the base, unless it is already. All members must be synced.
-    pub(super) fn rebase(&mut self) {
-        let term = self.current_term();
-        let Some(replicas) = self.replicas else {
-            return;
-        };
-        if self.lineage().base_term() == Some(term) || self.current().is_empty() {
-            return;
-        }
-        let mut merged = Lineage::clone(self.lineage());
-        if !self.record.is_witness {
-            if self.witnesses().next().is_some() {
-                merged.foundings.clear();
-            }
-            let is_shared = |id: &TermId| self.witnesses().any(|(_, it)| it.terms.contains_key(id));
-            merged
-                .terms
-                .retain(|id, term| term.knowledge == Knowledge::Heard || is_shared(id));
-            merged
-                .terms
-                .values_mut()
-                .for_each(|term| term.knowledge = Knowledge::Heard);
-        }
-        for (_, witness) in self.witnesses() {
-            merged.merge(witness);
-        }
-        merged.gaps = self.merged_gaps(replicas);
-        self.merge_branches(&mut merged, term);
-        let (members, holder) = (self.current().members().cloned().collect(), self.me.clone());
-        merged.rebase(
-            Base {
-                term,
-                members,
-                holder,
-                replicas,
-            },
-            |id| self.knows(id),
-        );
-        merged.add_process(&self.me);
-        self.record.update(|lineage| *lineage = merged);
-        self.record.is_witness = true;
-        if let Some(storage) = &mut self.storage {
-            storage.is_loaded = true;
-        }
-        self.record.vetted_by.clear();
     }
 }

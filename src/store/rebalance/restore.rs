@@ -19,206 +19,77 @@
 
 use std::sync::Arc;
 
-use super::decision::Holders;
-use super::saved::{DiskState, Reload, Restored, Saved};
-use super::state::Rebalance;
-use super::verdict::Contents;
+use super::facts::Facts;
+use super::saved::{Restored, Saved};
 use crate::protocol::placement::{Placement, ProcessId};
 
-impl Rebalance {
-    /// Records that this node has a data directory, and the state that was saved in it.
-    pub fn use_storage(&mut self, saved: Saved, is_forced: bool) {
-        self.switch_number = self.switch_number.max(saved.switch_number);
-        self.synced_as.clone_from(&saved.processes);
-        self.storage = Some(DiskState {
-            saved,
-            is_forced,
-            replicas: None,
-            contents: Contents::default(),
-            is_loaded: false,
-            must_reload: None,
-            reserve: None,
-        });
-        self.changes += 1;
-    }
-
-    /// Records the replication factor with which the data directory was written.
-    pub(crate) fn set_saved_replicas(&mut self, replicas: Option<usize>) {
-        if let Some(storage) = &mut self.storage {
-            storage.replicas = replicas;
-        }
-    }
-
-    /// Returns the saved state that this node reports to its peers while it is not admitted. Returns None
-    /// if the node is admitted, or has no data directory, or has never saved any state.
-    pub(super) fn recovered(&self) -> Option<Saved> {
-        if self.is_admitted {
-            return None;
-        }
-        let saved = &self.storage.as_ref()?.saved;
-        // A node that stopped during its first join has saved no placement. It must still report its saved
-        // state, because the other members may already read by a placement that includes this node.
-        if saved.placement.is_some() || !saved.processes.is_empty() {
-            Some(saved.clone())
-        } else {
-            None
-        }
-    }
-
-    /// Returns the keys that the caller must load from disk into the table, if any. The rebalance does not
-    /// continue until the caller has called [`on_reloaded`](Rebalance::on_reloaded).
-    pub fn must_reload(&self) -> Option<&Reload> {
-        self.storage.as_ref()?.must_reload.as_ref()
-    }
-
-    /// Returns true if the operator has told this node to start without waiting for missing members.
-    pub(crate) fn is_forced(&self) -> bool {
-        self.storage
-            .as_ref()
-            .is_some_and(|storage| storage.is_forced)
-    }
-
-    /// Returns true if this node or any peer was started with `--force-bootstrap`.
-    pub(super) fn is_any_forced(&self) -> bool {
-        self.is_forced()
-            || self
-                .participants
-                .statuses
-                .values()
-                .any(|status| status.is_forced)
-    }
-
-    /// Returns true if the data directory is ready for the `Synced` phase, or if there is no data directory.
-    /// A member's directory is ready once its saved state lists this process as one whose keys it holds.
-    pub(super) fn may_be_synced(&self) -> bool {
-        let Some(storage) = &self.storage else {
-            return true;
-        };
-        !self.current().contains(&self.me) || storage.saved.processes.contains(&self.me)
-    }
-
-    /// Returns true if the data directory is ready for reads to switch to the current placement, or if there
-    /// is no data directory. The directory is ready once it records that placement.
-    ///
-    /// An empty placement is never recorded. A cluster that restarted from it would wait for no member, and
-    /// so could start without the members that hold its keys.
-    pub(super) fn may_switch(&self) -> bool {
-        self.storage.is_none() || self.current().is_empty() || self.has_saved_current()
-    }
-
-    /// Returns true if the saved placement is the current placement.
-    fn has_saved_current(&self) -> bool {
-        let saved = self
-            .storage
-            .as_ref()
-            .and_then(|storage| storage.saved.placement.as_ref());
-        saved.is_some_and(|placement| placement.id() == self.current().id())
-    }
-
-    /// Returns the switch number for the current placement. This number tells a restart which saved placement
-    /// is the newest. All members arrive at the same number, because each takes the maximum over all members.
+impl Facts<'_> {
+    /// Returns the switch number for the current placement. All members arrive at the same number, because each takes
+    /// the maximum over all members.
     pub(super) fn next_switch_number(&self) -> u64 {
         let current = self.current();
-        // A node that has already switched to the current placement has already incremented its number.
-        // Incrementing it again would give the same placement different numbers on different nodes.
-        let number_of_peer = |node: &ProcessId| {
-            let status = self.participants.status(node)?;
-            let has_switched = status.read_placement_id == Some(current.id());
-            Some(status.switch_number + u64::from(!has_switched))
-        };
-        let is_counted = self.reads_by_current() || self.has_saved_current();
-        let own = self.switch_number + u64::from(!is_counted);
-        current
-            .members()
-            .filter_map(number_of_peer)
-            .fold(own, u64::max)
+        let has_saved = self.disk.is_some_and(|disk| disk.saved.is_of(current));
+        let members = self
+            .statuses()
+            .filter(|node| node.sender == self.me || current.contains(&node.sender));
+        // A node that has switched has already incremented its number. Incrementing it again would give the same
+        // placement different numbers on different nodes.
+        let numbers = members.map(|node| {
+            let has_switched = node.read_placement_id == Some(current.id())
+                || (node.sender == self.me && has_saved);
+            node.switch_number + u64::from(!has_switched)
+        });
+        numbers.max().unwrap_or(0)
     }
 
-    /// Returns the states that this node and its peers have saved on disk, leaving out the admitted nodes.
-    pub(super) fn all_saved(&self) -> impl Iterator<Item = Saved> {
-        let statuses = self.participants.statuses.values();
-        let saved_by_peers = statuses.filter_map(|status| status.recovered.clone());
-        self.recovered().into_iter().chain(saved_by_peers)
+    /// Returns the saved states of the nodes at hand that are not admitted.
+    pub(super) fn all_saved(&self) -> impl Iterator<Item = &Saved> {
+        self.statuses().filter_map(|node| node.recovered.as_ref())
     }
 
-    /// Returns the saved state with the newest placement. The states of this node and of its peers are
-    /// compared, leaving out the admitted nodes.
-    pub(super) fn newest_saved(&self) -> Option<Saved> {
-        let all = self.all_saved().filter(|saved| saved.placement.is_some());
+    fn newest_saved(&self) -> Option<&Saved> {
         // If one member switched just before a power cut, the others can use its number again after their restart.
-        all.max_by_key(|saved| {
-            let members = saved
-                .placement
-                .iter()
-                .flat_map(|placement| placement.members());
-            (
-                saved.switch_number,
-                members.map(|node| node.generation).max(),
-            )
-        })
+        let last_start = |saved: &Saved| saved.members().map(|node| node.generation).max();
+        let all = self.all_saved().filter(|saved| saved.placement.is_some());
+        all.max_by_key(|saved| (saved.switch_number, last_start(saved)))
     }
 
-    /// Returns the newest saved placement, with the members whose directories are missing.
-    pub(super) fn saved_holders(&self) -> Option<Holders> {
-        let newest = self.newest_saved()?.placement?;
-        let present = Vec::from_iter(self.all_saved().flat_map(|saved| saved.processes));
-        let missing = newest.members().filter(|node| !present.contains(node));
-        Some(Holders {
-            members: newest.members().len(),
-            replicas: self.replicas_on_disk().unwrap_or(1),
-            missing: missing.cloned().collect(),
-        })
+    pub(super) fn newest_placement(&self) -> Option<&Arc<Placement>> {
+        self.newest_saved()?.placement.as_ref()
     }
 
-    /// Returns the replication factor of the data directories. The cluster may be restarting with a new `--replicas`,
-    /// and a node with an empty disk knows the number only from its peers.
-    pub(super) fn replicas_on_disk(&self) -> Option<usize> {
-        let saved_replicas = self.storage.as_ref().and_then(|storage| storage.replicas);
-        saved_replicas.or(self.replicas).or_else(|| {
-            self.participants
-                .statuses
-                .values()
-                .find_map(|status| status.replicas)
-        })
-    }
-
-    /// Starts to restore the cluster from the state that its nodes have saved, if there is any.
-    pub(super) fn begin_restore(&mut self) -> Option<Restored> {
-        let newest = self.newest_saved();
-        let saved_number = newest.as_ref().map_or(0, |saved| saved.switch_number);
-        // The new list needs a higher switch number than every known placement. Otherwise a later restart
-        // from disk could mistake an older placement for the newest.
-        let peer_numbers = self
-            .participants
-            .statuses
-            .values()
-            .map(|status| status.switch_number);
-        self.switch_number = peer_numbers.fold(self.switch_number.max(saved_number), u64::max) + 1;
-        let mut placement = newest.and_then(|saved| saved.placement);
-        if placement.is_none() {
-            // With `--force-bootstrap`, all directories may belong to nodes that stopped during their first
-            // join and saved no placement. Build a placement from those nodes, so that they reload their
-            // keys.
-            let joiners = Placement::new(self.all_saved().flat_map(|saved| saved.processes));
-            if !joiners.is_empty() {
-                placement = Some(Arc::new(joiners));
-            }
+    /// Describes a restore from the saved states, if there are any.
+    pub(super) fn new_restore(&self) -> Option<Restored> {
+        // With `--force-bootstrap`, all directories may be from unfinished first joins, which save no placement.
+        let joiners = self.all_saved().flat_map(|saved| saved.processes.clone());
+        let newest = self.newest_placement().cloned();
+        let placement = newest.unwrap_or_else(|| Arc::new(Placement::new(joiners)));
+        if placement.is_empty() {
+            return None;
         }
-        let generations = self.current().members().map(|node| node.generation);
-        let at = generations.max().unwrap_or(0);
-        placement.map(|placement| Restored {
+        Some(Restored {
             placement,
-            switch_number: saved_number,
-            at,
+            switch_number: self.newest_saved().map_or(0, |saved| saved.switch_number),
+            at: self.current().members().map(|node| node.generation).max()?,
             is_unfinished: true,
         })
     }
 
-    /// Records that this node has settled, which ends a restore.
-    pub(super) fn end_restore(&mut self) {
-        if let Some(restored) = &mut self.restored {
-            restored.is_unfinished = false;
+    /// Returns true if the cluster has been restored from disk since this directory last held its keys.
+    pub fn is_restored(&self) -> bool {
+        self.restored
+            .is_some_and(|from| self.own.synced_as.iter().all(|it| it.generation < from.at))
+    }
+
+    /// Returns the members that were out of reach when this node stopped, if gossip has lost them because all other
+    /// nodes of its side have stopped too.
+    pub fn absent_before_restore(&self) -> Vec<ProcessId> {
+        let is_restoring = self.restored.is_some_and(|it| self.me.generation <= it.at);
+        // Under consensus no other side can serve, and the configuration has the members that matter.
+        if !is_restoring || self.stops_on_split() || self.is_any_forced() {
+            return Vec::new();
         }
+        Vec::from_iter(self.record.lineage.absentees.silent.keys().cloned())
     }
 }
 

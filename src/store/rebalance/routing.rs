@@ -12,7 +12,7 @@ use super::participants::Authority;
 use super::sequence::WriteSequence;
 use super::sides::Sides;
 use super::ticket::{WriteCounter, WriteTicket};
-use super::{Phase, Reason, Wait};
+use super::{Phase, Reason, RebalanceStatus, Wait};
 use crate::base::location::Location;
 use crate::protocol::placement::{Key, Placement, ProcessId};
 use crate::protocol::versions::{Entry, writer_of, written_at};
@@ -176,11 +176,6 @@ impl Routing {
         !self.sides.silent.is_empty() && !self.stops_on_split()
     }
 
-    /// Returns true if this node may have acknowledged writes that some of the present members never saw.
-    pub(super) fn brings_writes(&self) -> bool {
-        !self.stops_on_split() && self.sides.has_writes_for(self.current())
-    }
-
     /// Records that this node is storing a client's write, which another side may lack.
     pub fn note_clients_write(&self) {
         if self.may_have_other_side() && !self.sides.has_written.load(SeqCst) {
@@ -263,6 +258,12 @@ impl Routing {
     /// Returns true if the process is neither this node nor one of its active peers.
     pub fn is_gone(&self, node: &ProcessId) -> bool {
         *node != self.me && !self.active_peers.contains(node)
+    }
+
+    /// Returns true if the sender of `status` treats this process as a peer. It is not enough that the sender
+    /// knows an earlier process at the same address.
+    pub(super) fn is_counted_on_by(&self, status: &RebalanceStatus) -> bool {
+        status.seen_generation == Some(self.me.generation)
     }
 
     /// Returns the largest number of silent members that one gap awaits.

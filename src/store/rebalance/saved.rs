@@ -1,14 +1,13 @@
-//! The rebalancing state that a node keeps in its data directory, and the keys that it reloads from there.
+//! The rebalancing state that a node keeps in its data directory.
 
 use std::sync::Arc;
 
-use super::standing::Doubt;
-use super::verdict::Contents;
-use crate::protocol::placement::{Key, Placement, ProcessId};
-use crate::store::lineage::Lineage;
+use crate::base::location::Location;
+use crate::protocol::placement::{Placement, ProcessId};
+use crate::store::lineage::{Base, Lineage, Writes};
 
 /// The rebalancing state that a node has saved in its data directory.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Saved {
     /// The processes (runs of this node) whose keys the directory holds. The list has the process that saved
     /// `placement`, if it was a member, and the later processes that reached the `Synced` phase here.
@@ -20,6 +19,20 @@ pub struct Saved {
 }
 
 impl Saved {
+    /// Returns true if the node has never been synced. One that stopped later in its first join has saved no placement
+    /// either, but the other members may already read from it.
+    pub(super) fn is_empty(&self) -> bool {
+        self.placement.is_none() && self.processes.is_empty()
+    }
+
+    pub(crate) fn is_of(&self, placement: &Placement) -> bool {
+        self.placement.as_deref() == Some(placement)
+    }
+
+    pub(crate) fn members(&self) -> impl Iterator<Item = &ProcessId> {
+        self.placement.iter().flat_map(|it| it.members())
+    }
+
     /// Returns false if this state was saved by a release that does not update the directory's `lineage`.
     pub(super) fn is_described_by(&self, lineage: &Lineage) -> bool {
         let Some(placement) = &self.placement else {
@@ -36,21 +49,21 @@ impl Saved {
         is_ahead || lineage.has_merged_placement(placement.id())
     }
 
-    /// Returns true if the directory holds the keys of a member of `placement`.
-    pub(super) fn holds_keys_of(&self, placement: &Placement) -> bool {
-        self.processes
-            .iter()
-            .any(|process| placement.contains(process))
-    }
-}
-
-impl Eq for Saved {}
-
-impl PartialEq for Saved {
-    fn eq(&self, other: &Saved) -> bool {
-        let id = |saved: &Saved| saved.placement.as_ref().map(|placement| placement.id());
-        (&self.processes, id(self), self.switch_number)
-            == (&other.processes, id(other), other.switch_number)
+    /// Returns a lineage for such a directory, whose base is the saved placement.
+    pub(super) fn make_up_lineage(&self, replicas: Option<usize>, here: &Location) -> Lineage {
+        let mut lineage = Lineage {
+            processes: self.processes.clone(),
+            ..Lineage::default()
+        };
+        if let (Some(placement), Some(replicas)) = (&self.placement, replicas) {
+            // A node that has left has not saved which process it was.
+            let leaver = ProcessId::new(here.clone(), 0);
+            let holder = self.processes.first().unwrap_or(&leaver);
+            let base = Base::new(0, placement, holder, replicas);
+            lineage.term(base.term).add_writes(&Writes::ANY);
+            lineage.rebase(base, |_| false);
+        }
+        lineage
     }
 }
 
@@ -66,70 +79,4 @@ pub struct Restored {
     pub at: i64,
     /// Whether the cluster has yet to settle after the restart. Until then it drops no tombstones.
     pub is_unfinished: bool,
-}
-
-/// Selects the keys that a node must load from its data directory into its table.
-#[derive(Debug, Clone)]
-pub enum Reload {
-    /// All keys, because the cluster is restarting from its disks or has not seen some of them.
-    All,
-    /// Only the keys of which the running cluster has no replica left.
-    Lost(LostKeys),
-    /// None, and the node must not join either, because that would erase keys.
-    Refused(Doubt),
-}
-
-/// The set of keys whose replicas, as this node last knew them, are all gone.
-#[derive(Debug, Clone)]
-pub struct LostKeys {
-    pub(super) replicas: usize,
-    /// The placements that have lost keys, each with its members that are gone.
-    pub(super) lost: Vec<(Arc<Placement>, Vec<ProcessId>)>,
-}
-
-impl LostKeys {
-    /// Returns true if all replicas of `key` are gone.
-    pub fn include(&self, key: Key<'_>) -> bool {
-        self.lost.iter().any(|(placement, gone)| {
-            let mut owners = placement.owners(key, self.replicas);
-            owners.all(|owner| gone.contains(owner))
-        })
-    }
-
-    fn gone(&self) -> impl Iterator<Item = &Vec<ProcessId>> {
-        self.lost.iter().map(|(_, gone)| gone)
-    }
-}
-
-impl PartialEq for LostKeys {
-    fn eq(&self, other: &LostKeys) -> bool {
-        self.gone().eq(other.gone())
-    }
-}
-
-/// The keys of a data directory while its node rejoins a running cluster. They are kept in reserve, and are
-/// reloaded only if they have no other replica.
-#[derive(Debug)]
-pub(super) struct Reserve {
-    /// The keys for which the last reload was requested.
-    pub(super) reloaded: Option<LostKeys>,
-}
-
-/// The additional rebalancing state of a node that has a data directory.
-#[derive(Debug)]
-pub(super) struct DiskState {
-    /// The state that was last saved to disk.
-    pub(super) saved: Saved,
-    /// Whether the operator has told the node to start without waiting for missing members.
-    pub(super) is_forced: bool,
-    /// Describes the entries that were on disk at the start.
-    pub(super) contents: Contents,
-    /// Whether all those entries have been loaded or discarded.
-    pub(super) is_loaded: bool,
-    /// The replication factor with which the directory was written, if it is known.
-    pub(super) replicas: Option<usize>,
-    /// The keys that the caller must load into the table before the rebalance can continue.
-    pub(super) must_reload: Option<Reload>,
-    /// None while the node has no placement list, and once it has copied its keys and saved that.
-    pub(super) reserve: Option<Reserve>,
 }

@@ -1,10 +1,8 @@
 //! Decides whether the store can continue without a member that the health checks have found faulty.
 
-use std::iter;
-
 use super::Routing;
 use crate::base::location::Location;
-use crate::protocol::placement::{Key, ProcessId};
+use crate::protocol::placement::ProcessId;
 
 impl Routing {
     /// Returns true if every key keeps a replica without `member`, and if a store with `--on-split stop` keeps
@@ -30,18 +28,7 @@ impl Routing {
         let remains = |node: &ProcessId| {
             node.location != *member && !self.is_gone(node) && is_running(&node.location)
         };
-
-        // All keys in one arc of the ring have the same replicas, so one point of each arc is checked.
-        let keeps_replica = |point| {
-            read.owners(Key { bytes: b"", point }, replicas)
-                .any(remains)
-        };
-        let is_replica = read.member_at(member).is_some();
-        if is_replica
-            && !iter::once(0)
-                .chain(read.arc_starts(0..=u32::MAX))
-                .all(keeps_replica)
-        {
+        if read.member_at(member).is_some() && read.has_keys_only_on(replicas, |it| !remains(it)) {
             return false;
         }
 

@@ -6,13 +6,16 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use super::attempt::Attempt;
+use super::disk::{Disk, Reload};
 use super::participants::Participants;
-use super::progress::{Phase, RebalanceStatus};
+use super::progress::Phase;
 use super::record::Record;
 use super::routing::Routing;
-use super::saved::{DiskState, Restored};
+use super::saved::Restored;
+use super::standing::Proof;
 use super::ticket::Drain;
 use crate::protocol::placement::{Placement, ProcessId};
+use crate::store::lineage::TermId;
 
 /// The replication factor that a cluster uses unless a node requires a different value.
 pub const DEFAULT_REPLICAS: usize = 3;
@@ -29,7 +32,7 @@ pub struct Rebalance {
     /// its share of the keys that move. This is set after a rejoin, a new placement list, a reload from
     /// disk, or an interrupted merge.
     pub(super) offers_all: bool,
-    /// The highest count of [recurrences](super::recurrence) that this node has reached or heard of.
+    /// The highest count of [recurrences](super::exchange) that this node has reached or heard of.
     pub(super) recurrences: i64,
     /// Counts the changes that must be reported to peers or that a thread may be waiting for.
     pub(super) changes: u64,
@@ -37,14 +40,10 @@ pub struct Rebalance {
     pub(crate) attempt: Attempt,
     /// The number that orders the read placement in time. A later read placement has a higher number.
     pub(super) switch_number: u64,
-    /// The latest runs of this node whose keys it holds: the runs that its directory lists, and each later run
-    /// that has reached the `Synced` phase.
-    pub(super) synced_as: Vec<ProcessId>,
-    pub(super) record: Record,
+    pub(crate) record: Record,
     /// The cluster time at which the caller last reported what gossip knows.
     pub(super) now: i64,
-    /// What this node has saved on disk. None if it has no data directory.
-    pub(super) storage: Option<DiskState>,
+    pub(super) disk: Option<Disk>,
     /// The saved placement from which the cluster was restored. None if it was not restored from disk.
     pub(super) restored: Option<Restored>,
 }
@@ -54,14 +53,19 @@ impl Rebalance {
     /// replication factor that the node requires. With None, it accepts the cluster's setting.
     pub fn new(me: ProcessId, replicas: Option<usize>) -> Rebalance {
         let live = BTreeSet::from([me.clone()]);
+        let routing = Routing::new(me, replicas);
+        let term = TermId {
+            number: 1,
+            placement: routing.current().id(),
+        };
         Rebalance {
             participants: Participants {
                 live,
                 ..Participants::default()
             },
             // A generation is a cluster time. A restore can open a gap before the caller has reported the time.
-            now: me.generation,
-            routing: Routing::new(me, replicas),
+            now: routing.me.generation,
+            routing,
             has_joined: false,
             offers_all: false,
             recurrences: 0,
@@ -69,14 +73,36 @@ impl Rebalance {
             drain: Drain::default(),
             attempt: Attempt::default(),
             switch_number: 0,
-            synced_as: Vec::new(),
             record: Record {
-                term_number: 1,
+                term,
                 ..Record::default()
             },
-            storage: None,
+            disk: None,
             restored: None,
         }
+    }
+
+    /// Gives this node a data directory. It must not have joined yet.
+    pub(crate) fn use_disk(&mut self, disk: Disk) {
+        let (record, lineage) = (&mut self.record, &disk.contents.lineage);
+        record.term.number = lineage.base_term().map_or(0, |base| base.number) + 1;
+        (record.lineage, record.saved) = (lineage.clone(), Some(Arc::default()));
+        record.synced_as.clone_from(&disk.saved.processes);
+        self.switch_number = disk.saved.switch_number;
+        self.routing.awaits_verdict = disk.awaits_verdict();
+        self.disk = Some(disk);
+        self.changes += 1;
+    }
+
+    /// Returns the keys that the caller must load from disk into the table, if any. The rebalance does not
+    /// continue until the caller has called [`on_reloaded`](Rebalance::on_reloaded).
+    pub fn must_reload(&self) -> Option<&Reload> {
+        self.disk.as_ref()?.must_reload.as_ref()
+    }
+
+    /// Returns why the entries that the cluster has not sent may be removed from the data directory.
+    pub(crate) fn proof(&self) -> Option<Proof> {
+        self.disk.as_ref()?.contents.proof
     }
 
     /// Adopts the cluster's settings, except where this node already has a setting of its own.
@@ -129,12 +155,28 @@ impl Rebalance {
             && (is_handed_over || self.participants.have_given_up)
     }
 
+    /// Ends the current term, because the phases are about to restart.
+    pub(super) fn end_term(&mut self) {
+        let term = self.record.term;
+        if self.read_placement.is_some() {
+            self.record.update(|lineage| {
+                lineage.term(term);
+                lineage.fold(term);
+            });
+        }
+        // Some member may have made the term its base. If an earlier placement returns, that member must not take
+        // the new writes for ones that it has seen.
+        self.record.term.number += u64::from(self.phase >= Phase::Synced);
+        self.routing.term_began_at = self.now;
+    }
+
     /// Makes `placement` the current placement and restarts the phases.
     pub(super) fn install(&mut self, placement: Arc<Placement>) {
         let placements = Arc::make_mut(&mut self.routing.placements);
         // The same placement can occur again, when a node joins and then leaves. It moves to the end of the
         // list.
         placements.retain(|known| known.id() != placement.id());
+        self.record.term.placement = placement.id();
         placements.push(placement);
         self.restart_phases();
     }
@@ -146,7 +188,7 @@ impl Rebalance {
         self.routing.phase = Phase::Installed;
         // The source of the imported keys may be gone, and no other node would send them to their new replicas.
         // Without a placement list, the keys are still in the data directory, and `offer` decides about them.
-        self.offers_all |= self.lineage().has_imported_keys && self.read_placement.is_some();
+        self.offers_all |= self.record.lineage.has_imported_keys && self.read_placement.is_some();
         self.restart_transfer();
     }
 
@@ -182,21 +224,6 @@ impl Rebalance {
         self.participants.status(node).is_some_and(|status| {
             let is_stale = status.recurrences < self.recurrences;
             status.placement_id == current && status.phase >= phase && !is_stale
-        })
-    }
-
-    /// Returns true if the sender of `status` treats this process as a peer. It is not enough that the sender
-    /// knows an earlier process at the same address.
-    pub(super) fn is_counted_on_by(&self, status: &RebalanceStatus) -> bool {
-        status.seen_generation == Some(self.me.generation)
-    }
-
-    /// Returns true if every peer has reported that it has the current placement and is not admitted.
-    pub(super) fn none_is_admitted(&self) -> bool {
-        let current = self.current().id();
-        self.peers().iter().all(|node| {
-            let status = self.participants.status(node);
-            status.is_some_and(|status| status.placement_id == current && !status.admitted)
         })
     }
 }

@@ -7,23 +7,16 @@ use std::sync::Arc;
 
 use super::participants::{Authority, Liveness, MemberSnapshot};
 use super::progress::Phase;
-use super::saved::{Reload, Saved};
-use super::standing::{Reason, Standing};
+use super::saved::Saved;
+use super::standing::Reason;
 use super::state::Rebalance;
 use crate::base::location::Location;
 use crate::protocol::placement::{Placement, ProcessId};
+use crate::protocol::versions::{writer_of, written_at};
+use crate::store::lineage::{Lineage, TermId, Writes, push_latest};
 
 /// The maximum number of processes (runs of this node) that a status or a data directory lists.
 const MAX_PROCESSES: usize = 16;
-
-/// Returns the latest `processes`, followed by `me`.
-fn with_process(processes: &[ProcessId], me: &ProcessId) -> Vec<ProcessId> {
-    let mut processes = processes.to_vec();
-    processes.retain(|process| process != me);
-    processes.push(me.clone());
-    processes.drain(..processes.len().saturating_sub(MAX_PROCESSES));
-    processes
-}
 
 impl Rebalance {
     /// Starts a new cluster with this node as its first member. The replication factor is `replicas`,
@@ -43,7 +36,10 @@ impl Rebalance {
     /// Records what gossip knows at the cluster time `now`.
     pub(crate) fn observe(&mut self, liveness: Liveness, now: i64) {
         self.now = now;
-        self.record_silent(&liveness.silent);
+        // After a restart, gossip does not know yet whom the directory remembers.
+        if self.read_placement.is_some() && self.must_reload().is_none() {
+            self.record.set_silent(&liveness.silent);
+        }
         if self.participants.liveness != liveness {
             let silent = liveness.silent.iter().map(|node| node.location.clone());
             self.routing.sides.silent = silent.collect();
@@ -58,10 +54,64 @@ impl Rebalance {
     /// Stops waiting for the lost members at this address. `voters` are those that the consensus cannot reach. Returns
     /// true if anything was waiting for such a member.
     pub(crate) fn declare_gone(&mut self, address: &Location, voters: &[ProcessId]) -> bool {
-        let was_awaited = self.record_gone(address, voters);
+        let is_there = |member: &ProcessId| member.location == *address;
+        let was_awaited = voters.iter().any(is_there)
+            || self.gap_members().any(|it| it == address)
+            || self.wait().is_some_and(|it| it.members.contains(address));
+        let mut lost = Vec::from_iter(self.gaps.iter().flat_map(|gap| &gap.lost).cloned());
+        // One declaration also ends the waits that would follow the present one. Without any wait, the record can
+        // name members that are running.
+        if was_awaited {
+            lost.extend(self.facts().absentees().cloned());
+        }
+        for member in lost.iter().chain(voters).filter(|it| is_there(it)) {
+            self.record.update(|it| it.absentees.declare_gone(member));
+        }
         self.changes += 1;
         self.advance();
         was_awaited
+    }
+
+    /// Records that this node is out of service, so that the other members write without it.
+    pub fn on_out_of_service(&mut self) {
+        // A node that has never held keys has none that could be outdated.
+        if self.holds_store() {
+            let members = self.placements.iter().flat_map(|known| known.members());
+            let others = members.filter(|node| node.location != self.me.location);
+            let ahead = others.cloned().collect();
+            self.record.update(|it| it.absentees.ahead = ahead);
+        }
+    }
+
+    pub(crate) fn on_lineage_saved(&mut self, lineage: Arc<Lineage>) {
+        self.record.saved = Some(lineage);
+        self.publish_recorded_writes();
+    }
+
+    /// Adds a write to the current term. The writes that the members make from now on are included in advance.
+    pub(crate) fn record_write(&mut self, version: i64) {
+        let members = self.current().members().map(|node| node.writer_id().into());
+        let writes = Writes {
+            since: written_at(version).min(self.term_began_at),
+            writers: Some(members.chain([version]).map(writer_of).collect()),
+        };
+        let term = self.record.term;
+        self.record.update(|it| it.term(term).add_writes(&writes));
+        self.publish_recorded_writes();
+    }
+
+    /// Records that this node is going to drop tombstones from before `time`, which were cleared in `base`. Returns
+    /// false if it must not, because a rebalance has begun and the peers may have its lineage already.
+    pub(crate) fn forget_deletions(&mut self, base: Option<TermId>, time: i64) -> bool {
+        let current = self.record.term;
+        if !self.is_settled() || base != Some(current) {
+            return false;
+        }
+        self.record.update(|lineage| {
+            let term = lineage.term(current);
+            term.forgotten_before = term.forgotten_before.max(time);
+        });
+        true
     }
 
     /// Forgets the gaps that await nobody. A directory that returns with their keys then gives way.
@@ -89,7 +139,8 @@ impl Rebalance {
         let has_missed_source = members.leaving.iter().any(|node| known.is_down(node));
         let must_install = placement.id() != self.current().id() || has_missed_source;
         if must_install {
-            self.count_recurrence(&placement);
+            let recurs = self.knows(placement.id());
+            self.recurrences = self.recurrences.saturating_add(recurs.into());
             self.end_term();
         }
         if members.me != self.me {
@@ -153,27 +204,23 @@ impl Rebalance {
     /// Returns the state that the caller must save durably before this node can enter its next phase, or
     /// None if there is nothing to save.
     pub fn wanted_save(&self) -> Option<Saved> {
-        let saved = &self.storage.as_ref()?.saved;
+        let (saved, current) = (&self.disk.as_ref()?.saved, self.current());
+        let is_member = current.contains(&self.me);
         // Peers may switch their reads to the new placement as soon as this node reports that it is synced. A
         // restart from disk must then be able to tell that this directory holds the keys of this process.
-        if self.is_ready_for(Phase::Synced) && !self.may_be_synced() {
-            return Some(Saved {
-                processes: with_process(&saved.processes, &self.me),
-                ..saved.clone()
-            });
+        if self.is_ready_for(Phase::Synced) && is_member && !saved.processes.contains(&self.me) {
+            let mut wanted = saved.clone();
+            push_latest(&mut wanted.processes, &self.me, MAX_PROCESSES);
+            return Some(wanted);
         }
         // Peers may drop their old keys once all nodes read by the new placement. A restart from disk must
-        // then use the new placement, so it is saved before this node switches to it.
-        if self.is_ready_for(Phase::Switched) && !self.may_switch() {
-            let current = self.current().clone();
-            let mut processes = Vec::new();
-            if current.contains(&self.me) {
-                processes.push(self.me.clone());
-            }
+        // then use the new placement, so it is saved before this node switches to it. An empty placement is never
+        // saved, because a cluster that restarted from it would wait for no member.
+        if self.is_ready_for(Phase::Switched) && !current.is_empty() && !saved.is_of(current) {
             return Some(Saved {
-                processes,
-                placement: Some(current),
-                switch_number: self.next_switch_number(),
+                processes: Vec::from_iter(is_member.then(|| self.me.clone())),
+                placement: Some(current.clone()),
+                switch_number: self.facts().next_switch_number(),
             });
         }
         None
@@ -181,10 +228,10 @@ impl Rebalance {
 
     /// Records that the caller has saved `saved` durably.
     pub fn on_saved(&mut self, saved: Saved) {
-        if let Some(storage) = &mut self.storage {
+        if let Some(disk) = &mut self.disk {
             self.switch_number = self.switch_number.max(saved.switch_number);
-            storage.saved = saved;
-            storage.reserve = None;
+            disk.saved = saved;
+            disk.reserve = None;
             self.changes += 1;
             self.advance();
         }
@@ -194,8 +241,8 @@ impl Rebalance {
     /// `has_lost_keys` means that some of them may exist on no other node. This node then sends all its keys
     /// to their replicas.
     pub fn on_reloaded(&mut self, has_lost_keys: bool) {
-        if let Some(storage) = &mut self.storage {
-            storage.must_reload = None;
+        if let Some(disk) = &mut self.disk {
+            disk.must_reload = None;
             self.offers_all |= has_lost_keys;
             self.record.vetted_by.clear();
             self.changes += 1;
@@ -209,8 +256,9 @@ impl Rebalance {
         let before = (self.phase, self.is_serving());
         // This comes first, because the transitions depend on which processes are gone.
         self.routing.active_peers = self.peers().into_iter().collect();
-        self.record_losses();
-        self.record_process(&self.me.clone());
+        // The losses must be recorded before the switch to a placement without those members.
+        self.routing.gaps = self.facts().gaps_with_losses();
+        self.record.add_process(&self.routing.me);
         self.make_transitions();
         self.close_gaps();
         self.publish_recorded_writes();
@@ -223,17 +271,8 @@ impl Rebalance {
         let mut undrained = self.active_peers.difference(&self.drained_peers);
         self.routing.has_unknown_writer =
             undrained.any(|node| self.may_have_unknown_placement(node));
-        self.routing
-            .declared_gone
-            .clone_from(&self.record.lineage.absentees.gone);
-        let read = self.read_placement.as_ref();
-        if self.is_serving() && read.is_some_and(|read| read.contains(&self.me)) {
-            let current = self.current().clone();
-            self.routing.sides.on_serving(&current);
-        }
-        self.routing.sides.merging = self.merging_nodes();
-        self.routing.sides.still_apart = self.still_apart();
-        self.routing.sides.is_between = !self.is_admitted && self.has_rival_lists();
+        self.routing.declared_gone = self.record.lineage.absentees.gone.clone();
+        self.update_sides();
         debug_assert!(
             self.phase < Phase::Switched || self.reads_by_current(),
             "a node that has switched must read by the current placement"
@@ -250,65 +289,49 @@ impl Rebalance {
         );
     }
 
-    /// Does what this node's standing calls for, until it can only serve or wait. Each action changes the fact that
-    /// has led to it, so none is taken twice.
-    fn act_on_standing(&mut self) {
-        let wait = loop {
-            match self.facts().standing() {
-                Standing::Start if self.is_to_start_store() => self.start_store(),
-                Standing::Merge => self.request_reload(Reload::All),
-                Standing::GiveWay(proof) => self.give_way(proof),
-                Standing::Refuse(doubt) => self.request_reload(Reload::Refused(doubt)),
-                Standing::Wait(wait) => break Some(wait),
-                Standing::Start | Standing::Serve => break None,
-            }
-        };
-        if self.wait != wait {
-            self.routing.wait = wait;
-            self.changes += 1;
-        }
-        self.offer_lost_keys();
-    }
-
     /// Makes the phase transitions in order, so that one call can pass through several phases.
     fn make_transitions(&mut self) {
         self.serve_if_reconfirmed();
         self.act_on_standing();
         self.admit_if_confirmed();
-        self.routing.is_vetted = self.has_vetted_all();
-        self.routing.has_returned = self
-            .lineage()
-            .base
-            .as_ref()
-            .is_some_and(|base| base.holder != self.me);
+        self.routing.is_vetted = self.facts().has_vetted_all();
+        let base = self.record.lineage.base.as_ref();
+        self.routing.has_returned = base.is_some_and(|base| base.holder != self.me);
         // Peers copy from this node as soon as it is drained. By then its table must contain the writes
         // that started earlier and the keys that it reloads from disk, or the peers would miss them.
         if self.phase == Phase::Installed && self.drain.is_done() && self.must_reload().is_none() {
             self.routing.phase = Phase::Drained;
         }
-        self.record_imported_keys();
-        if self.is_ready_for(Phase::Synced) && self.may_be_synced() {
+        if self.phase == Phase::Drained && self.read_placement.is_some() && self.is_vetted {
+            if !self.record.lineage.has_imported_keys && self.facts().may_import() {
+                self.record.update(|it| it.has_imported_keys = true);
+            }
+            // The loss of a live member restarts the phases, which makes this offer. The loss of a leaver does not.
+            self.offers_all |= self.is_importing_from_leaver();
+        }
+        if self.is_ready_for(Phase::Synced) && self.wanted_save().is_none() {
             self.routing.phase = Phase::Synced;
             let current = self.current().id();
             self.routing.synced.insert(current);
             self.routing.holds_read_placement |= self.reads_by_current();
             if self.current().contains(&self.me) {
-                self.synced_as = with_process(&self.synced_as, &self.me);
-                self.record
-                    .update(|lineage| lineage.absentees.ahead.clear());
+                push_latest(&mut self.record.synced_as, &self.routing.me, MAX_PROCESSES);
+                self.record.update(|it| it.absentees.ahead.clear());
             }
         }
         // After the switch, the term can still get a higher number from a member that saw a joiner come and go.
         if self.is_ready_for(Phase::Switched) || self.phase >= Phase::Switched {
             self.rebase();
         }
-        if self.is_ready_for(Phase::Switched) && self.may_switch() {
-            self.switch_number = self.next_switch_number();
+        if self.is_ready_for(Phase::Switched) && self.wanted_save().is_none() {
+            self.switch_number = self.facts().next_switch_number();
             self.routing.read_placement = Some(self.current().clone());
             self.routing.holds_read_placement = true;
             self.routing.phase = Phase::Switched;
         }
-        let all_switched = self.all_peers_have_switched();
+        // Leaving peers count too, because they serve clients until they exit.
+        let has_switched = |node| self.has_reached(node, Phase::Switched);
+        let all_switched = self.active_peers.iter().all(has_switched);
         // Settling drops keys and stops replication to the old placements, so it waits until no peer reads by
         // them. A minority must not forget the members that it cannot reach either.
         if self.phase == Phase::Switched && all_switched && !self.lacks_founder() {
@@ -318,12 +341,66 @@ impl Rebalance {
             // this placement need this node to keep answering.
             self.routing.synced.insert(current.id());
             self.offers_all = false;
-            self.record
-                .update(|lineage| lineage.has_imported_keys = false);
+            self.record.update(|it| it.has_imported_keys = false);
             self.routing.sides.on_settled();
-            self.end_restore();
+            if let Some(restored) = &mut self.restored {
+                restored.is_unfinished = false;
+            }
             self.routing.phase = Phase::Settled;
         }
+    }
+
+    /// Makes the current term the base, unless it is already. All members must be synced.
+    fn rebase(&mut self) {
+        if let Some(replicas) = self.replicas
+            && !self.record.is_merged()
+            && !self.current().is_empty()
+        {
+            let merged = self.facts().merged_lineage(replicas);
+            self.record.update(|lineage| *lineage = merged);
+            self.record.is_witness = true;
+            self.record.vetted_by.clear();
+            if let Some(disk) = &mut self.disk {
+                disk.is_loaded = true;
+            }
+        }
+    }
+
+    /// Stops waiting for the members that never will return, and lets requests use the gaps of the base.
+    fn close_gaps(&mut self) {
+        // Only after the switch do reads find the keys that the members have brought.
+        if self.phase < Phase::Switched {
+            return;
+        }
+        let gaps = self.facts().open_gaps();
+        if gaps != self.record.lineage.gaps {
+            self.record.update(|lineage| lineage.gaps.clone_from(&gaps));
+        }
+        if gaps != self.gaps {
+            let had_hidden_keys = self.gap_members().next().is_some();
+            self.routing.returns += u64::from(had_hidden_keys);
+            self.routing.gaps = gaps;
+            self.changes += 1;
+        }
+    }
+
+    /// Tells requests which writes need no further save.
+    pub(super) fn publish_recorded_writes(&mut self) {
+        if self.recorded_writes.as_ref() != self.record.durable_writes() {
+            self.routing.recorded_writes = self.record.durable_writes().cloned();
+            self.changes += 1;
+        }
+    }
+
+    fn update_sides(&mut self) {
+        let read = self.read_placement.as_ref();
+        if self.is_serving() && read.is_some_and(|read| read.contains(&self.me)) {
+            let current = self.current().clone();
+            self.routing.sides.on_serving(&current);
+        }
+        self.routing.sides.merging = self.facts().merging_nodes();
+        self.routing.sides.still_apart = self.facts().still_apart();
+        self.routing.sides.is_between = !self.is_admitted && self.facts().has_rival_lists();
     }
 
     /// Returns true if all conditions for entering `phase` are met, apart from saving the state to disk.
@@ -335,7 +412,7 @@ impl Rebalance {
                 self.attempt.sources.is_empty()
                     && self.read_placement.is_some()
                     && !(self.is_agreed() && self.wait.is_some())
-                    && !self.lacks_source()
+                    && !self.facts().is_outdated()
                     && self.is_vetted
             }
             (Phase::Synced, Phase::Switched) => {
@@ -358,14 +435,5 @@ impl Rebalance {
         let ids = status.placement_ids.iter();
         let mut from_first_shared = ids.skip_while(|id| !self.knows(**id));
         from_first_shared.any(|id| !self.knows(*id))
-    }
-
-    /// Returns true if all peers have switched their reads to the current placement. Leaving peers count too,
-    /// because they serve clients until they exit.
-    fn all_peers_have_switched(&self) -> bool {
-        let peers = self.peers();
-        peers
-            .iter()
-            .all(|node| self.has_reached(node, Phase::Switched))
     }
 }

@@ -213,6 +213,12 @@ impl Rebalance {
         self.offers_all
     }
 
+    pub(super) fn is_importing_from_leaver(&self) -> bool {
+        let (facts, leaving) = (self.facts(), &self.participants.leaving);
+        let mut sources = facts.sources_of_imports();
+        sources.any(|node| leaving.contains(node) && self.attempt.sources.contains_key(node))
+    }
+
     /// Returns the filter that selects the keys to send in reply to `pull`, or None if this node is not
     /// ready to send.
     pub fn transfer_filter(&self, pull: &Pull) -> Option<TransferFilter> {
@@ -222,7 +228,10 @@ impl Rebalance {
             return None;
         }
         // If the other members may have continued without this node, its keys may be stale.
-        if self.reconfirmed_by.is_some() || self.participants.have_given_up || self.lacks_source() {
+        if self.reconfirmed_by.is_some()
+            || self.participants.have_given_up
+            || self.facts().is_outdated()
+        {
             return None;
         }
         // A value that a witness has deleted must not spread.

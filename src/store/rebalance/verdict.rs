@@ -41,32 +41,11 @@ pub(super) struct Evidence<'a> {
     pub beginners: Vec<&'a Lineage>,
     pub gaps: Vec<Gap>,
     /// The ids of the placements on the list, whose writes reach all replicas anyway.
-    pub listed: Vec<u64>,
+    pub listed: &'a [u64],
     pub stops_on_split: bool,
-    /// Whether they have given up keys of the directory, and have forgotten deletions since.
-    pub has_given_up_keys: bool,
-    /// Whether the operator wants a directory merged that would be refused.
-    pub is_forced: bool,
 }
 
 impl Contents {
-    /// Returns the verdict, unless it only confirms that the directory gives way. Further members can come and go while
-    /// the node is copying its keys, so this is asked after every event.
-    pub fn new_verdict(&self, evidence: &Evidence<'_>) -> Option<Standing> {
-        if evidence.has_given_up_keys && !evidence.is_forced {
-            return Some(Standing::Refuse(Doubt::GivenUp));
-        }
-        // A proof outlasts the witnesses that gave it. The keys that were lost with them are in a gap.
-        if self.proof.is_some() && evidence.witnesses.is_empty() {
-            return None;
-        }
-        match self.verdict(evidence) {
-            Standing::GiveWay(proof) if self.proof == Some(proof) => None,
-            Standing::Refuse(_) if evidence.is_forced => Some(Standing::Merge),
-            verdict => Some(verdict),
-        }
-    }
-
     pub fn verdict(&self, evidence: &Evidence<'_>) -> Standing {
         let own = &*self.lineage;
         let witnesses = || evidence.witnesses.iter().copied();

@@ -157,7 +157,7 @@ impl Clearance {
         }
         let time = self.view.node.time();
         // A copy of the directory from before this moment can then be told from the directory itself.
-        self.view.rebalance().record_clearance(time);
+        self.view.rebalance().record.add_clearance(time);
         if !self.view.save_lineage() {
             return Err(refused("the disk of this node has failed"));
         }

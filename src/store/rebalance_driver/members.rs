@@ -67,7 +67,7 @@ impl Members {
             generation: self.view.node.generation(),
             ..rebalance.me().clone()
         };
-        rebalance.record_process(&own);
+        rebalance.record.add_process(&own);
         let mut removed = Vec::new();
         if let Some(lease_status) = self.view.agreement.lease_status() {
             let (authority, members) = by_consensus(&lease_status);
@@ -94,7 +94,7 @@ impl Members {
             return;
         }
         let rebalance = self.view.rebalance();
-        let mut former: Vec<ProcessId> = rebalance.former_processes().cloned().collect();
+        let mut former: Vec<ProcessId> = rebalance.facts().former_processes().cloned().collect();
         // Gossip can declare a peer down before the rebalance hears of it.
         let peers = rebalance.peers();
         former.retain(|process| peers.iter().all(|peer| peer.location != process.location));

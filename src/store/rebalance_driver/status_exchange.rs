@@ -210,29 +210,10 @@ impl StatusExchange {
             client.rebalance_status((&status).into(), wants_history)
         });
         let reply = reply.map_err(|e| e.to_string());
-        match reply.and_then(|reply| self.decode_reply(reply)) {
+        match reply.and_then(decode_reply) {
             Ok((status, history)) => self.on_status_reply(peer, asked_at, status, history),
             Err(e) => debug!("status exchange with {} failed: {e}", peer.location),
         }
-    }
-
-    /// Decodes a peer's reply, and marks the placement history in it with the time of its arrival.
-    fn decode_reply(
-        &self,
-        reply: wire::StatusReply,
-    ) -> Result<(RebalanceStatus, Option<PlacementHistory>), String> {
-        let status = reply.status.unwrap_or_default();
-        if status.feature_level < Some(FEATURE_LEVEL) {
-            return Err("the peer runs a retired release".into());
-        }
-        let status = RebalanceStatus::try_from(status)?;
-        let history = reply.history.map(PlacementHistory::try_from);
-        let heard_at = self.view.node.time();
-        let mut history = history.transpose()?;
-        if let Some(history) = &mut history {
-            history.heard_at = heard_at;
-        }
-        Ok((status, history))
     }
 
     /// Processes the status with which `peer` has replied. `asked_at` is the number of times that this node
@@ -320,4 +301,16 @@ impl StatusExchange {
         }
         Ok(())
     }
+}
+
+fn decode_reply(
+    reply: wire::StatusReply,
+) -> Result<(RebalanceStatus, Option<PlacementHistory>), String> {
+    let status = reply.status.unwrap_or_default();
+    if status.feature_level < Some(FEATURE_LEVEL) {
+        return Err("the peer runs a retired release".into());
+    }
+    let status = RebalanceStatus::try_from(status)?;
+    let history = reply.history.map(PlacementHistory::try_from);
+    Ok((status, history.transpose()?))
 }

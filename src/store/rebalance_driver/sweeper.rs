@@ -183,7 +183,7 @@ impl Sweeper {
 
     /// Asks for a clearance, and returns the cluster time before which deletions may be forgotten.
     fn clear(&self, age: Duration) -> Option<i64> {
-        let base = self.view.rebalance().lineage().base_term();
+        let base = self.view.rebalance().record.lineage.base_term();
         let time = self.clearance.request()? - age.as_millis() as i64;
         let may_forget = self.view.rebalance().forget_deletions(base, time);
         (may_forget && self.view.save_lineage()).then_some(time)

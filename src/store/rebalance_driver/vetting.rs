@@ -43,10 +43,12 @@ impl Vetting {
     /// Vets this node's values against the next witness. Returns false if there is none.
     pub fn step(&self) -> bool {
         let rebalance = self.view.rebalance();
-        let Some((witness, theirs)) = rebalance.next_witness() else {
+        let facts = rebalance.facts();
+        let Some((status, theirs)) = facts.next_witness() else {
             return false;
         };
-        let (witness, theirs, own) = (witness.clone(), theirs.clone(), rebalance.lineage().clone());
+        let (witness, theirs) = (status.sender.clone(), theirs.clone());
+        let own = rebalance.record.lineage.clone();
         let met_at = rebalance.term_began_at();
         drop(rebalance);
         if let Some(testimony) = Testimony::new(&own, &theirs, met_at)
@@ -151,7 +153,8 @@ impl Vetting {
         }
         // This comes last, because the node drops the keys of a base once it has moved on.
         let rebalance = self.view.rebalance();
-        if rebalance.me().generation != generation || rebalance.lineage().base_term() != Some(base)
+        if rebalance.me().generation != generation
+            || rebalance.record.lineage.base_term() != Some(base)
         {
             return Err(refused("this node holds the keys of another placement now"));
         }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::*;
 use crate::base::location::Location;
-use crate::store::rebalance::{Authority, MemberSnapshot, Phase, Reason, Reload};
+use crate::store::rebalance::{Authority, Disk, MemberSnapshot, Phase, Reason, Rebalance, Reload};
 
 fn node(port: u16, generation: i64) -> ProcessId {
     ProcessId::new(Location::new("127.0.0.1", port).unwrap(), generation)
@@ -22,7 +22,10 @@ fn saved(process: &ProcessId, placement: &[&ProcessId], switch_number: u64) -> S
 /// Returns a node that has restarted with the given saved state and sees the given live members.
 fn started(me: &ProcessId, live: &[&ProcessId], saved: Option<Saved>) -> Rebalance {
     let mut rebalance = Rebalance::new(me.clone(), Some(3));
-    rebalance.use_storage(saved.unwrap_or_default(), false);
+    rebalance.use_disk(Disk {
+        saved: saved.unwrap_or_default(),
+        ..Disk::default()
+    });
     rebalance.update_members(MemberSnapshot {
         me: me.clone(),
         live: live.iter().copied().cloned().collect(),
@@ -109,8 +112,8 @@ fn more_than_half_of_the_newest_placement_restore_it_and_others_offer_nothing() 
     for rebalance in [&first, &second, &away] {
         assert!(rebalance.is_settled() && rebalance.is_serving());
         assert_eq!(rebalance.switch_number, 3);
-        let storage = rebalance.storage.as_ref().unwrap();
-        assert_eq!(storage.saved.processes, std::slice::from_ref(&rebalance.me));
+        let disk = rebalance.disk.as_ref().unwrap();
+        assert_eq!(disk.saved.processes, std::slice::from_ref(&rebalance.me));
     }
 }
 
