@@ -77,6 +77,7 @@ mod admission;
 mod attempt;
 mod decision;
 mod disk;
+mod events;
 mod exchange;
 mod facts;
 mod gaps;
