@@ -136,7 +136,7 @@ impl Restart {
         }
         promises.ignore_if_outdated(&saved.processes);
         // Only a declaration that was made under a cluster size lets fewer nodes start than that size asks for.
-        if self.view.routing().cluster_size() > 0 && !promises.has_cluster_size() {
+        if self.view.routing().cluster_size > 0 && !promises.has_cluster_size() {
             lineage.absentees.gone.clear();
         }
         let replicas = state.map(|state| state.replicas);
@@ -261,7 +261,7 @@ impl Restart {
         // A node that has been a member before waits for the members that it knew, which may hold its keys.
         let is_first = !self.is_returning() && self.view.node.has_only_legacy_peers();
         if is_first
-            && self.view.routing().cluster_size() == 0
+            && self.view.routing().cluster_size == 0
             && self.view.rebalance().wants_history()
         {
             self.view.rebalance().bootstrap(DEFAULT_REPLICAS);

@@ -16,7 +16,7 @@ impl View {
     /// # Errors
     /// Fails if the reply shows that the peer belongs to another store.
     pub fn check_store_of(&self, peer: &Location) -> Result<(), Error> {
-        if !self.routing().awaits_verdict() {
+        if !self.routing().awaits_verdict {
             return Ok(());
         }
         // A peer sends its whole lineage to a process that it does not know, and otherwise ignores the status.

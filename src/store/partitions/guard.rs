@@ -75,17 +75,14 @@ impl PartitionGuard {
 
     /// Returns the wait during which this node refuses all calls, if there is one.
     pub fn wait(&self) -> Option<Wait> {
-        let routing = self.view.routing();
-        routing
-            .wait()
-            .filter(|it| it.reason != Reason::Keys)
-            .cloned()
+        let wait = self.view.routing().wait.clone();
+        wait.filter(|it| it.reason != Reason::Keys)
     }
 
     /// Logs what this node is waiting for, unless that is the wait that was `logged` last.
     pub fn log_wait(&self, logged: &mut Option<Wait>) {
         let routing = self.view.routing();
-        let wait = routing.wait();
+        let wait = routing.wait.as_ref();
         let is_early =
             |it: &Wait| it.reason.precedes_start() && Instant::now() < self.search_deadline();
         if wait == logged.as_ref() || wait.is_some_and(is_early) {

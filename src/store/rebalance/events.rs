@@ -50,7 +50,7 @@ impl Rebalance {
         let is_there = |member: &ProcessId| member.location == *address;
         let was_awaited = voters.iter().any(is_there)
             || self.gap_members().any(|it| it == address)
-            || self.wait().is_some_and(|it| it.members.contains(address));
+            || self.wait.iter().any(|it| it.members.contains(address));
         let mut lost = Vec::from_iter(self.gaps.iter().flat_map(|gap| &gap.lost).cloned());
         // One declaration also ends the waits that would follow the present one. Without any wait, the record can
         // name members that are running.

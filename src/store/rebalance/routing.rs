@@ -69,24 +69,26 @@ pub struct Routing {
     pub(super) has_unknown_writer: bool,
     pub(super) sides: Sides,
     /// The losses of the read placement, and the earlier losses whose members may still return.
-    pub(super) gaps: Vec<Gap>,
+    pub(crate) gaps: Vec<Gap>,
     /// Whether this node has removed the values that its peers have deleted without it.
     pub(super) is_vetted: bool,
-    /// Whether the data directory has values that are neither loaded nor proven to be known to the cluster.
-    pub(super) awaits_verdict: bool,
+    /// Whether the data directory has values that are neither loaded nor proven to be known to the cluster. The peers
+    /// may then belong to another store, whose writes must not reach the directory.
+    pub(crate) awaits_verdict: bool,
     /// Whether this node has rejoined or restarted, and has not merged its keys since.
     pub(super) has_returned: bool,
     /// The cluster time at which the current placement was installed.
-    pub(super) term_began_at: i64,
+    pub(crate) term_began_at: i64,
     /// The writes of the current term that the saved lineage includes.
     pub(super) recorded_writes: Option<Writes>,
     /// How often a gap has stopped waiting for a member.
     pub(super) returns: u64,
-    pub(super) wait: Option<Wait>,
+    /// What this node is waiting for, according to its [standing](super::standing).
+    pub(crate) wait: Option<Wait>,
     /// The declarations in this node's lineage.
-    pub(super) declared_gone: Vec<ProcessId>,
+    pub(crate) declared_gone: Vec<ProcessId>,
     /// This node's `--cluster-size`, or 0.
-    pub(super) cluster_size: usize,
+    pub(crate) cluster_size: usize,
     /// Counts the writes that start with this snapshot. Installing a placement creates a new counter.
     pub(super) write_counter: Arc<WriteCounter>,
     /// Assigns sequence numbers to the writes that this process coordinates.
@@ -200,19 +202,6 @@ impl Routing {
         self.has_returned && !self.is_vetted
     }
 
-    /// Returns true if the peers may belong to another store, whose writes must not reach the data directory.
-    pub(crate) fn awaits_verdict(&self) -> bool {
-        self.awaits_verdict
-    }
-
-    pub(crate) fn term_began_at(&self) -> i64 {
-        self.term_began_at
-    }
-
-    pub(crate) fn gaps(&self) -> &[Gap] {
-        &self.gaps
-    }
-
     /// Returns true if the members are chosen by consensus.
     pub fn is_agreed(&self) -> bool {
         self.authority.vote.is_some()
@@ -291,13 +280,8 @@ impl Routing {
         self.returns
     }
 
-    /// Returns what this node is waiting for, according to its [standing](super::standing).
-    pub(crate) fn wait(&self) -> Option<&Wait> {
-        self.wait.as_ref()
-    }
-
     pub(crate) fn waits_for(&self, reason: Reason) -> bool {
-        self.wait().is_some_and(|wait| wait.reason == reason)
+        self.wait.as_ref().is_some_and(|it| it.reason == reason)
     }
 
     /// Returns the members for which this node is waiting for one of these reasons.
@@ -306,14 +290,6 @@ impl Routing {
             Some(wait) if reasons.contains(&wait.reason) => &wait.members,
             _ => &[],
         }
-    }
-
-    pub(crate) fn declared_gone(&self) -> &[ProcessId] {
-        &self.declared_gone
-    }
-
-    pub(crate) fn cluster_size(&self) -> usize {
-        self.cluster_size
     }
 
     /// Returns the sequence that numbers the writes that this process coordinates.
@@ -356,7 +332,7 @@ impl Routing {
         let (Some(read), Some(factor)) = (&self.read_placement, self.replicas) else {
             return ReadRoute::Unavailable;
         };
-        let Some(first) = self.first_live_replica(read, key, factor) else {
+        let Some(first) = read.owners(key, factor).find(|node| !self.is_gone(node)) else {
             return ReadRoute::Unavailable;
         };
         if self.may_lack_writes(read) {
@@ -377,17 +353,6 @@ impl Routing {
         merging.any(|node| !placement.contains(node))
     }
 
-    /// Returns the first replica of `key` in `placement`, skipping replicas that are gone.
-    fn first_live_replica<'a>(
-        &self,
-        placement: &'a Placement,
-        key: Key<'_>,
-        replicas: usize,
-    ) -> Option<&'a ProcessId> {
-        let mut owners = placement.owners(key, replicas);
-        owners.find(|node| !self.is_gone(node))
-    }
-
     /// Returns true if this node may answer a read of `key` that a peer routed by the given placement.
     pub fn may_answer(&self, placement_id: u64, key: Key<'_>) -> bool {
         if !self.may_read_at(placement_id) {
@@ -399,8 +364,8 @@ impl Routing {
         };
         // The peer asks this node because it considers all earlier replicas of the key gone. This node must
         // agree, because during a rebalance two replicas can give different answers.
-        self.first_live_replica(placement, key, replicas) == Some(&self.me)
-            && !self.may_lack_writes(placement)
+        let first = placement.owners(key, replicas).find(|it| !self.is_gone(it));
+        first == Some(&self.me) && !self.may_lack_writes(placement)
     }
 
     /// Returns true if this node's table is complete and up to date for the keys that the given placement
@@ -480,15 +445,9 @@ impl Routing {
         Some(self.issue_ticket())
     }
 
-    /// Starts a replay, in which this node replicates another process's pending write to all replicas. As
-    /// with [`begin_write`](Routing::begin_write), the caller must check afterwards that this snapshot is
-    /// still the latest.
-    pub fn begin_replay(&self) -> WriteTicket {
-        self.issue_ticket()
-    }
-
-    /// Counts a new write in progress and returns the ticket that represents it.
-    fn issue_ticket(&self) -> WriteTicket {
+    /// Counts a write or a replay as in progress. As with [`begin_write`](Routing::begin_write), the caller must check
+    /// afterwards that this snapshot is still the latest.
+    pub fn issue_ticket(&self) -> WriteTicket {
         self.write_counter.0.fetch_add(1, SeqCst);
         // The increment must be visible before the caller checks the snapshot again. This fence pairs
         // with the fence in `WriteCounter::has_writes`.
@@ -546,8 +505,7 @@ impl Routing {
                 return *owner == self.me;
             }
         }
-        let mut owners = self.current().owners(key, self.replicas.unwrap_or(0));
-        owners.next() == Some(&self.me)
+        self.primary(key) == Some(&self.me)
     }
 
     /// Returns true if this node may commit a write that has reached all its targets.
@@ -579,8 +537,7 @@ impl Routing {
     /// Returns true if the placement list has just one placement, and had only that placement when the write
     /// started. In that case no other process has coordinated writes of this node's keys.
     pub fn has_one_placement_since(&self, write: &WriteTicket) -> bool {
-        let ids = |all: &[Arc<Placement>]| all.iter().map(|p| p.id()).collect::<Vec<_>>();
-        self.placements.len() == 1 && ids(&self.placements) == ids(&write.placements)
+        self.placements.len() == 1 && self.placements == write.placements
     }
 
     /// Returns true if a placement was installed between the start of the write and this snapshot. The

@@ -112,7 +112,10 @@ impl Handoff<'_> {
             }
             let routing = self.view.routing().clone();
             // Before the store has started, no member copies keys. They stay in this node's data directory.
-            if routing.wait().is_some_and(|it| it.reason.precedes_start())
+            if routing
+                .wait
+                .as_ref()
+                .is_some_and(|it| it.reason.precedes_start())
                 && routing.read_placement().is_none()
             {
                 return info!("skipping the handoff, because the store has not started yet");

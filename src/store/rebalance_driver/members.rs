@@ -234,10 +234,10 @@ fn local_view(view: &View, routing: &Routing) -> LocalView {
         is_settled: routing.is_settled(),
         is_out_of_service: node.is_out_of_service(),
         holds_store: !routing.is_agreed()
-            && (routing.read_placement().is_some() || routing.wait().is_none())
+            && (routing.read_placement().is_some() || routing.wait.is_none())
             && view.rebalance().holds_store(),
-        cluster_size: routing.cluster_size(),
-        gone: routing.declared_gone().to_vec(),
+        cluster_size: routing.cluster_size,
+        gone: routing.declared_gone.clone(),
     }
 }
 

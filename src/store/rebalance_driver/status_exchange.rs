@@ -240,7 +240,7 @@ impl StatusExchange {
             self.members.update_rebalance();
         }
         // A store with a cluster size gets its id with its first list. This node must have the id before the list.
-        let is_sized = routing.cluster_size().max(status.cluster_size) > 0;
+        let is_sized = routing.cluster_size.max(status.cluster_size) > 0;
         if is_sized
             && history.is_some()
             && !self.view.node.network().contains('/')

@@ -174,7 +174,7 @@ impl Sweeper {
     /// Returns how many bytes of tombstones stay although they could be cleared. Only a tombstone can win against a
     /// value that this side has never seen.
     fn kept_bytes(&self, routing: &Routing) -> usize {
-        let has_lost_directory = self.storage.disk().is_durable() && !routing.gaps().is_empty();
+        let has_lost_directory = self.storage.disk().is_durable() && !routing.gaps.is_empty();
         if !routing.may_have_other_side() && !has_lost_directory {
             return 0;
         }

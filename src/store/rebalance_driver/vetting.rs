@@ -49,7 +49,7 @@ impl Vetting {
         };
         let (witness, theirs) = (status.sender.clone(), theirs.clone());
         let own = rebalance.record.lineage.clone();
-        let met_at = rebalance.term_began_at();
+        let met_at = rebalance.term_began_at;
         drop(rebalance);
         if let Some(testimony) = Testimony::new(&own, &theirs, met_at)
             && let Err(e) = self.vet_all(&witness, &testimony)

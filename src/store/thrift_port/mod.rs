@@ -185,7 +185,7 @@ impl LocatorHandler for StoreHandler {
             self.members.update_rebalance();
         }
         let is_new = bootstrapped && !self.restart.is_returning();
-        if is_new && self.view.routing().cluster_size() == 0 {
+        if is_new && self.view.routing().cluster_size == 0 {
             self.restart.bootstrap();
         }
         self.consensus

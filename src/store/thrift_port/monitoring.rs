@@ -147,7 +147,10 @@ pub(super) fn node_stats(store: &Store, count_primary: bool) -> wire::NodeStats 
         .partition(|member| faults.contains_key(member));
     let stalled_by: BTreeSet<Location> = needed.into_iter().chain(store.peers.stalling()).collect();
     let missing = routing.awaited(&[Reason::Directories, Reason::Latecomers]);
-    let outdated = routing.wait().filter(|it| it.reason == Reason::Outdated);
+    let outdated = routing
+        .wait
+        .as_ref()
+        .filter(|it| it.reason == Reason::Outdated);
     let tls = store.view.node.tls_status();
     let expires = tls.as_ref().and_then(|tls| tls.expires);
     let endpoint = store.view.node.endpoint();
@@ -215,7 +218,7 @@ pub(super) fn node_stats(store: &Store, count_primary: bool) -> wire::NodeStats 
         node_age: store.restart.claim().map(DirectoryClaim::age),
         program: Some(env!("CARGO_PKG_VERSION").into()),
         missing: Some(missing.iter().map(Into::into).collect()),
-        waiting: routing.wait().map(ToString::to_string),
+        waiting: routing.wait.as_ref().map(ToString::to_string),
     }
 }
 

@@ -59,7 +59,7 @@ fn a_node_that_stayed_alone_serves_alone_and_one_that_died_before_it_waits() {
     let [one, two] = [node(1, 1), node(2, 1)];
     let [one_again, two_again] = [node(1, 2), node(2, 2)];
     let stayed = started(&one_again, &[&one_again], Some(saved(&one, &[&one], 2)));
-    assert!(stayed.wait().is_none() && stayed.is_serving());
+    assert!(stayed.wait.is_none() && stayed.is_serving());
     let died = started(
         &two_again,
         &[&two_again],
