@@ -4,6 +4,7 @@ mod access;
 mod output;
 mod rows;
 mod traffic;
+mod verdict;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,15 +1,12 @@
 //! Formats the status of a store as a text table or as JSON.
 
-use std::collections::BTreeSet;
-
-use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::{NodeStatus, StoreStatus, printable};
 use crate::base::location::Location;
 use crate::base::plural::counted;
 use crate::diststore::{NodeStats, Phase};
-use crate::status::table::{list, percent};
+use crate::status::table::percent;
 
 impl StoreStatus {
     /// Returns a table with one row per node. It is followed by the cluster's name and mode, any notes about
@@ -134,156 +131,6 @@ impl StoreStatus {
             "nodes": self.nodes.iter().map(NodeStatus::json).collect::<Vec<_>>(),
         })
     }
-
-    /// Returns a one-line summary. It gives the number of replicas if the store is settled, and otherwise
-    /// describes the problem.
-    pub fn verdict(&self) -> String {
-        let without_reply = self.store_nodes().filter(|node| node.stats.is_none());
-        let (without_reply, all) = (without_reply.count(), self.nodes.len());
-        let mut outdated = self.stats().filter_map(|stats| stats.outdated.as_ref());
-        if let Some(reason) = outdated.find(|reason| !reason.is_empty()) {
-            return format!("outdated: {}", printable(reason));
-        }
-        if let Some(split) = self.split().or_else(|| self.split_elsewhere()) {
-            return split;
-        }
-        if without_reply > 0 {
-            let all = counted(all, "node");
-            return format!("degraded: no answer from {without_reply} of {all}");
-        }
-        let missing = self.missing();
-        if !missing.is_empty() {
-            return format!(
-                "waiting for members to restart from disk: start {}",
-                advice(&missing)
-            );
-        }
-        if let Some(reason) = self.nodes.iter().find_map(NodeStatus::waiting) {
-            return format!("waiting: {}", printable(reason));
-        }
-        if let full @ [_, ..] = &self.full_disks()[..] {
-            return format!("disk full at {}: writes are refused", full.join(", "));
-        }
-        if let full @ [_, ..] = &self.full_memories()[..] {
-            return format!("memory full at {}: writes are refused", full.join(", "));
-        }
-        if let Some((node, fault)) = self
-            .nodes
-            .iter()
-            .find_map(|node| Some((node, node.fault()?)))
-        {
-            return format!(
-                "degraded: {} is faulty but cannot be spared: {fault}",
-                node.location
-            );
-        }
-        let stalling = Vec::from_iter(self.stalling());
-        if !stalling.is_empty() {
-            return format!("degraded: writes are waiting for {}", stalling.join(", "));
-        }
-        if !self.is_settled() {
-            let expected = self.expected_copies();
-            let copies = self.copies().min(expected);
-            let (rate, expected) = (
-                self.keys_per_second.unwrap_or(0.0),
-                counted(expected, "key"),
-            );
-            return format!("rebalancing: {copies} of {expected}, {rate:.0}/s");
-        }
-        let (copies, wanted) = (self.copies_of_each(), self.replicas());
-        let settled = match copies {
-            _ if copies == wanted => {
-                format!("settled, {}", counted(wanted, "copy")) + &self.spread()
-            }
-            1 => format!("settled, but 1 of {wanted} copies: a node failure would lose keys"),
-            _ => format!("settled, but {copies} of {wanted} copies") + &self.spread(),
-        };
-        match Vec::from_iter(self.out_of_service().into_keys()).as_slice() {
-            [] => settled,
-            members => format!("{settled}; out of service: {}", members.join(", ")),
-        }
-    }
-
-    /// Returns the part of the verdict that says how many zones the replicas span. It is empty if no node has
-    /// a zone.
-    fn spread(&self) -> String {
-        let without = self.without_zone();
-        match self.zones_of_each() {
-            Some(zones) => format!(" in {}", counted(zones, "zone")),
-            None if without == self.store_nodes().count() => String::new(),
-            None => format!("; no zone is set on {without} of the nodes"),
-        }
-    }
-
-    /// Describes the side of the node that was asked, if that node cannot reach some members.
-    fn split(&self) -> Option<String> {
-        let other_side = self.other_side();
-        if other_side.is_empty() {
-            return None;
-        }
-        let mut awaited = other_side.clone();
-        let side = || self.this_side().filter_map(|node| node.stats.as_ref());
-        let longest = side().filter_map(|stats| stats.silent_for).max();
-        let since = Timestamp::from_second((self.asked_at - longest.unwrap_or(0)) / 1_000);
-        let since = since.unwrap_or(Timestamp::UNIX_EPOCH);
-        let service = if !side().any(serves) {
-            // An awaited member is not down if a node without its data has taken its address.
-            awaited.extend(self.this_side().flat_map(NodeStatus::silent));
-            awaited.extend(self.missing());
-            "refuses reads and writes"
-        } else if side().any(|stats| stats.lacks_keys == Some(true)) {
-            "serves, but refuses keys that it may lack"
-        } else {
-            "serves reads and writes"
-        };
-        let (count, all) = (
-            other_side.len(),
-            other_side.len() + self.this_side().count(),
-        );
-        Some(format!(
-            "split: {count} of {all} members out of reach since {since}; this side {service}; restart or \
-             reconnect {}",
-            advice(&awaited)
-        ))
-    }
-
-    /// Names a node that cannot reach some members, for the case that the node that was asked reaches them all.
-    fn split_elsewhere(&self) -> Option<String> {
-        let silent = self.silent();
-        if !silent.is_empty() && !self.stats().any(serves) {
-            return Some(format!(
-                "split: the store refuses reads and writes, because some members do not run with their data; \
-                 restart or reconnect {}",
-                advice(&(&silent | &self.missing()))
-            ));
-        }
-        self.nodes.iter().find_map(|node| {
-            let at = &node.location;
-            // A node that has restarted without its data can wait for the previous process at its own address.
-            let is_missed = |member: &String| silent.contains(member) && member != at.name();
-            let missed = node.silent().into_iter().find(is_missed)?;
-            Some(format!(
-                "split: {at} cannot reach {missed}; run storestatus -h {at} for details"
-            ))
-        })
-    }
-}
-
-fn serves(stats: &NodeStats) -> bool {
-    stats.serving == Some(true) && stats.is_stopped != Some(true)
-}
-
-/// Names the awaited `members`, and says how to go on without them.
-fn advice(members: &BTreeSet<String>) -> String {
-    let names = Vec::from_iter(members.iter().map(String::as_str));
-    let condition = match names.len() {
-        1 => "it will not return with its data",
-        _ => "they will not return with their data",
-    };
-    format!(
-        "{}, or use storestatus --declare-gone if {condition}",
-        list(&names)
-    )
 }
 
 impl NodeStatus {
@@ -433,95 +280,10 @@ pub(super) mod tests {
         }
     }
 
-    fn locations(ports: &[u16]) -> Vec<Location> {
-        let location = |port: &u16| Location::new("10.0.0.1", *port).unwrap();
-        ports.iter().map(location).collect()
-    }
-
-    /// Returns a node that cannot reach the members at the ports `silent`.
-    fn missing(port: u16, silent: &[u16]) -> NodeStatus {
-        let mut node = node(port, Phase::SETTLED, 100);
-        let silent = locations(silent).iter().map(Into::into).collect();
-        node.stats.as_mut().unwrap().silent = Some(silent);
-        node
-    }
-
-    #[test]
-    fn a_member_that_is_both_on_the_ring_and_out_of_reach_is_counted_once() {
-        let mut status = status(vec![missing(1, &[2]), missing(2, &[]), missing(3, &[])]);
-        status.down = locations(&[2]);
-        let verdict = status.verdict();
-        assert!(verdict.starts_with("split: 1 of 3 members"), "{verdict}");
-        let table = status.table();
-        let rows = table.lines().filter(|row| row.starts_with("10.0.0.1:2  "));
-        assert_eq!(rows.count(), 1, "{table}");
-    }
-
-    #[test]
-    fn when_both_sides_answer_the_verdict_describes_the_side_of_the_node_that_was_asked() {
-        let mut status = status(vec![
-            missing(1, &[2, 3]),
-            missing(2, &[1]),
-            missing(3, &[1]),
-        ]);
-        status.nodes[0].stats.as_mut().unwrap().is_stopped = Some(true);
-        for (down, count, service, keys) in [
-            (&[2, 3][..], "split: 2 of 3", "this side refuses", 100),
-            (&[1][..], "split: 1 of 3", "this side serves", 200),
-        ] {
-            status.down = locations(down);
-            let verdict = status.verdict();
-            assert!(verdict.starts_with(count), "{verdict}");
-            assert!(verdict.contains(service), "{verdict}");
-            assert_eq!(status.keys(), keys);
-        }
-    }
-
-    #[test]
-    fn a_split_that_only_another_node_sees_is_told_in_its_name() {
-        let status = status(vec![missing(1, &[1]), missing(2, &[1])]);
-        assert_eq!(
-            status.verdict(),
-            "split: 10.0.0.1:2 cannot reach 10.0.0.1:1; run storestatus -h 10.0.0.1:2 for details"
-        );
-        assert!(!status.is_safe());
-    }
-
-    #[test]
-    fn a_member_that_is_out_of_service_is_no_side_of_a_split() {
-        let mut status = status(vec![missing(1, &[3]), missing(2, &[])]);
-        status.down = locations(&[3]);
-        let fault = ("10.0.0.1:3".to_owned(), "it is slow".to_owned());
-        status.nodes[1].stats.as_mut().unwrap().out_of_service = Some([fault].into());
-        assert_eq!(
-            status.verdict(),
-            "degraded: writes are waiting for 10.0.0.1:3"
-        );
-        assert!(status.silent().is_empty() && !status.is_safe());
-    }
-
     #[test]
     fn the_store_has_at_least_the_keys_that_one_node_holds() {
         let status = status(vec![node(1, Phase::DRAINED, 300)]);
         assert_eq!(status.keys(), 300);
-    }
-
-    #[test]
-    fn the_verdict_says_how_many_copies_there_are_or_how_far_the_rebalance_is() {
-        const SETTLED: Phase = Phase::SETTLED;
-        const DRAINED: Phase = Phase::DRAINED;
-        let settled = status(vec![node(1, SETTLED, 200), node(2, SETTLED, 200)]);
-        assert_eq!(settled.verdict(), "settled, 2 copies");
-        assert!(settled.is_safe());
-        let copying = status(vec![node(1, SETTLED, 200), node(2, DRAINED, 50)]);
-        assert_eq!(copying.verdict(), "rebalancing: 250 of 400 keys, 20/s");
-        let with_legacy = status(vec![node(1, SETTLED, 100), without_stats(2, true)]);
-        let alone = "settled, but 1 of 2 copies: a node failure would lose keys";
-        assert_eq!(with_legacy.verdict(), alone);
-        assert!(with_legacy.is_settled() && !with_legacy.is_safe());
-        let degraded = status(vec![node(1, SETTLED, 200), without_stats(2, false)]);
-        assert_eq!(degraded.verdict(), "degraded: no answer from 1 of 2 nodes");
-        assert!(!degraded.is_settled());
     }
 
     #[test]
@@ -533,76 +295,6 @@ pub(super) mod tests {
         assert!(!of(3, Phase::SETTLED, 200).are_keys_estimated());
         assert!(of(3, Phase::DRAINED, 200).are_keys_estimated());
         assert_eq!(of(3, Phase::SETTLED, 60_001).json()["keys_estimated"], true);
-    }
-
-    #[test]
-    fn a_split_and_a_cut_link_are_told() {
-        let mut nodes = vec![node(1, Phase::SETTLED, 200), node(2, Phase::SETTLED, 200)];
-        let stats = nodes[0].stats.as_mut().unwrap();
-        let other = |port| Some(vec![(&Location::new("10.0.0.1", port).unwrap()).into()]);
-        stats.silent = other(3);
-        stats.silent_for = Some(61_000);
-        stats.cut_links = other(2);
-        stats.superseded = Some(7);
-        let mut status = status(nodes);
-        status.down = locations(&[3]);
-        let split = |service| {
-            format!(
-                "split: 1 of 3 members out of reach since 2024-02-29T12:33:55Z; this side {service}; restart \
-                 or reconnect 10.0.0.1:3, or use storestatus --declare-gone if it will not return with its data"
-            )
-        };
-        assert_eq!(status.verdict(), split("serves reads and writes"));
-        assert!(!status.is_safe());
-        let table = status.table();
-        assert!(
-            table.contains("the link from 10.0.0.1:1 to 10.0.0.1:2 is cut"),
-            "{table}"
-        );
-        assert!(table.contains("10.0.0.1:1: 7 keys lost a value"), "{table}");
-        for node in &mut status.nodes {
-            node.stats.as_mut().unwrap().is_stopped = Some(true);
-        }
-        assert_eq!(status.verdict(), split("refuses reads and writes"));
-        assert_eq!(status.json()["nodes"][0]["state"], "no quorum");
-    }
-
-    #[test]
-    fn a_faulty_member_is_named_and_a_store_that_cannot_write_is_not_settled() {
-        let mut status = status(vec![
-            node(1, Phase::SETTLED, 200),
-            node(2, Phase::SETTLED, 200),
-        ]);
-        let fault = (
-            "10.0.0.9:9".to_owned(),
-            "it accepts no connections".to_owned(),
-        );
-        status.nodes[0].stats.as_mut().unwrap().out_of_service = Some([fault].into());
-        assert_eq!(
-            status.verdict(),
-            "settled, 2 copies; out of service: 10.0.0.9:9"
-        );
-        assert!(
-            status
-                .table()
-                .contains("10.0.0.9:9 is out of service: it accepts no connections\n")
-        );
-
-        let second = (&status.nodes[1].location).into();
-        status.nodes[0].stats.as_mut().unwrap().stalled_by = Some(vec![second]);
-        assert_eq!(
-            status.verdict(),
-            "degraded: writes are waiting for 10.0.0.1:2"
-        );
-        assert!(!status.is_settled());
-
-        status.nodes[0].stats.as_mut().unwrap().stalled_by = None;
-        status.nodes[1].stats.as_mut().unwrap().fault = Some("it is slow".into());
-        assert_eq!(
-            status.verdict(),
-            "degraded: 10.0.0.1:2 is faulty but cannot be spared: it is slow"
-        );
-        assert!(!status.is_settled());
     }
 
     #[test]
