@@ -1,6 +1,6 @@
 //! Prints the story of a run: the scenario's actions and the nodes' log lines, each with its virtual time and host.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
@@ -57,6 +57,16 @@ pub fn check_consensus() {
 /// Accepts that the consensus forks, as it must if old copies make up a majority and decide their epochs again.
 pub fn allow_forks() {
     MAY_FORK.store(true, Relaxed);
+}
+
+/// Counts the eras of the consensus, which differ in their number or in their founder.
+pub fn eras() -> usize {
+    let lines = LINES.lock().unwrap();
+    let eras = lines.iter().filter_map(|(_, line)| {
+        let (id, _) = line.split_once(", members: ")?;
+        Some((id.split_once("epoch")?.0, id.split_once("founder")?.1))
+    });
+    BTreeSet::from_iter(eras).len()
 }
 
 pub fn has_logged(host: Host, part: &str) -> bool {

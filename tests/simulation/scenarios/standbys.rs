@@ -269,3 +269,25 @@ fn the_writes_of_a_node_that_outlived_a_power_cut_are_awaited_or_else_reported_a
         assert_eq!(lost, i64::from(is_late));
     });
 }
+
+#[test]
+fn only_one_node_decides_after_all_members_are_declared_gone() {
+    long_test!();
+    simulate(12, || {
+        let mut cluster = Cluster::of(5, &format!("{STOP} --cluster-size 5 --replicas 5"));
+        count(1, 0);
+        (1..=2).for_each(|host| cluster.leave(host));
+        (3..=5).for_each(|host| cluster.cut_power(host));
+        [1, 2, 6, 7, 8]
+            .into_iter()
+            .for_each(|host| cluster.start(host));
+        // The empty nodes get the old configuration from one standby before they hear what the other has decided.
+        let (slow, others) = any(&[([1], [2, 6, 7, 8]), ([2], [1, 6, 7, 8])]);
+        cluster.spoil(&slow, &others, Link::Delays(ms(200)));
+        assert_stops(1);
+        follow_advice(1);
+        cluster.settle();
+        assert_eq!(crate::story::eras(), 2);
+        count(1, 1);
+    });
+}

@@ -123,8 +123,6 @@ impl Core {
         if current.is_dormant() {
             return plan.first();
         }
-        let voters = plan.reports.iter().map(|report| report.sender.voter);
-        let mut smaller_voters = voters.filter(|voter| *voter < me);
         if current.member(me).is_none() {
             // Only members propose. But if an operator has declared all of them gone, nobody is left to do so,
             // and the remaining node with the smallest voter id decides alone.
@@ -132,14 +130,22 @@ impl Core {
                 self.exit_statuses.get(&member.node) == Some(&ExitStatus::Declared)
             };
             let are_all_gone = current.members.iter().all(is_declared);
-            if are_all_gone && smaller_voters.next().is_none() {
+            // A node that lacks this configuration counts too, because it would also decide as soon as it got it.
+            let goes_first = |report: &Report| {
+                let voter = report.sender.voter;
+                voter < me
+                    && report.is_in_service()
+                    && self.peers.has_contact(now, voter, CONTACT_MS)
+            };
+            if are_all_gone && !self.peers.fresh(now).any(goes_first) {
                 return plan.next();
             }
             return None;
         }
         let wanted = plan.next();
-        let rank = smaller_voters
-            .filter(|voter| current.member(*voter).is_some())
+        let voters = plan.reports.iter().map(|report| report.sender.voter);
+        let rank = voters
+            .filter(|voter| *voter < me && current.member(*voter).is_some())
             .count() as u64;
         // After accepting a configuration, this node gives no grants until a decision is made. So it must
         // press for a decision even if it no longer wants a change, or the members' leases could run out.
