@@ -87,11 +87,15 @@ impl Node {
             self.check_clock(peer)?;
             self.check_callback(peer)?;
         }
+        let state = self.shared.state.lock();
+        let (is_returning, defers_founding) = (state.is_returning, state.defers_founding);
+        drop(state);
+        // A founder that starts later may not know this node.
+        if defers_founding && !is_returning {
+            self.add_seeds(peers.to_vec()).map_err(Error::Io)?;
+        }
         self.start(on_change).map_err(Error::Io)?;
         let Some(peer) = peer else {
-            let state = self.shared.state.lock();
-            let (is_returning, defers_founding) = (state.is_returning, state.defers_founding);
-            drop(state);
             if is_returning {
                 info!("Returning to the cluster {}...", self.network());
             } else {
@@ -99,7 +103,7 @@ impl Node {
                 if !defers_founding {
                     self.choose_cluster_id();
                 } else if self.clock().source == TimeSource::HOST {
-                    // The time stays an estimate, like that of a restart, which a node with stored keys can correct.
+                    // As after a restart, the time is only an estimate, which a node with stored keys can correct.
                     self.resume_time(0, 0);
                 }
             }

@@ -1,4 +1,4 @@
-//! Finds the peers of a node that returns from its data directory.
+//! Finds the peers of a node that returns from its data directory, or that waits for the other founders.
 //!
 //! When all containers of a cluster restart, every address that they remember may be wrong, and for a while a name
 //! server may still give out the same wrong addresses. One successful lookup of a name is therefore not enough.

@@ -54,7 +54,8 @@ pub fn check_consensus() {
     );
 }
 
-/// Accepts that the consensus forks, as it must if old copies make up a majority and decide their epochs again.
+/// Accepts that the consensus forks, as it must if old copies make up a majority and decide their epochs again, or
+/// if `--bootstrap` founds a second store under the same name.
 pub fn allow_forks() {
     MAY_FORK.store(true, Relaxed);
 }

@@ -139,7 +139,10 @@ impl Outage {
             }
             self.start_all(&mut cluster);
         }
-        if self.hosts_with(Disk::OldCopy).len() > usize::from(self.options == SIZED) {
+        let has_old_majority =
+            self.hosts_with(Disk::OldCopy).len() > usize::from(self.options == SIZED);
+        let bootstraps_again = self.bootstraps && self.starts.contains(&(1, Disk::Empty));
+        if has_old_majority || (bootstraps_again && self.has_name && self.options != SIZED) {
             story::allow_forks();
         }
         client(1).delete(b"deleted").unwrap();
@@ -220,11 +223,8 @@ impl Outage {
 
     /// Does what the messages say, until all three nodes serve one store.
     fn recover(&self, cluster: &mut Cluster) {
-        let network = |host| Some(call(host, |node| node.members()).ok()?.network);
-        if HOSTS
-            .iter()
-            .any(|host| network(*host).is_none() || network(*host) != network(1))
-        {
+        let knows_all = |host| call(host, |node| node.get_all()).is_ok_and(|it| it.len() == 3);
+        if !eventually(ms(5_000), || HOSTS.into_iter().all(knows_all)) {
             assert_ne!(
                 self.options, SIZED,
                 "empty nodes have founded a second store"

@@ -291,3 +291,16 @@ fn only_one_node_decides_after_all_members_are_declared_gone() {
         count(1, 1);
     });
 }
+
+#[test]
+fn the_founders_find_a_peer_that_bootstraps_after_them() {
+    long_test!();
+    simulate(1, || {
+        let mut cluster = Cluster::new(SIZED);
+        cluster.start_with(2, &peers(3));
+        cluster.start_with(3, &peers(3));
+        sleep(ms(15_000));
+        cluster.start_with(1, "--bootstrap");
+        cluster.settle();
+    });
+}
