@@ -182,11 +182,11 @@ impl Fetcher {
     }
 
     /// Returns true if a replica's answer can be passed to the client at once. That is not the case if the value
-    /// has expired, or if absent members may hold the key's real entry.
+    /// has expired, if this node is waiting, or if absent members may hold the key's real entry.
     fn is_final_answer(&self, routing: &Routing, key: Key<'_>, entry: Option<&Entry>) -> bool {
         let expiry = entry.and_then(Entry::expires_at);
         let has_expired = expiry.is_some_and(|time| time <= self.view.node.time());
-        !has_expired && check_entry_in(routing, key, entry).is_ok()
+        !has_expired && routing.wait.is_none() && check_entry_in(routing, key, entry).is_ok()
     }
 
     /// Returns the latest committed entries of as many keys as fit in one reply, starting with the first key.

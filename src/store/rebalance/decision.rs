@@ -10,7 +10,7 @@
 //! | uses `--on-split stop` | has no majority | wait for the unreachable members |
 //! | is not voted in yet | | serve, once it is |
 //! | has a placement list | only absent members may hold some keys | wait for them, and serve the other keys |
-//! | | the store has a cluster size, but no voters yet | wait for the first vote |
+//! | | the store has a cluster size, but no voters yet | wait for enough nodes and the first vote |
 //! | | | serve |
 //! | has none | the directories at hand may lack a write | wait for the missing ones |
 //! | | a peer is admitted, or has not answered | serve, once it has that peer's list |
@@ -89,10 +89,15 @@ impl Facts<'_> {
             return wait(Reason::Keys, &awaited);
         }
         // Only the vote enforces the size, and by then every founder has saved its state.
-        if !self.is_agreed() && self.size() > 0 {
-            return wait(Reason::FirstVote, []);
+        let (present, size) = (self.current().members().len(), self.size());
+        let needed = self.restored.map_or(size, |_| size / 2 + 1);
+        if self.is_agreed() || size == 0 {
+            Standing::Serve
+        } else if present < needed && !self.is_size_overridden() {
+            wait(Reason::Nodes { present, size }, [])
+        } else {
+            wait(Reason::FirstVote, [])
         }
-        Standing::Serve
     }
 
     fn standing_without_list(&self) -> Standing {

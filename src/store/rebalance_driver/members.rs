@@ -221,6 +221,11 @@ fn local_view(view: &View, routing: &Routing) -> LocalView {
     let (node, may_act) = (&view.node, view.is_current(routing));
     let snapshot = node.snapshot();
     let placement = || routing.current().members().cloned().collect();
+    // The nodes of the first settled placement become the voters.
+    let lacks_nodes = routing
+        .wait
+        .iter()
+        .any(|it| matches!(it.reason, Reason::Nodes { .. }));
     LocalView {
         generation: snapshot.own.generation,
         is_leaving: snapshot.own.status == Status::Left,
@@ -231,7 +236,7 @@ fn local_view(view: &View, routing: &Routing) -> LocalView {
             .collect(),
         exited: node.ended(),
         serving: (may_act && routing.is_serving()).then(placement),
-        is_settled: routing.is_settled(),
+        is_settled: routing.is_settled() && !lacks_nodes,
         is_out_of_service: node.is_out_of_service(),
         holds_store: !routing.is_agreed()
             && (routing.read_placement().is_some() || routing.wait.is_none())
@@ -246,7 +251,7 @@ fn local_view(view: &View, routing: &Routing) -> LocalView {
 pub(crate) fn is_decision_due(view: &View, routing: &Routing) -> bool {
     let Some(status) = view.agreement.lease_status() else {
         // Consensus has been suspended, and the rebalance may not have followed yet.
-        return routing.is_agreed() || routing.waits_for(Reason::FirstVote);
+        return routing.is_agreed() || routing.wait.iter().any(|it| it.reason.precedes_start());
     };
     let (placement, live) = (status.configuration.placement(), view.node.snapshot().live);
     let placed = placement.iter().map(|node| &node.location);

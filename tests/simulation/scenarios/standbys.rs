@@ -304,3 +304,23 @@ fn the_founders_find_a_peer_that_bootstraps_after_them() {
         cluster.settle();
     });
 }
+
+#[test]
+fn a_founder_does_not_serve_alone_if_the_others_leave_before_the_first_vote() {
+    long_test!();
+    simulate(2, || {
+        let mut cluster = Cluster::new(SIZED);
+        cluster.spoil(&[1, 2, 3], &[1, 2, 3], Link::DelaysCalls("report", ms(600)));
+        (1..=3).for_each(|host| cluster.start(host));
+        let is_admitted = |host| stats(host).is_some_and(|it| it.serving == Some(true));
+        assert!(eventually(ms(5_000), || (1..=3).all(is_admitted)));
+        cluster.interrupt(2);
+        cluster.leave(3);
+        cluster.heal();
+        assert_stops(1);
+        cluster.start(2);
+        cluster.start(3);
+        cluster.settle();
+        count(1, 0);
+    });
+}
