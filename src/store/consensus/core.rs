@@ -191,10 +191,13 @@ impl Core {
             .chain(&self.configuration.absent);
         let known = self.configuration.known();
         let unreached = known.filter(|member| !self.reaches(now, member, CONTACT_MS));
+        let in_reach = self.configuration.voters().count() - awaited.len();
         Some(LeaseStatus {
             unreached: unreached.map(|member| member.node.clone()).collect(),
             is_irreplaceable: self.me.is_leaving
-                && self.configuration.is_too_few(self.view.ring.len()),
+                && self
+                    .configuration
+                    .is_too_few(self.view.ring.len().min(in_reach)),
             me: self.me.node.clone(),
             configuration: self.configuration.clone(),
             lease_until: self.lease_until,

@@ -324,3 +324,16 @@ fn a_founder_does_not_serve_alone_if_the_others_leave_before_the_first_vote() {
         count(1, 0);
     });
 }
+
+#[test]
+fn a_node_that_is_stopped_as_the_others_lose_power_exits_quickly_with_status_0() {
+    long_test!();
+    simulate(2, || {
+        let cluster = Cluster::of(3, SIZED);
+        count(1, 0);
+        cluster.cut_power(2);
+        cluster.cut_power(3);
+        cluster.interrupt(1);
+        assert!(eventually(ms(5_500), || cluster.end(1) == Some(0)));
+    });
+}
