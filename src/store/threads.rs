@@ -114,10 +114,8 @@ fn move_keys(store: &Store) {
         let rebalance = view.rebalance();
         let (pulls, is_settled) = (rebalance.pulls(), rebalance.is_settled());
         let has_imported_keys = rebalance.record.lineage.has_imported_keys;
-        if !pulls.is_empty()
-            && let Some(since) = rebalance.facts().diverged_at()
-        {
-            store.losses.on_divergence(since);
+        if !pulls.is_empty() {
+            store.losses.check_divergence(&rebalance.facts());
         }
         drop(rebalance);
         if is_settled || view.routing().lacks_founder() {

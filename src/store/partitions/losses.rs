@@ -28,6 +28,7 @@ use crate::base::plural::counted;
 use crate::protocol::placement::{Key, Placement, ProcessId};
 use crate::protocol::versions::{Entry, writer_of, written_at};
 use crate::store::cluster::view::View;
+use crate::store::rebalance::Facts;
 use crate::store::table::Table;
 use crate::sys::Mutex;
 
@@ -107,10 +108,25 @@ impl PartitionLosses {
         let _ = self.since.compare_exchange(0, since, Relaxed, Relaxed);
     }
 
-    /// Starts recording losses, because two sides have written without each other from the time `since` on.
-    pub(crate) fn on_divergence(&self, since: i64) {
-        let _ = self.since.compare_exchange(0, since, Relaxed, Relaxed);
+    /// Starts recording losses if the lineages show that two sides have written without each other.
+    pub(crate) fn check_divergence(&self, facts: &Facts<'_>) {
+        let Some(since) = facts.diverged_at() else {
+            return;
+        };
+        // Recording may have begun too late, when this node restarted. The time 0 would switch it off.
+        let earlier = |known| (known == 0 || since < known).then_some(since.max(1));
+        let _ = self.since.fetch_update(Relaxed, Relaxed, earlier);
         self.has_diverged.store(true, Relaxed);
+        // A writer may have restarted, and only its node is sure to see the value that it has lost.
+        let mut members = self.members.lock();
+        for node in facts.statuses() {
+            for run in &node.synced_as {
+                members.insert(
+                    writer_of(run.writer_id().into()),
+                    node.sender.location.clone(),
+                );
+            }
+        }
     }
 
     /// Moves the start of the current partition back to a write that has just been committed. The write may have

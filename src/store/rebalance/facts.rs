@@ -30,7 +30,7 @@ pub(crate) struct Facts<'a> {
 
 impl Facts<'_> {
     /// Returns the statuses of the *nodes at hand*, which are the peers that have answered and this node.
-    pub(super) fn statuses(&self) -> impl Iterator<Item = &RebalanceStatus> {
+    pub fn statuses(&self) -> impl Iterator<Item = &RebalanceStatus> {
         let peers = self.active_peers.iter();
         peers
             .filter_map(|peer| self.participants.status(peer))

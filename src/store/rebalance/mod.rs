@@ -109,6 +109,7 @@ pub use super::lineage::Gap;
 pub use attempt::AttemptId;
 pub(crate) use disk::Disk;
 pub use disk::Reload;
+pub(crate) use facts::Facts;
 pub use participants::MemberSnapshot;
 pub(crate) use participants::{Authority, Liveness, Vote};
 pub(crate) use progress::{LineageReport, Role};

@@ -260,6 +260,8 @@ fn the_writes_of_a_node_that_outlived_a_power_cut_are_awaited_or_else_reported_a
             cluster.settle();
             count(others[0], 1);
         }
+        // The returning node gets the winning value before the others can copy the losing one.
+        cluster.spoil(&others, &[last], Link::DelaysCalls("pull", ms(300)));
         cluster.start(last);
         cluster.settle();
         count(last, if is_late { 2 } else { 10 });
