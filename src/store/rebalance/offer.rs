@@ -85,7 +85,9 @@ impl Facts<'_> {
     fn known_gaps(&self) -> Vec<Gap> {
         let brought = self.other_witnesses().flat_map(|witness| &witness.gaps);
         let recorded = self.gaps.iter().chain(brought).cloned();
-        recorded.chain(self.losses()).collect()
+        // A witness may have seen writes that only the lost members of its base hold.
+        let coming = self.merged_gaps(self.replicas.unwrap_or(1));
+        recorded.chain(self.losses()).chain(coming).collect()
     }
 
     fn other_witnesses(&self) -> impl Iterator<Item = &Lineage> {

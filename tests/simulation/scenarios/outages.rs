@@ -303,3 +303,31 @@ fn the_ordinary_outages_keep_their_promises() {
         .run();
     });
 }
+
+#[test]
+fn an_outdated_directory_keeps_its_keys_if_the_newest_is_of_a_node_that_had_left() {
+    long_test!();
+    simulate_seeds(2, |seed| {
+        let options = format!("{} --replicas 2", [STOP, CONTINUE][seed as usize % 2]);
+        let mut cluster = Cluster::of(4, &options);
+        for number in 0..60 {
+            client(1)
+                .put(format!("key{number}").as_bytes(), b"")
+                .unwrap();
+        }
+        let held = |host| stats(host).unwrap().keys.unwrap();
+        sleep(ms(1_000));
+        cluster.cut_power(1);
+        cluster.settle();
+        let held_by_leaver = held(2);
+        cluster.leave(2);
+        cluster.cut_power(3);
+        cluster.cut_power(4);
+        cluster.start(1);
+        cluster.start(2);
+        sleep(ms(8_000));
+        follow_advice(1);
+        cluster.settle();
+        assert!(held(1) > held_by_leaver && !story::has_logged(1, "discarded"));
+    });
+}
