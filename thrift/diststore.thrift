@@ -516,6 +516,8 @@ struct NodeStats {
     49: optional TrafficHistory history,
     /** If the node is waiting for other nodes, the reason and the step that ends the wait. */
     50: optional string waiting,
+    /** The `--cluster-size` that is in force, or before the first vote the node's own. It is 0 if there is none. */
+    51: optional i32 cluster_size,
 }
 
 /** What one node holds for a key. */

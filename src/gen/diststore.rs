@@ -3172,6 +3172,8 @@ pub struct NodeStats {
   pub history: Option<TrafficHistory>,
   /// If the node is waiting for other nodes, the reason and the step that ends the wait.
   pub waiting: Option<String>,
+  /// The `--cluster-size` that is in force, or before the first vote the node's own. It is 0 if there is none.
+  pub cluster_size: Option<i32>,
 }
 
 impl NodeStats {
@@ -3215,6 +3217,7 @@ impl NodeStats {
       redis: None,
       history: None,
       waiting: None,
+      cluster_size: None,
     }
   }
 }
@@ -3260,6 +3263,7 @@ impl TSerializable for NodeStats {
     let mut f_48: Option<RedisStats> = None;
     let mut f_49: Option<TrafficHistory> = None;
     let mut f_50: Option<String> = None;
+    let mut f_51: Option<i32> = None;
     loop {
       let field_ident = i_prot.read_field_begin()?;
       if field_ident.field_type == TType::Stop {
@@ -3468,6 +3472,10 @@ impl TSerializable for NodeStats {
           let val = i_prot.read_string()?;
           f_50 = Some(val);
         },
+        51 => {
+          let val = i_prot.read_i32()?;
+          f_51 = Some(val);
+        },
         _ => {
           i_prot.skip(field_ident.field_type)?;
         },
@@ -3514,6 +3522,7 @@ impl TSerializable for NodeStats {
       redis: f_48,
       history: f_49,
       waiting: f_50,
+      cluster_size: f_51,
     };
     Ok(ret)
   }
@@ -3743,6 +3752,11 @@ impl TSerializable for NodeStats {
       o_prot.write_string(fld_var)?;
       o_prot.write_field_end()?
     }
+    if let Some(fld_var) = self.cluster_size {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I32, 51))?;
+      o_prot.write_i32(fld_var)?;
+      o_prot.write_field_end()?
+    }
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
   }
@@ -3789,6 +3803,7 @@ impl Default for NodeStats {
       redis: None,
       history: None,
       waiting: Some("".to_owned()),
+      cluster_size: Some(0),
     }
   }
 }

@@ -9,7 +9,7 @@ use crate::diststore::{NodeStats, Phase};
 use crate::status::table::percent;
 
 impl StoreStatus {
-    /// Returns a table with one row per node. It is followed by the cluster's name and mode, any notes about
+    /// Returns a table with one row per node. It is followed by the cluster's name and settings, any notes about
     /// individual nodes, and the [verdict](StoreStatus::verdict) as the last line.
     pub fn table(&self) -> String {
         let out_of_service = self.out_of_service();
@@ -18,6 +18,10 @@ impl StoreStatus {
             .map(|network| format!("network {network}\n"))
             .collect();
         let mode = self.on_split().map(|mode| format!("on-split {mode}\n"));
+        let size = self
+            .cluster_size()
+            .map(|size| format!("cluster-size {size}\n"));
+        let settings: String = mode.into_iter().chain(size).collect();
         let special: String = self.nodes.iter().map(NodeStatus::special).collect();
         let faults = out_of_service.iter();
         let faults: String = faults
@@ -38,7 +42,12 @@ impl StoreStatus {
             + &self
                 .unevenness()
                 .map_or_else(String::new, |note| note + "\n");
-        self.rows() + &network + &mode.unwrap_or_default() + &notes + &self.verdict() + "\n"
+        self.rows() + &network + &settings + &notes + &self.verdict() + "\n"
+    }
+
+    fn cluster_size(&self) -> Option<i32> {
+        let sizes = self.stats().filter_map(|stats| stats.cluster_size);
+        sizes.max().filter(|size| *size > 0)
     }
 
     /// Returns a sentence for each Redis command that a node has recently refused.
@@ -113,6 +122,7 @@ impl StoreStatus {
         json!({
             "network": self.network,
             "on_split": self.on_split(),
+            "cluster_size": self.cluster_size(),
             "settled": self.is_settled(),
             "verdict": self.verdict(),
             "safe": self.is_safe(),
@@ -317,16 +327,19 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn the_table_and_the_json_show_the_partition_mode() {
+    fn the_table_and_the_json_show_the_settings() {
         assert!(status(vec![without_stats(1, false)]).json()["on_split"].is_null());
         let mut status = status(vec![node(1, Phase::SETTLED, 200)]);
         status.network = Some("store/id".into());
         status.nodes[0].stats.as_mut().unwrap().stops_on_split = Some(true);
         assert_eq!(status.json()["on_split"], "stop");
+        assert!(status.json()["cluster_size"].is_null());
+        status.nodes[0].stats.as_mut().unwrap().cluster_size = Some(3);
+        assert_eq!(status.json()["cluster_size"], 3);
         assert!(
             status
                 .table()
-                .contains("\nnetwork store/id\non-split stop\n")
+                .contains("\nnetwork store/id\non-split stop\ncluster-size 3\n")
         );
     }
 

@@ -148,6 +148,13 @@ impl LocatorHandler for StoreHandler {
         if stats.program.as_deref() != Some(env!("CARGO_PKG_VERSION")) {
             check_releases(&survey(&self.view.node, SERVICE, &[peer.clone()].into()))?;
         }
+        // Such a node would take over the vote of a directory, and lose it at its next restart.
+        if stats.cluster_size > Some(1) && !self.storage.disk().is_durable() {
+            return Err(Error::Usage(format!(
+                "cannot join {peer}: its cluster has a --cluster-size, so every member needs a data directory. Start \
+                 this node with --data DIR"
+            )));
+        }
         let replicas = stats.replicas.map(|replicas| replicas as usize);
         self.exchange
             .check_network(peer, replicas, stats.stops_on_split)

@@ -151,6 +151,9 @@ pub(super) fn node_stats(store: &Store, count_primary: bool) -> wire::NodeStats 
         .wait
         .as_ref()
         .filter(|it| it.reason == Reason::Outdated);
+    let lease_status = store.view.agreement.lease_status();
+    let cluster_size =
+        lease_status.map_or(routing.cluster_size, |it| it.configuration.cluster_size);
     let tls = store.view.node.tls_status();
     let expires = tls.as_ref().and_then(|tls| tls.expires);
     let endpoint = store.view.node.endpoint();
@@ -218,6 +221,7 @@ pub(super) fn node_stats(store: &Store, count_primary: bool) -> wire::NodeStats 
         node_age: store.restart.claim().map(DirectoryClaim::age),
         program: Some(env!("CARGO_PKG_VERSION").into()),
         missing: Some(missing.iter().map(Into::into).collect()),
+        cluster_size: Some(cluster_size as i32),
         waiting: routing.wait.as_ref().map(ToString::to_string),
     }
 }

@@ -5,6 +5,7 @@ use super::tombstones::mode;
 use crate::cluster::{Cluster, client, stats};
 use crate::kernel::{self, Host, Link, any, below, eventually, ms, one_in, sleep, up_to};
 use crate::run::{simulate, simulate_seeds};
+use crate::story::has_logged;
 
 const STOP: &str = "--data --on-split stop";
 
@@ -337,5 +338,25 @@ fn a_node_that_is_stopped_as_the_others_lose_power_exits_quickly_with_status_0()
         cluster.cut_power(3);
         cluster.interrupt(1);
         assert!(eventually(ms(5_500), || cluster.end(1) == Some(0)));
+    });
+}
+
+#[test]
+fn a_cluster_size_rules_out_nodes_without_a_directory_or_with_continue() {
+    long_test!();
+    simulate(1, || {
+        let mut cluster = Cluster::of(3, SIZED);
+        for (options, advice) in [
+            ("", "with --data DIR"),
+            (
+                "--data --on-split continue --cluster-size 3",
+                "needs --on-split stop",
+            ),
+        ] {
+            cluster.set_options(options);
+            cluster.start(4);
+            assert_eq!(cluster.wait_for_end(4), 2);
+            assert!(has_logged(4, advice));
+        }
     });
 }

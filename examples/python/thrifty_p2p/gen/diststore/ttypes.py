@@ -930,6 +930,7 @@ class NodeStats(TBase):
      - redis: It is set along with `primary_keys`, if the node has a Redis port.
      - history: It is set along with `primary_keys`, if the node has a Redis port or an HTTP port.
      - waiting: If the node is waiting for other nodes, the reason and the step that ends the wait.
+     - cluster_size: The `--cluster-size` that is in force, or before the first vote the node's own. It is 0 if there is none.
 
     """
 
@@ -972,10 +973,11 @@ class NodeStats(TBase):
         'redis',
         'history',
         'waiting',
+        'cluster_size',
     )
 
 
-    def __init__(self, keys=None, primary_keys=None, bytes=None, replicas=None, phase=None, serving=None, keys_received=None, placement_id=None, server=None, silent=None, silent_for=None, superseded=None, cut_links=None, is_stopped=None, stops_on_split=None, program=None, missing=None, full_disk=None, out_of_service=None, fault=None, stalled_by=None, certificate_expires_at=None, tls_warnings=None, full_memory=None, node_id=None, node_age=None, outdated=None, side_keys=None, lacks_keys=None, evicted_keys=None, is_making_room=None, keeps_tombstones_for=None, users_digest=None, access_warnings=None, redis_refusals=None, redis=None, history=None, waiting=None,):
+    def __init__(self, keys=None, primary_keys=None, bytes=None, replicas=None, phase=None, serving=None, keys_received=None, placement_id=None, server=None, silent=None, silent_for=None, superseded=None, cut_links=None, is_stopped=None, stops_on_split=None, program=None, missing=None, full_disk=None, out_of_service=None, fault=None, stalled_by=None, certificate_expires_at=None, tls_warnings=None, full_memory=None, node_id=None, node_age=None, outdated=None, side_keys=None, lacks_keys=None, evicted_keys=None, is_making_room=None, keeps_tombstones_for=None, users_digest=None, access_warnings=None, redis_refusals=None, redis=None, history=None, waiting=None, cluster_size=None,):
         self.keys = keys
         self.primary_keys = primary_keys
         self.bytes = bytes
@@ -1014,6 +1016,7 @@ class NodeStats(TBase):
         self.redis = redis
         self.history = history
         self.waiting = waiting
+        self.cluster_size = cluster_size
 
 
 class HeldCopy(TBase):
@@ -2368,6 +2371,7 @@ NodeStats.thrift_spec = (
     (48, TType.STRUCT, 'redis', [RedisStats, None], None, ),  # 48
     (49, TType.STRUCT, 'history', [TrafficHistory, None], None, ),  # 49
     (50, TType.STRING, 'waiting', 'UTF8', None, ),  # 50
+    (51, TType.I32, 'cluster_size', None, None, ),  # 51
 )
 all_structs.append(HeldCopy)
 HeldCopy.thrift_spec = (
