@@ -12,7 +12,7 @@ const MAX_GONE: usize = 4 * MAX_LISTED;
 pub(crate) struct Absentees {
     /// The members that may be serving on another side, each with the number of the base in which it was lost.
     pub silent: BTreeMap<ProcessId, u64>,
-    /// The members that have written without this node while it was out of service, until it is synced again.
+    /// The members that have writes which this node lacks, because it has been out of service or has an empty disk.
     pub ahead: BTreeSet<ProcessId>,
     /// The members that an operator has declared gone, oldest declaration first. Nothing waits for them: neither a
     /// vote, nor a restore, nor a gap.

@@ -6,7 +6,7 @@
 //! | the node | and | standing |
 //! |---|---|---|
 //! | has stored keys in reserve | the members have described their store | as in [`verdict`](super::verdict) |
-//! | has missed writes | no peer has them | wait for the members that made them |
+//! | is empty or outdated, like all its peers | one of them knows who has the writes | wait for those members |
 //! | uses `--on-split stop` | has no majority | wait for the unreachable members |
 //! | is not voted in yet | | serve, once it is |
 //! | has a placement list | only absent members may hold some keys | wait for them, and serve the other keys |
@@ -64,9 +64,14 @@ impl Facts<'_> {
             return verdict;
         }
         let is_member = self.authority.vote.as_ref().is_none_or(|it| it.is_member);
-        if is_member && self.is_outdated() && self.have_all_answered() {
-            let ahead = self.record.lineage.absentees.ahead.iter();
-            return wait(Reason::Outdated, ahead.map(|it| &it.location));
+        let ahead = Vec::from_iter(self.lineages().flat_map(|(_, it)| &it.absentees.ahead));
+        if is_member && !ahead.is_empty() && !self.is_store_held() && self.have_all_answered() {
+            let reason = if self.own.synced_as.is_empty() {
+                Reason::Directories
+            } else {
+                Reason::Outdated
+            };
+            return wait(reason, ahead.iter().map(|it| &it.location));
         }
         if self.uses_stop() && !self.authority.awaited.is_empty() {
             return wait(Reason::Majority, &self.authority.awaited);

@@ -15,6 +15,7 @@ impl Rebalance {
     /// Starts a new cluster with this node as its first member. The replication factor is `replicas`,
     /// unless the node already requires a different value.
     pub fn bootstrap(&mut self, replicas: usize) {
+        self.record.update(|it| it.absentees.ahead.clear());
         self.start_list(replicas);
         self.advance();
     }

@@ -75,8 +75,7 @@ impl Facts<'_> {
         self.statuses().any(|node| node.holds_store)
     }
 
-    /// Returns true if this node has missed writes while it was out of service, and no peer is known to have them. The
-    /// members that had them may all have been replaced by empty processes.
+    /// Returns true if this node knows that it lacks writes, and no peer is known to have them.
     pub(super) fn is_outdated(&self) -> bool {
         !self.record.lineage.absentees.ahead.is_empty() && !self.is_store_held()
     }

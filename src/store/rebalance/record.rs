@@ -117,7 +117,14 @@ impl Record {
             return;
         };
         let is_merged = is_in_term && self.is_merged();
+        let is_ahead =
+            status.recovered.is_some() && status.holds_store && self.synced_as.is_empty();
         self.update(|lineage| {
+            // If that directory stops again, the empty nodes must not take themselves for a new store.
+            let ahead = &mut lineage.absentees.ahead;
+            if is_ahead && lineage.base.is_none() && ahead.len() < MAX_LISTED {
+                ahead.insert(status.sender.clone());
+            }
             if report.role == Role::Witness {
                 lineage.hear(theirs);
                 // A new node belongs to the store that it joins, even if the members die before it has their keys.

@@ -2,7 +2,7 @@
 
 use super::outages::{SIZED, follow_advice, peers, serves, verdict};
 use super::tombstones::mode;
-use crate::cluster::{Cluster, client, stats};
+use crate::cluster::{Cluster, client, location, stats};
 use crate::kernel::{self, Host, Link, any, below, eventually, ms, one_in, sleep, up_to};
 use crate::run::{simulate, simulate_seeds};
 use crate::story::has_logged;
@@ -358,5 +358,31 @@ fn a_cluster_size_rules_out_nodes_without_a_directory_or_with_continue() {
             assert_eq!(cluster.wait_for_end(4), 2);
             assert!(has_logged(4, advice));
         }
+    });
+}
+
+#[test]
+fn empty_nodes_wait_for_a_directory_that_has_come_and_gone() {
+    long_test!();
+    simulate_seeds(4, |seed| {
+        let mut cluster = Cluster::of(3, [SIZED, "--data"][seed as usize / 2 % 2]);
+        count(3, 0);
+        (1..=3).for_each(|host| cluster.cut_power(host));
+        cluster.start(3);
+        for host in [1, 2] {
+            cluster.replace_disk(host);
+            cluster.start(host);
+        }
+        assert_stops(1);
+        [Cluster::leave, Cluster::cut_power][seed as usize % 2](&cluster, 3);
+        cluster.start(4);
+        sleep(ms(10_000));
+        assert_stops(4);
+        assert!(verdict(1).contains(location(3).name()), "{}", verdict(1));
+        cluster.start(3);
+        assert_stops(3);
+        follow_advice(3);
+        cluster.settle();
+        count(4, 1);
     });
 }
