@@ -190,7 +190,13 @@ impl Core {
             .iter()
             .chain(&self.configuration.absent);
         let known = self.configuration.known();
-        let unreached = known.filter(|member| !self.reaches(now, member, CONTACT_MS));
+        let has_just_exited = |member: &VotingMember| {
+            self.peers
+                .report_of(member.voter)
+                .is_some_and(|it| it.is_exiting || self.exit_statuses.contains_key(&it.sender.node))
+        };
+        let unreached =
+            known.filter(|it| !self.reaches(now, it, CONTACT_MS) || has_just_exited(it));
         let in_reach = self.configuration.voters().count() - awaited.len();
         Some(LeaseStatus {
             unreached: unreached.map(|member| member.node.clone()).collect(),

@@ -386,3 +386,18 @@ fn empty_nodes_wait_for_a_directory_that_has_come_and_gone() {
         count(4, 1);
     });
 }
+
+#[test]
+fn a_member_can_be_declared_gone_as_soon_as_it_has_left() {
+    long_test!();
+    simulate(2, || {
+        let cluster = Cluster::of(5, &format!("{STOP} --cluster-size 5"));
+        for host in [4, 5] {
+            cluster.leave(host);
+            cluster.declare_gone(host);
+        }
+        cluster.settle();
+        cluster.leave(3);
+        count(1, 0);
+    });
+}
