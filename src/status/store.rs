@@ -98,34 +98,25 @@ impl StoreStatus {
     /// Tells all nodes that an unreachable member is permanently gone. Returns the number of nodes that had
     /// listed the member as down but possibly still running.
     ///
-    /// If some nodes still have the member on their ring, waits up to twenty seconds for them to remove it.
+    /// Waits up to twenty seconds for the nodes to remove the member, and any node that hangs, from their rings.
     ///
     /// # Errors
     /// Fails if the peer or any other node cannot be called, or if a node keeps the member on its ring. Such a
     /// node would tell the others about the member again.
     pub fn declare_gone(dialer: &Dialer, peer: &Location, gone: &Location) -> Result<usize, Error> {
-        let nodes: Vec<Location> = ring(dialer, peer)?.nodes().cloned().collect();
         let deadline = Instant::now() + SUSPICION_TIMEOUT;
-        for node in nodes.iter().filter(|_| !nodes.contains(gone)) {
-            while ring(dialer, node)?.contains(gone) {
-                if Instant::now() >= deadline {
-                    return Err(Error::Usage(format!(
-                        "cannot declare {gone} gone, because {node} still lists it as running"
-                    )));
-                }
-                thread::sleep(PAUSE);
+        let mut accepted = BTreeSet::new();
+        loop {
+            let nodes = Vec::from_iter(ring(dialer, peer)?.nodes().cloned());
+            let Err(e) = declare_at(dialer, &nodes, gone, &mut accepted) else {
+                return Ok(accepted.len());
+            };
+            let may_pass = e.is_unreachable() || matches!(e, Error::Usage(_));
+            if !may_pass || Instant::now() >= deadline {
+                return Err(e);
             }
+            thread::sleep(PAUSE);
         }
-        let declare = |node: &Location| {
-            match call(dialer, node, |node| node.declare_gone(gone.into())) {
-                // A legacy node keeps no record of unreachable members.
-                Err(e) if e.is_unknown_method() => Ok(false),
-                declared => declared,
-            }
-        };
-        let declared = parallel_map(&nodes, PARALLEL, declare);
-        let declared: Vec<bool> = declared.into_iter().collect::<Result<_, _>>()?;
-        Ok(declared.into_iter().filter(|declared| *declared).count())
     }
 
     /// Tells all nodes that the data directories of the former members will never be used again, so that no
@@ -392,6 +383,38 @@ impl NodeStatus {
 /// Replaces the control characters in text from another process, which is going to be printed to a terminal.
 fn printable(text: &str) -> String {
     text.replace(char::is_control, "?")
+}
+
+/// Declares the member `gone` at all `nodes`, and adds those that were waiting for it to `accepted`.
+fn declare_at(
+    dialer: &Dialer,
+    nodes: &[Location],
+    gone: &Location,
+    accepted: &mut BTreeSet<Location>,
+) -> Result<(), Error> {
+    for node in nodes {
+        if !nodes.contains(gone) && ring(dialer, node)?.contains(gone) {
+            return Err(Error::Usage(format!(
+                "cannot declare {gone} gone, because {node} still lists it as running"
+            )));
+        }
+    }
+    let declare = |at: &Location| {
+        (
+            at.clone(),
+            call(dialer, at, |it| it.declare_gone(gone.into())),
+        )
+    };
+    let mut result = Ok(());
+    for (node, reply) in parallel_map(nodes, PARALLEL, declare) {
+        match reply {
+            Ok(true) => _ = accepted.insert(node),
+            // A legacy node lacks the method, and keeps no record of unreachable members.
+            Err(e) if !e.is_unknown_method() => result = Err(e),
+            _ => (),
+        }
+    }
+    result
 }
 
 /// Fetches the ring as `peer` sees it.

@@ -1,5 +1,8 @@
 //! Tests the votes that members keep while they are away, and the changes of a cluster that has a size.
 
+use thrifty_p2p::rpc::dialer::Dialer;
+use thrifty_p2p::status::store::StoreStatus;
+
 use super::outages::{SIZED, follow_advice, peers, serves, verdict};
 use super::tombstones::mode;
 use crate::cluster::{Cluster, client, location, stats};
@@ -399,5 +402,22 @@ fn a_member_can_be_declared_gone_as_soon_as_it_has_left() {
         cluster.settle();
         cluster.leave(3);
         count(1, 0);
+    });
+}
+
+#[test]
+fn members_that_hang_can_be_declared_gone_while_they_are_still_on_the_ring() {
+    long_test!();
+    simulate(2, || {
+        let cluster = Cluster::of(3, SIZED);
+        cluster.stop(2);
+        cluster.stop(3);
+        assert!(eventually(ms(5_000), || has_logged(1, "--declare-gone")));
+        for host in [2, 3] {
+            let nodes =
+                StoreStatus::declare_gone(&Dialer::default(), &location(1), &location(host));
+            assert_eq!(nodes.unwrap(), 1);
+        }
+        cluster.settle_among(&[1]);
     });
 }
