@@ -30,7 +30,7 @@ impl StoreStatus {
         if !missing.is_empty() {
             return format!(
                 "waiting for members to restart from disk: start {}",
-                advice(&missing)
+                self.advice(&missing)
             );
         }
         if let Some(reason) = self.nodes.iter().find_map(NodeStatus::waiting) {
@@ -118,7 +118,7 @@ impl StoreStatus {
         Some(format!(
             "split: {count} of {all} members out of reach since {since}; this side {service}; restart or \
              reconnect {}",
-            advice(&awaited)
+            self.advice(&awaited)
         ))
     }
 
@@ -129,7 +129,7 @@ impl StoreStatus {
             return Some(format!(
                 "split: the store refuses reads and writes, because some members do not run with their data; \
                  restart or reconnect {}",
-                advice(&(&silent | &self.missing()))
+                self.advice(&(&silent | &self.missing()))
             ));
         }
         self.nodes.iter().find_map(|node| {
@@ -142,23 +142,40 @@ impl StoreStatus {
             ))
         })
     }
+
+    /// Names the awaited `members`, and says how to go on without them.
+    fn advice(&self, members: &BTreeSet<String>) -> String {
+        let names = Vec::from_iter(members.iter().map(String::as_str));
+        let condition = match names.len() {
+            1 => "it will not return with its data",
+            _ => "they will not return with their data",
+        };
+        let mut advice = format!(
+            "{}, or use storestatus --declare-gone if {condition}",
+            list(&names)
+        );
+        // Such a node waits for the directory that was at its own address.
+        let is_replaced = |node: &&NodeStatus| {
+            let mut awaited = node
+                .silent()
+                .into_iter()
+                .chain(node.names(|stats| &stats.missing));
+            awaited.any(|member| member == node.location.name())
+        };
+        let replaced = self.nodes.iter().filter(is_replaced);
+        let replaced = Vec::from_iter(replaced.map(|node| node.location.name()));
+        if !replaced.is_empty() {
+            advice += &format!(
+                "; now running with no data or an old copy: {}",
+                list(&replaced)
+            );
+        }
+        advice
+    }
 }
 
 fn serves(stats: &NodeStats) -> bool {
     stats.serving == Some(true) && stats.is_stopped != Some(true)
-}
-
-/// Names the awaited `members`, and says how to go on without them.
-fn advice(members: &BTreeSet<String>) -> String {
-    let names = Vec::from_iter(members.iter().map(String::as_str));
-    let condition = match names.len() {
-        1 => "it will not return with its data",
-        _ => "they will not return with their data",
-    };
-    format!(
-        "{}, or use storestatus --declare-gone if {condition}",
-        list(&names)
-    )
 }
 
 #[cfg(test)]
@@ -210,6 +227,14 @@ mod tests {
             assert!(verdict.contains(service), "{verdict}");
             assert_eq!(status.keys(), keys);
         }
+    }
+
+    #[test]
+    fn an_awaited_member_that_runs_without_its_data_is_pointed_out() {
+        let mut status = status(vec![missing(1, &[2]), missing(2, &[2])]);
+        status.down = locations(&[2]);
+        let verdict = status.verdict();
+        assert!(verdict.ends_with("an old copy: 10.0.0.1:2"), "{verdict}");
     }
 
     #[test]
