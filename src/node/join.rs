@@ -320,7 +320,7 @@ impl Node {
                 return Err(failure);
             }
             if reminder.is_due() {
-                if !has_limit {
+                if !has_limit && !self.shared.state.lock().defers_founding {
                     Node::log_unlimited_wait(&failure);
                 } else if is_patient {
                     info!("waiting for a peer: {failure}");
