@@ -181,7 +181,7 @@ fn by_gossip(node: &Node) -> (Authority, MemberSnapshot) {
 }
 
 /// Returns the members that consensus has chosen. A process that is not a voting member sees only itself.
-fn by_consensus(lease_status: &LeaseStatus) -> (Authority, MemberSnapshot) {
+pub(super) fn by_consensus(lease_status: &LeaseStatus) -> (Authority, MemberSnapshot) {
     let LeaseStatus {
         me, configuration, ..
     } = lease_status;

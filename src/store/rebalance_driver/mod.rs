@@ -20,4 +20,6 @@ pub(super) mod puller;
 pub(super) mod source;
 pub(super) mod status_exchange;
 pub(super) mod sweeper;
+#[cfg(test)]
+mod tests;
 pub(super) mod vetting;

@@ -1,4 +1,4 @@
-//! Tests the votes that members keep while they are away, and the changes of a cluster that has a size.
+//! Tests which nodes are enough to found, keep or restart a store, and the advice that ends each wait.
 
 use thrifty_p2p::rpc::dialer::Dialer;
 use thrifty_p2p::status::store::StoreStatus;
