@@ -126,8 +126,14 @@ impl Plan<'_> {
                 sizes.push(size);
             }
         }
-        match sizes.iter().max() {
-            Some(largest @ 1..) if sizes.len() == members.len() => *largest,
+        if sizes.len() < members.len() {
+            return self.current.cluster_size;
+        }
+        // The voters that are away may be the only ones that have been given a larger number.
+        let is_member = |voter: &VotingMember| members.iter().any(|it| it.voter == voter.voter);
+        let may_shrink = self.current.voters().all(is_member);
+        match sizes.into_iter().max() {
+            Some(largest @ 1..) if may_shrink || largest > self.current.cluster_size => largest,
             _ => self.current.cluster_size,
         }
     }
@@ -309,7 +315,7 @@ impl Plan<'_> {
         self.settled == Some(&placement) && !placement.is_empty()
     }
 
-    /// Returns the size of the smallest placement from the last settled one up to that of `next`.
+    /// Returns the size of the smallest placement from the last settled one up to the placement of `next`.
     fn smallest_placement(&self, next: &Configuration) -> usize {
         let so_far = if self.is_settled() {
             self.current.placement().len()

@@ -421,3 +421,20 @@ fn members_that_hang_can_be_declared_gone_while_they_are_still_on_the_ring() {
         cluster.settle_among(&[1]);
     });
 }
+
+#[test]
+fn a_grown_cluster_keeps_its_size_while_the_new_nodes_are_away() {
+    long_test!();
+    simulate(1, || {
+        let mut cluster = Cluster::of(3, SIZED);
+        cluster.set_options(&format!("{STOP} --cluster-size 5"));
+        (4..=5).for_each(|host| cluster.start(host));
+        cluster.settle();
+        (4..=5).for_each(|host| cluster.leave(host));
+        count(1, 0);
+        (1..=2).for_each(|host| cluster.cut_power(host));
+        (4..=5).for_each(|host| cluster.start(host));
+        cluster.settle();
+        count(5, 1);
+    });
+}
