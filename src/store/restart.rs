@@ -25,7 +25,7 @@ use super::dedup::deduplicator::Deduplicator;
 use super::directory_claim::DirectoryClaim;
 use super::durable::directory::{Directory, State};
 use super::durable::row::Stored;
-use super::rebalance::{DEFAULT_REPLICAS, Disk, Gap, Reload, Saved};
+use super::rebalance::{DEFAULT_REPLICAS, DiskState, Gap, Reload, Saved};
 use super::storage::Storage;
 use super::storage::recovered::Recovered;
 use crate::base::error::Error;
@@ -162,7 +162,7 @@ impl Restart {
             lineage.absentees.ahead.clear();
         }
         let here = self.view.node.location();
-        let mut disk = Disk::new(saved, replicas, lineage, has_values, here);
+        let mut disk = DiskState::new(saved, replicas, lineage, has_values, here);
         disk.is_forced = is_forced;
         self.view.rebalance().use_disk(disk);
         self.storage.attach(&directory, recovered)?;

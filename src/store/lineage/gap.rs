@@ -45,6 +45,7 @@ impl Gap {
         !self.lost.is_empty() && self.lost.len() >= replicas.min(self.placement.members().len())
     }
 
+    /// Returns true if every key of `other` is in this gap.
     pub(crate) fn covers(&self, other: &Gap) -> bool {
         self.placement == other.placement && self.lost.is_superset(&other.lost)
     }

@@ -1,4 +1,4 @@
-//! Admission: how a node gets its placement list, and when it may start to serve.
+//! Admission: how a node acts on its standing, gets its placement list, and starts to serve.
 //!
 //! A joining node first adopts the placement list of an admitted node. It becomes *admitted* itself once
 //! every member has confirmed that it knows the new node and shares that list. From then on, every primary
@@ -13,7 +13,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::disk::{Disk, Reload};
+use super::disk::{DiskState, Reload};
 use super::progress::PlacementHistory;
 use super::saved::Restored;
 use super::standing::Standing;
@@ -34,7 +34,7 @@ impl Rebalance {
                 Standing::Start | Standing::Serve => break None,
             }
         };
-        let awaits_verdict = self.disk.as_ref().is_some_and(Disk::awaits_verdict);
+        let awaits_verdict = self.disk.as_ref().is_some_and(DiskState::awaits_verdict);
         if self.wait != wait || self.awaits_verdict != awaits_verdict {
             (self.routing.wait, self.routing.awaits_verdict) = (wait, awaits_verdict);
             self.changes += 1;
@@ -44,7 +44,7 @@ impl Rebalance {
         }
     }
 
-    fn judged_disk(&mut self) -> &mut Disk {
+    fn judged_disk(&mut self) -> &mut DiskState {
         self.disk.as_mut().expect("only a directory gets a verdict")
     }
 
@@ -140,8 +140,9 @@ impl Rebalance {
         let stops_on_split = facts.setting(|it| it.stops_on_split) == Some(true);
         let (gaps, restored) = (facts.first_gaps(), facts.new_restore());
         // With a lower number, a later restart from disk could mistake an older placement for the newest.
-        let highest = facts.statuses().map(|node| node.switch_number).max();
-        self.switch_number = highest.unwrap_or(0) + 1;
+        let statuses = self.participants.statuses.values();
+        let highest = statuses.map(|node| node.switch_number).max().unwrap_or(0);
+        self.switch_number = self.switch_number.max(highest) + 1;
         self.agree_on(replicas, stops_on_split);
         self.offers_all = true;
         self.routing.gaps = gaps;

@@ -1,7 +1,7 @@
 //! Decides a node's [`Standing`], as a pure function of the [`Facts`].
 //!
 //! The rebalance, the errors for clients, the log and `storestatus` all go by this decision. The first row that
-//! applies counts.
+//! applies counts. A restore waits for no member that is declared gone, and with `--force-bootstrap` for none at all.
 //!
 //! | the node | and | standing |
 //! |---|---|---|
@@ -14,6 +14,7 @@
 //! | | | serve |
 //! | has none | the directories at hand may lack a write | wait for the missing ones |
 //! | | a peer is admitted, or has not answered | serve, once it has that peer's list |
+//! | | only absent members may hold some keys | wait for them |
 //! | | all directories are from unfinished joins | wait for a member |
 //! | | the only node with keys is out of service | wait for it |
 //! | | too few nodes are present for the cluster size | wait for more |
@@ -106,7 +107,7 @@ impl Facts<'_> {
     }
 
     fn standing_without_list(&self) -> Standing {
-        let (holders, missing, absent) = (self.holders(), self.missing(), self.absent());
+        let (holders, missing, absent) = (self.holders(), self.awaited_holders(), self.absent());
         let is_complete = |it: &Holders<'_>| it.have_every_key() && it.have_majority();
         let is_complete = holders.as_ref().is_some_and(is_complete) || self.is_complete_by_vote();
         if !missing.is_empty() && !is_complete {
@@ -131,7 +132,7 @@ impl Facts<'_> {
         if !faulty.is_empty() && !self.is_store_held() {
             return wait(Reason::OutOfService, faulty);
         }
-        // A lone directory that needs nobody is from before the cluster had this size, and may be an old backup.
+        // A directory may have served alone before the cluster had this size, and may be a backup from that time.
         let (present, size) = (current.members().len(), self.size());
         if present < size && 2 * directories <= size && !self.is_size_overridden() {
             return wait(Reason::Nodes { present, size }, []);
@@ -143,11 +144,12 @@ impl Facts<'_> {
         Standing::Start
     }
 
+    /// Returns the mode of this node, or of a peer if this node has none yet.
     fn uses_stop(&self) -> bool {
         self.setting(|node| node.stops_on_split) == Some(true)
     }
 
-    /// Returns the cluster size, or 0. A node that has one must not make a store wait that uses `continue`.
+    /// Returns the cluster size, or 0. With `continue`, the size of a misconfigured joiner is ignored.
     fn size(&self) -> usize {
         let sizes = self.statuses().map(|node| node.cluster_size);
         if self.uses_stop() {
@@ -157,6 +159,7 @@ impl Facts<'_> {
         }
     }
 
+    /// Returns true if an operator has decided to go on with fewer nodes.
     fn is_size_overridden(&self) -> bool {
         self.is_any_forced() || (self.is_store_held() && self.declared_gone().next().is_some())
     }
@@ -182,9 +185,10 @@ impl Facts<'_> {
             (Some(read), _) if self.is_first(read) => return None,
             (Some(read), _) => (read, self.replicas),
         };
+        let stored = BTreeSet::from_iter(self.all_saved().flat_map(|it| &it.processes));
         let is_missing = |member: &&ProcessId| match self.read_placement {
             Some(_) => self.is_lost(member),
-            None => !self.all_saved().any(|it| it.processes.contains(member)),
+            None => !stored.contains(member),
         };
         Some(Holders {
             members: placement.members().len(),
@@ -194,7 +198,7 @@ impl Facts<'_> {
     }
 
     /// Returns the missing holders that a restore has to take into account.
-    fn missing(&self) -> Vec<Location> {
+    fn awaited_holders(&self) -> Vec<Location> {
         // A survivor has never stopped, and has lost its list only because two sides of a partition met.
         let newest = self.newest_placement().map(|it| it.id());
         let has_survivor = self.witnesses().any(|(node, lineage)| {
@@ -217,14 +221,13 @@ impl Facts<'_> {
             && vote.absent.len() < holders.replicas.min(vote.smallest_placement)
     }
 
-    /// Returns the absent processes that the present wait or a later one can be for.
-    pub(super) fn absentees(&self) -> impl Iterator<Item = &ProcessId> {
+    /// Returns the processes that the present wait or a later one can be for.
+    pub(super) fn awaitable(&self) -> impl Iterator<Item = &ProcessId> {
         let lineage = &self.record.lineage;
         let Absentees { silent, ahead, .. } = &lineage.absentees;
         let in_gaps = lineage.gaps.iter().flat_map(|gap| &gap.awaited);
         let missing = self.holders().into_iter().flat_map(|it| it.missing);
-        let all = silent.keys().chain(ahead).chain(in_gaps).chain(missing);
-        all.filter(|member| self.is_gone(member))
+        silent.keys().chain(ahead).chain(in_gaps).chain(missing)
     }
 }
 

@@ -1,4 +1,4 @@
-//! `Disk`: what a node has saved in its data directory, and what has become of the keys that it found there.
+//! `DiskState`: what a node has saved in its data directory, and what has become of the keys that it found there.
 
 use std::sync::Arc;
 
@@ -23,7 +23,7 @@ pub enum Reload {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Disk {
+pub(crate) struct DiskState {
     pub(super) saved: Saved,
     /// Whether the operator has told the node to start without waiting for missing members.
     pub is_forced: bool,
@@ -39,7 +39,7 @@ pub(crate) struct Disk {
     pub(super) must_reload: Option<Reload>,
 }
 
-impl Disk {
+impl DiskState {
     /// Describes a directory that the node at `here` has just opened.
     pub fn new(
         saved: Saved,
@@ -47,14 +47,14 @@ impl Disk {
         mut lineage: Lineage,
         has_values: bool,
         here: &Location,
-    ) -> Disk {
+    ) -> DiskState {
         let is_valid = saved.is_described_by(&lineage);
         if !is_valid {
             lineage = saved.make_up_lineage(replicas, here);
         }
         // A made-up base is saved too, so it is recognized at the next start by its number.
         let is_made_up = lineage.base_term().is_some_and(|base| base.number == 0);
-        Disk {
+        DiskState {
             contents: Contents {
                 lineage: Arc::new(lineage),
                 processes: saved.processes.clone(),
@@ -64,7 +64,7 @@ impl Disk {
             },
             saved,
             replicas,
-            ..Disk::default()
+            ..DiskState::default()
         }
     }
 

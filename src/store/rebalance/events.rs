@@ -56,7 +56,8 @@ impl Rebalance {
         // One declaration also ends the waits that would follow the present one. Without any wait, the record can
         // name members that are running.
         if was_awaited {
-            lost.extend(self.facts().absentees().cloned());
+            lost.extend(self.facts().awaitable().cloned());
+            lost.retain(|member| self.is_gone(member));
         }
         for member in lost.iter().chain(voters).filter(|it| is_there(it)) {
             self.record.update(|it| it.absentees.declare_gone(member));

@@ -6,7 +6,7 @@
 use std::ops::Deref;
 use std::sync::Arc;
 
-use super::disk::Disk;
+use super::disk::DiskState;
 use super::participants::Participants;
 use super::progress::{RebalanceStatus, Role};
 use super::record::Record;
@@ -20,7 +20,7 @@ pub(super) type Described<'a> = (&'a RebalanceStatus, &'a Arc<Lineage>);
 
 pub(crate) struct Facts<'a> {
     pub(super) routing: &'a Routing,
-    pub(super) disk: Option<&'a Disk>,
+    pub(super) disk: Option<&'a DiskState>,
     pub(super) record: &'a Record,
     pub(super) participants: &'a Participants,
     pub(super) restored: Option<&'a Restored>,
@@ -75,7 +75,7 @@ impl Facts<'_> {
         self.statuses().any(|node| node.holds_store)
     }
 
-    /// Returns true if this node knows that it lacks writes, and no peer is known to have them.
+    /// Returns true if this node lacks writes that no peer has. It then neither sends keys nor becomes synced.
     pub(super) fn is_outdated(&self) -> bool {
         !self.record.lineage.absentees.ahead.is_empty() && !self.is_store_held()
     }

@@ -64,7 +64,7 @@
 //! | `Routing`, with `Sides` | The placement list, and all else that requests need. |
 //! | `Participants` | The members, and their latest statuses. |
 //! | `Record` | The lineage: which writes this node has seen, and which absent members may hold others. |
-//! | `Disk` | The saved placement, and what has become of the stored keys. |
+//! | `DiskState` | The saved placement, and what has become of the stored keys. |
 //! | `Drain`, `Attempt` | The progress towards the phases Drained and Synced. |
 //! | `Facts` | A read-only view of the first four. `decision` derives the node's `Standing` from it. |
 //! | `Rebalance` | One of each. It applies an event to them, asks the facts, and makes the transitions. |
@@ -107,11 +107,11 @@ mod vetting;
 
 pub use super::lineage::Gap;
 pub use attempt::AttemptId;
-pub(crate) use disk::Disk;
+pub(crate) use disk::DiskState;
 pub use disk::Reload;
 pub(crate) use facts::Facts;
 pub use participants::MemberSnapshot;
-pub(crate) use participants::{Authority, Liveness, Vote};
+pub(crate) use participants::{Authority, Liveness, VoteResult};
 pub(crate) use progress::{LineageReport, Role};
 pub use progress::{Phase, PlacementHistory, RebalanceStatus};
 pub use routing::{ReadRoute, Routing};

@@ -10,7 +10,7 @@
 //! The offered keys are vetted first, so it does not matter how long the node was away. All other entries give way
 //! to the cluster's state, which includes the absence of a key. That needs a [`verdict`](super::verdict).
 
-use super::disk::Disk;
+use super::disk::DiskState;
 use super::facts::Facts;
 use super::progress::{RebalanceStatus, Role};
 use super::standing::{Doubt, Standing};
@@ -76,7 +76,7 @@ impl Facts<'_> {
     }
 
     /// Returns the directory if it has keys in reserve, and this node can tell what the cluster lacks.
-    fn disk_to_judge(&self) -> Option<&Disk> {
+    fn disk_to_judge(&self) -> Option<&DiskState> {
         let disk = self.disk?;
         let is_due = disk.reserve.is_some() && disk.must_reload.is_none();
         (is_due && self.participants.have_described_store(&self.me)).then_some(disk)

@@ -21,13 +21,13 @@ pub struct MemberSnapshot {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Authority {
     /// None if each node decides for itself, based on gossip.
-    pub vote: Option<Vote>,
+    pub vote: Option<VoteResult>,
     /// The unreachable members, if a store with `--on-split stop` cannot serve without them.
     pub awaited: Vec<Location>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Vote {
+pub(crate) struct VoteResult {
     /// Whether this process is one of the agreed members. It does not know its peers before that.
     pub is_member: bool,
     /// The members that were removed since the store last settled, and that may still return.

@@ -50,8 +50,9 @@ impl Facts<'_> {
     fn newest_saved(&self) -> Option<&Saved> {
         // If one member switched just before a power cut, the others can use its number again after their restart.
         let last_start = |saved: &Saved| saved.members().map(|node| node.generation).max();
+        let id = |saved: &Saved| saved.placement.as_ref().map(|it| it.id());
         let all = self.all_saved().filter(|saved| saved.placement.is_some());
-        all.max_by_key(|saved| (saved.switch_number, last_start(saved)))
+        all.max_by_key(|saved| (saved.switch_number, last_start(saved), id(saved)))
     }
 
     pub(super) fn newest_placement(&self) -> Option<&Arc<Placement>> {

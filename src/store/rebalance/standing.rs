@@ -50,7 +50,7 @@ pub(crate) struct Wait {
     pub members: Vec<Location>,
 }
 
-/// The node refuses all requests, unless the reason is `Keys`. [`decision`](super::decision) has the conditions.
+/// The node refuses all requests, but with `Keys` only some. [`decision`](super::decision) has the conditions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Reason {
     Outdated,

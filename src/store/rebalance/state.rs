@@ -6,7 +6,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use super::attempt::Attempt;
-use super::disk::{Disk, Reload};
+use super::disk::{DiskState, Reload};
 use super::participants::Participants;
 use super::progress::Phase;
 use super::record::Record;
@@ -43,7 +43,7 @@ pub struct Rebalance {
     pub(crate) record: Record,
     /// The cluster time at which the caller last reported what gossip knows.
     pub(super) now: i64,
-    pub(super) disk: Option<Disk>,
+    pub(super) disk: Option<DiskState>,
     /// The saved placement from which the cluster was restored. None if it was not restored from disk.
     pub(super) restored: Option<Restored>,
 }
@@ -83,7 +83,7 @@ impl Rebalance {
     }
 
     /// Gives this node a data directory. It must not have joined yet.
-    pub(crate) fn use_disk(&mut self, disk: Disk) {
+    pub(crate) fn use_disk(&mut self, disk: DiskState) {
         let (record, lineage) = (&mut self.record, &disk.contents.lineage);
         record.term.number = lineage.base_term().map_or(0, |base| base.number) + 1;
         (record.lineage, record.saved) = (lineage.clone(), Some(Arc::default()));

@@ -10,7 +10,7 @@
 //! | has no values, or has never been synced | | give way |
 //! | was no side of a partition | are of its store, and have folded its terms away | give way |
 //! | is older than lineages, and shared all its keys with them | were upgraded too | give way |
-//! | is as in the last two rows, but may have served alone | | refuse |
+//! | is as in the two rows above, but may have served alone | | refuse |
 //! | any other | are of its store, but have never got its keys | merge |
 //! | any other | are of another store | refuse |
 

@@ -15,7 +15,7 @@ use crate::store::cluster::view::View;
 use crate::store::consensus::{Host, LeaseStatus, LocalView};
 use crate::store::partitions::losses::PartitionLosses;
 use crate::store::rebalance::{
-    Authority, Liveness, MemberSnapshot, Reason, Rebalance, Routing, Vote,
+    Authority, Liveness, MemberSnapshot, Reason, Rebalance, Routing, VoteResult,
 };
 
 /// Applies membership changes to the rebalance. Threads share one instance.
@@ -206,7 +206,7 @@ pub(super) fn by_consensus(lease_status: &LeaseStatus) -> (Authority, MemberSnap
         .map(|member| member.node.location.clone())
         .collect();
     let authority = Authority {
-        vote: Some(Vote {
+        vote: Some(VoteResult {
             is_member,
             absent: absent.into_iter().collect(),
             smallest_placement: configuration.smallest_placement,

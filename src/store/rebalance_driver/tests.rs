@@ -11,7 +11,7 @@ use crate::protocol::placement::{Key, ProcessId};
 use crate::store::consensus::{Core, LocalView, Promises};
 use crate::store::lineage::Lineage;
 use crate::store::rebalance::{
-    Authority, Disk, Liveness, MemberSnapshot, Rebalance, Reload, Saved,
+    Authority, DiskState, Liveness, MemberSnapshot, Rebalance, Reload, Saved,
 };
 
 const OUTAGES: usize = 31_104;
@@ -217,7 +217,7 @@ impl Cluster {
         } = self.directories[host].clone();
         let mut rebalance = Rebalance::new(id.clone(), Some(3));
         rebalance.require_stop_on_split(self.mode != Mode::Continue);
-        rebalance.use_disk(Disk::new(
+        rebalance.use_disk(DiskState::new(
             saved,
             Some(3),
             lineage,

@@ -148,7 +148,7 @@ impl LocatorHandler for StoreHandler {
         if stats.program.as_deref() != Some(env!("CARGO_PKG_VERSION")) {
             check_releases(&survey(&self.view.node, SERVICE, &[peer.clone()].into()))?;
         }
-        // Such a node would take over the vote of a directory, and lose it at its next restart.
+        // A node without a directory would take over the vote of an absent member, and lose it at its next restart.
         if stats.cluster_size > Some(1) && !self.storage.disk().is_durable() {
             return Err(Error::Usage(format!(
                 "cannot join {peer}: its cluster has a --cluster-size, so every member needs a data directory. Start \

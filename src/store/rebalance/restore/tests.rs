@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 
 use super::*;
 use crate::base::location::Location;
-use crate::store::rebalance::{Authority, Disk, MemberSnapshot, Phase, Reason, Rebalance, Reload};
+use crate::store::rebalance::{
+    Authority, DiskState, MemberSnapshot, Phase, Reason, Rebalance, Reload,
+};
 
 fn node(port: u16, generation: i64) -> ProcessId {
     ProcessId::new(Location::new("127.0.0.1", port).unwrap(), generation)
@@ -22,9 +24,9 @@ fn saved(process: &ProcessId, placement: &[&ProcessId], switch_number: u64) -> S
 /// Returns a node that has restarted with the given saved state and sees the given live members.
 fn started(me: &ProcessId, live: &[&ProcessId], saved: Option<Saved>) -> Rebalance {
     let mut rebalance = Rebalance::new(me.clone(), Some(3));
-    rebalance.use_disk(Disk {
+    rebalance.use_disk(DiskState {
         saved: saved.unwrap_or_default(),
-        ..Disk::default()
+        ..DiskState::default()
     });
     rebalance.update_members(MemberSnapshot {
         me: me.clone(),
