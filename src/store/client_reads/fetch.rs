@@ -157,7 +157,7 @@ impl Fetcher {
         on_answer: impl FnOnce(Answer) + Send + 'static,
     ) -> ForwardedRead {
         let (fetcher, point, bytes) = (self.clone(), key.point, KeyBytes::from_slice(key.bytes));
-        let returns = self.view.routing().returns();
+        let returns = self.view.routing().returns;
         self.lookup.prepare_read(key.bytes, route, move |answer| {
             let key = Key {
                 point,
@@ -174,7 +174,7 @@ impl Fetcher {
             self.lookup.local.on_committed(key, entry.version);
         }
         let routing = self.view.routing();
-        if self.is_final_answer(&routing, key, entry.as_ref()) && routing.returns() == returns {
+        if self.is_final_answer(&routing, key, entry.as_ref()) && routing.returns == returns {
             log_found(key.bytes, entry.as_ref());
             return Some(entry.map(|entry| self.with_expiry_date(entry)));
         }
@@ -207,7 +207,7 @@ impl Fetcher {
         purpose: Purpose,
     ) -> Result<Vec<Option<Entry>>, StoreError> {
         self.guard.admit_call()?;
-        let returns = self.view.routing().returns();
+        let returns = self.view.routing().returns;
         let first = self.lookup.read_first(keys, deadline, purpose)?;
         let mut entries =
             self.without_expired(&keys[..first.len()], first, returns, deadline, purpose)?;
@@ -222,7 +222,7 @@ impl Fetcher {
         deadline: Instant,
         purpose: Purpose,
     ) -> Result<Vec<Option<Entry>>, StoreError> {
-        let returns = self.view.routing().returns();
+        let returns = self.view.routing().returns;
         let entries = self.lookup.read_latest(keys, deadline, purpose)?;
         self.without_expired(keys, entries, returns, deadline, purpose)
     }
@@ -261,11 +261,11 @@ impl Fetcher {
                 found.find(|(key, entry)| hidden.check_entry(**key, entry.as_ref()).is_err())
             {
                 hidden.wait_for_entry(*key, entry.as_ref(), deadline)?;
-            } else if expired.is_empty() && self.view.routing().returns() == returns {
+            } else if expired.is_empty() && self.view.routing().returns == returns {
                 break;
             }
             self.expiry.expire(expired.into_iter(), deadline)?;
-            returns = self.view.routing().returns();
+            returns = self.view.routing().returns;
             entries = self.lookup.read_latest(keys, deadline, purpose)?;
         }
         let for_client = |entry: Option<Entry>| entry.map(|entry| self.with_expiry_date(entry));

@@ -49,7 +49,7 @@ impl TurnTaker {
 
     /// Waits for a turn and reads the key. Returns None if only [`Fetcher::fetch_until`] can tell.
     pub fn take(&self, key: &[u8], turn: Turn) -> Answer {
-        let (primary, returns) = (self.primary_of(key)?, self.view.routing().returns());
+        let (primary, returns) = (self.primary_of(key)?, self.view.routing().returns);
         let entry = if primary == *self.view.node.location() {
             self.grant(key, turn)?
         } else {

@@ -74,8 +74,6 @@ impl Rebalance {
         let routing = &mut self.routing;
         routing.is_admitted = true;
         routing.read_placement = Some(current.clone());
-        // Keys that the placement assigns to this node may still be on other members.
-        routing.holds_read_placement = false;
         routing.replace_list(vec![current]);
         self.restart_phases();
     }
@@ -112,7 +110,6 @@ impl Rebalance {
         let routing = &mut self.routing;
         routing.replace_list(history.placements);
         routing.read_placement = routing.placement(history.read_placement_id).cloned();
-        routing.holds_read_placement = false;
         routing.gaps = history.gaps;
         self.switch_number = self.switch_number.max(history.switch_number);
         self.take_part_in_restore(history.restored);
@@ -154,9 +151,6 @@ impl Rebalance {
     /// loses its list, so this cannot be true for two members.
     fn is_first_without_list(&self) -> bool {
         let has_list = |node: &ProcessId| {
-            if *node == self.me {
-                return self.read_placement.is_some();
-            }
             let status = self.participants.status(node);
             status.is_some_and(|status| status.read_placement_id.is_some())
         };

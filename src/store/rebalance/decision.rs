@@ -89,7 +89,8 @@ impl Facts<'_> {
         let mut awaited = self.absent().to_vec();
         awaited.retain(|at| read.member_at(at).is_some_and(is_gone));
         if !awaited.is_empty()
-            && (self.is_first(read) || read.has_keys_only_on(self.replicas.unwrap_or(1), is_gone))
+            && (self.lacks_keys_of(read)
+                || read.has_keys_only_on(self.replicas.unwrap_or(1), is_gone))
             && !self.is_complete_by_vote()
         {
             return wait(Reason::Keys, &awaited);
@@ -168,21 +169,16 @@ impl Facts<'_> {
         self.authority.vote.as_ref().map_or(&[], |it| &it.absent)
     }
 
-    /// Returns true if the keys are not yet where `read` assigns them, because it is the first placement of its list.
-    fn is_first(&self, read: &Placement) -> bool {
-        read.contains(&self.me) && !self.holds_read_placement
-    }
-
     fn holders(&self) -> Option<Holders<'_>> {
         // The cluster may be restarting with a new `--replicas`.
         let on_disk = self.disk.and_then(|disk| disk.replicas);
         let on_disk = on_disk.or_else(|| self.setting(|node| node.replicas));
         let (placement, replicas) = match (&self.read_placement, self.restored) {
             (None, _) => (self.newest_placement()?, on_disk),
-            (_, Some(from)) if from.is_unfinished && !self.holds_read_placement => {
+            (Some(read), Some(from)) if from.is_unfinished && !self.synced.contains(&read.id()) => {
                 (&from.placement, on_disk)
             }
-            (Some(read), _) if self.is_first(read) => return None,
+            (Some(read), _) if self.lacks_keys_of(read) => return None,
             (Some(read), _) => (read, self.replicas),
         };
         let stored = BTreeSet::from_iter(self.all_saved().flat_map(|it| &it.processes));

@@ -38,16 +38,13 @@ pub struct Routing {
     pub(super) replicas: Option<usize>,
     /// Whether only the majority side keeps serving during a network partition. None until this node
     /// knows the cluster's setting.
-    pub(super) stops_on_split: Option<bool>,
+    pub(crate) stops_on_split: Option<bool>,
     pub(super) authority: Authority,
     /// The placement list, from the last settled placement to the current placement. It is never empty.
     pub(super) placements: Arc<Vec<Arc<Placement>>>,
     /// The entry of `placements` that is used to route reads. None until this node has adopted or started
     /// a placement list.
     pub(super) read_placement: Option<Arc<Placement>>,
-    /// Whether this node holds all keys that the read placement assigns to it. This is false just after
-    /// the node has adopted or started a placement list, because it must first copy keys from its peers.
-    pub(super) holds_read_placement: bool,
     /// The ids of the listed placements for which this node has copied all its keys. Peers may read from this
     /// node by any of them, even if this node moved on to a newer placement before switching its own reads.
     pub(super) synced: BTreeSet<u64>,
@@ -81,8 +78,9 @@ pub struct Routing {
     pub(crate) term_began_at: i64,
     /// The writes of the current term that the saved lineage includes.
     pub(super) recorded_writes: Option<Writes>,
-    /// How often a gap has stopped waiting for a member.
-    pub(super) returns: u64,
+    /// How often a gap has stopped waiting for a member. A lookup during which this changes may have missed the keys
+    /// that the member has brought back, and must be repeated.
+    pub(crate) returns: u64,
     /// What this node is waiting for, according to its [standing](super::standing).
     pub(crate) wait: Option<Wait>,
     /// The declarations in this node's lineage.
@@ -111,7 +109,6 @@ impl Routing {
             stops_on_split: None,
             placements: Arc::new(vec![alone]),
             read_placement: None,
-            holds_read_placement: false,
             synced: BTreeSet::new(),
             phase: Phase::Installed,
             is_admitted: false,
@@ -157,15 +154,14 @@ impl Routing {
         self.read_placement.as_ref()
     }
 
+    /// Returns true if this node has yet to copy the keys that `read` assigns to it, because its list is new.
+    pub(super) fn lacks_keys_of(&self, read: &Placement) -> bool {
+        read.contains(&self.me) && !self.synced.contains(&read.id())
+    }
+
     /// Returns the replication factor, or None if this node does not know it yet.
     pub fn replicas(&self) -> Option<usize> {
         self.replicas
-    }
-
-    /// Returns whether a minority must stop serving during a network partition. The setting comes from
-    /// this node's options or from its cluster, and is None while it is unknown.
-    pub fn required_stop_on_split(&self) -> Option<bool> {
-        self.stops_on_split
     }
 
     /// Returns true if only the majority side keeps serving during a network partition.
@@ -274,12 +270,6 @@ impl Routing {
         awaited.map(|node| &node.location)
     }
 
-    /// Returns a number that changes when keys leave a gap. A lookup that began before the change may have missed
-    /// the keys that a member has brought back, and must be repeated.
-    pub fn returns(&self) -> u64 {
-        self.returns
-    }
-
     pub(crate) fn waits_for(&self, reason: Reason) -> bool {
         self.wait.as_ref().is_some_and(|it| it.reason == reason)
     }
@@ -355,9 +345,6 @@ impl Routing {
 
     /// Returns true if this node may answer a read of `key` that a peer routed by the given placement.
     pub fn may_answer(&self, placement_id: u64, key: Key<'_>) -> bool {
-        if !self.may_read_at(placement_id) {
-            return false;
-        }
         let (Some(placement), Some(replicas)) = (self.placement(placement_id), self.replicas)
         else {
             return false;
@@ -365,7 +352,9 @@ impl Routing {
         // The peer asks this node because it considers all earlier replicas of the key gone. This node must
         // agree, because during a rebalance two replicas can give different answers.
         let first = placement.owners(key, replicas).find(|it| !self.is_gone(it));
-        first == Some(&self.me) && !self.may_lack_writes(placement)
+        first == Some(&self.me)
+            && self.may_read_at(placement_id)
+            && !self.may_lack_writes(placement)
     }
 
     /// Returns true if this node's table is complete and up to date for the keys that the given placement
@@ -375,24 +364,20 @@ impl Routing {
         if self.reconfirmed_by.is_some() {
             return false;
         }
-        // A leaving node is synced in placements that give it no keys.
-        let is_member = |placement: &Arc<Placement>| placement.contains(&self.me);
         // A listed placement receives every write, and this node keeps its keys until the rebalance settles. So
         // having been synced in it once is enough, whichever placement this node reads by itself. Having switched
         // to a later placement is not, because nobody may have copied the keys for the first placement of a list.
-        self.placement(placement_id).is_some_and(is_member) && self.synced.contains(&placement_id)
+        self.synced.contains(&placement_id)
     }
 
     /// Returns true if this node is serving and has every committed write of `key`, because it is a
     /// replica of the key in the read placement.
     pub fn holds(&self, key: Key<'_>) -> bool {
-        if !self.is_serving() || !self.holds_read_placement {
-            return false;
-        }
         let Some(read) = &self.read_placement else {
             return false;
         };
-        read.owns(&self.me, key, self.replicas.unwrap_or(0))
+        let is_replica = read.owns(&self.me, key, self.replicas.unwrap_or(0));
+        is_replica && self.is_serving() && self.synced.contains(&read.id())
     }
 
     /// Returns the primary of `key` in the current placement, which coordinates the key's writes.
@@ -448,9 +433,9 @@ impl Routing {
     /// Counts a write or a replay as in progress. As with [`begin_write`](Routing::begin_write), the caller must check
     /// afterwards that this snapshot is still the latest.
     pub fn issue_ticket(&self) -> WriteTicket {
-        self.write_counter.0.fetch_add(1, SeqCst);
+        self.write_counter.fetch_add(1, SeqCst);
         // The increment must be visible before the caller checks the snapshot again. This fence pairs
-        // with the fence in `WriteCounter::has_writes`.
+        // with the fence in `Drain::is_done`.
         fence(SeqCst);
         WriteTicket {
             write_counter: self.write_counter.clone(),

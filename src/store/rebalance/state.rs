@@ -31,7 +31,7 @@ pub struct Rebalance {
     /// Whether this node sends a requesting peer every key that the peer should hold. Normally it sends only
     /// its share of the keys that move. This is set after a rejoin, a new placement list, a reload from
     /// disk, or an interrupted merge.
-    pub(super) offers_all: bool,
+    pub(crate) offers_all: bool,
     /// The highest count of [recurrences](super::exchange) that this node has reached or heard of.
     pub(super) recurrences: i64,
     /// Counts the changes that must be reported to peers or that a thread may be waiting for.
@@ -202,14 +202,6 @@ impl Rebalance {
         let is_member = self.current().contains(&self.me);
         let sources = if is_member { self.peers() } else { Vec::new() };
         self.attempt.restart(sources);
-    }
-
-    /// Returns true if the read placement is the current placement.
-    pub(super) fn reads_by_current(&self) -> bool {
-        let current = self.current().id();
-        self.read_placement
-            .as_ref()
-            .is_some_and(|read| read.id() == current)
     }
 
     /// Returns true if every other member has reported at least `phase` for the current placement.

@@ -59,7 +59,7 @@ impl Rebalance {
         self.routing.declared_gone = self.record.lineage.absentees.gone.clone();
         self.update_sides();
         debug_assert!(
-            self.phase < Phase::Switched || self.reads_by_current(),
+            self.phase < Phase::Switched || self.read_placement.as_ref() == Some(self.current()),
             "a node that has switched must read by the current placement"
         );
         debug_assert!(
@@ -96,9 +96,7 @@ impl Rebalance {
         }
         if self.is_ready_for(Phase::Synced) && self.wanted_save().is_none() {
             self.routing.phase = Phase::Synced;
-            let current = self.current().id();
-            self.routing.synced.insert(current);
-            self.routing.holds_read_placement |= self.reads_by_current();
+            self.routing.synced.insert(self.routing.current().id());
             if self.current().contains(&self.me) {
                 push_latest(&mut self.record.synced_as, &self.routing.me, MAX_PROCESSES);
                 self.record.update(|it| it.absentees.ahead.clear());
@@ -111,7 +109,6 @@ impl Rebalance {
         if self.is_ready_for(Phase::Switched) && self.wanted_save().is_none() {
             self.switch_number = self.facts().next_switch_number();
             self.routing.read_placement = Some(self.current().clone());
-            self.routing.holds_read_placement = true;
             self.routing.phase = Phase::Switched;
         }
         // Leaving peers count too, because they serve clients until they exit.

@@ -14,18 +14,7 @@ use super::sequence::WriteSequence;
 use crate::protocol::placement::{Placement, ProcessId};
 
 /// Counts the writes in progress that started under the same current placement.
-#[derive(Debug, Default)]
-pub(super) struct WriteCounter(pub AtomicUsize);
-
-impl WriteCounter {
-    /// Returns true if any of the counted writes is still in progress.
-    fn has_writes(&self) -> bool {
-        // The counter must be read after the new snapshot is published, or a writer could go unnoticed.
-        // This fence pairs with the fence in `Routing::issue_ticket`.
-        fence(SeqCst);
-        self.0.load(SeqCst) > 0
-    }
-}
+pub(super) type WriteCounter = AtomicUsize;
 
 /// Waits for the end of the writes that started before the current placement was installed.
 #[derive(Debug, Default)]
@@ -49,7 +38,10 @@ impl Drain {
         if !self.is_published {
             return false;
         }
-        self.counters.retain(|counter| counter.has_writes());
+        // The counters must be read after the new snapshot is published, or a writer could go unnoticed.
+        // This fence pairs with the fence in `Routing::issue_ticket`.
+        fence(SeqCst);
+        self.counters.retain(|counter| counter.load(SeqCst) > 0);
         self.counters.is_empty()
     }
 }
@@ -85,6 +77,6 @@ impl WriteTicket {
 
 impl Drop for WriteTicket {
     fn drop(&mut self) {
-        self.write_counter.0.fetch_sub(1, SeqCst);
+        self.write_counter.fetch_sub(1, SeqCst);
     }
 }

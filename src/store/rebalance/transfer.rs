@@ -150,11 +150,7 @@ impl Rebalance {
         let down: Vec<ProcessId> = members.filter(|node| self.is_gone(node)).cloned().collect();
         // Naming a read placement tells the sources to skip the keys that it assigns to this node. Just after
         // starting or adopting a placement list, this node may lack those keys, so it names no placement.
-        let read_placement_id = if self.holds_read_placement || !read.contains(&self.me) {
-            Some(read.id())
-        } else {
-            None
-        };
+        let read_placement_id = (!self.lacks_keys_of(read)).then_some(read.id());
         let mut pulls = Vec::new();
         for (source, cursor) in &self.attempt.sources {
             // Only the source's status shows that it has begun this rebalance, and whether it has imported keys.
@@ -205,12 +201,6 @@ impl Rebalance {
             current: current.clone(),
             owners: [current.index_of(&self.me)?, current.index_of(other)?],
         })
-    }
-
-    /// Returns true if this node sends a requesting peer every key that the peer should hold. Normally it
-    /// sends only its share of the keys that move.
-    pub fn offers_all(&self) -> bool {
-        self.offers_all
     }
 
     pub(super) fn is_importing_from_leaver(&self) -> bool {

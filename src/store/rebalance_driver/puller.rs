@@ -203,7 +203,7 @@ impl Puller {
         let recovered = self.storage.recovered.load_full();
         let (offers_all, shared) = {
             let rebalance = self.view.rebalance();
-            (rebalance.offers_all(), rebalance.shared_keys(source))
+            (rebalance.offers_all, rebalance.shared_keys(source))
         };
         // Only a node that has restarted from its disk or has rejoined can have many of the keys.
         let table = &self.storage.table;

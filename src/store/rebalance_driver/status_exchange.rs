@@ -177,7 +177,7 @@ impl StatusExchange {
     /// Returns true if this node must check its settings against an unsolicited `status`. A node that waits to be voted
     /// in asks nobody for a status, and would wait forever in a cluster that has changed to `--on-split continue`.
     fn is_only_sign_of_settings(&self, status: &RebalanceStatus) -> bool {
-        let requires_stop = self.view.routing().required_stop_on_split() == Some(true);
+        let requires_stop = self.view.routing().stops_on_split == Some(true);
         let is_sender = |member: &Member| ProcessId::from(member) == status.sender;
         requires_stop
             && status.admitted
@@ -251,7 +251,7 @@ impl StatusExchange {
         // A joining node checks its settings against replies, because an unsolicited status may come
         // from a different cluster. It also learns `--on-split stop` from peers that are not admitted yet.
         let shows_cluster_settings = status.admitted
-            || (routing.required_stop_on_split().is_none() && status.stops_on_split == Some(true));
+            || (routing.stops_on_split.is_none() && status.stops_on_split == Some(true));
         if shows_cluster_settings && self.view.rebalance().wants_history() {
             let (replicas, stops_on_split) = (status.replicas, status.stops_on_split);
             if let Err(e) = self.check_network(&peer.location, replicas, stops_on_split) {
@@ -276,7 +276,7 @@ impl StatusExchange {
     ) -> Result<(), Error> {
         let rebalance = self.view.rebalance();
         let required_replicas = rebalance.replicas();
-        let required_stop = rebalance.required_stop_on_split();
+        let required_stop = rebalance.stops_on_split;
         drop(rebalance);
         if let (Some(ours), Some(theirs)) = (required_replicas, replicas)
             && ours != theirs

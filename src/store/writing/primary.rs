@@ -143,7 +143,7 @@ impl Primary {
             now: self.view.node.time(),
             has_read_own_table: false,
             used_bytes: self.storage.table.usage(),
-            returns: self.view.routing().returns(),
+            returns: self.view.routing().returns,
             was_serving: self.view.routing().is_serving(),
         };
         self.deduplicate(&mut keys, &mut batch);

@@ -106,7 +106,7 @@ fn more_than_half_of_the_newest_placement_restore_it_and_others_offer_nothing() 
         let had_read = away.read_placement.is_some();
         ask(&mut away, &first);
         assert!(
-            had_read || !away.offers_all(),
+            had_read || !away.offers_all,
             "the absent node must not offer its stale keys"
         );
         ask(&mut away, &second);
@@ -187,12 +187,12 @@ fn what_was_saved_after_the_placement_that_was_restored_is_offered() {
         let (asked_at, status) = (second.isolations(), first.status_for(&second.me));
         second.on_status(Some(asked_at), status, first.history());
         let is_all = matches!(second.must_reload(), Some(Reload::All));
-        assert_eq!((is_all, second.offers_all()), (is_offered, is_offered));
+        assert_eq!((is_all, second.offers_all), (is_offered, is_offered));
     }
     // This directory was saved by a member of the restored cluster, which then crashed again.
     let since = saved(&two_again, &[&one_again, &two_again, &three_again], 9);
     let mut returned = started(&node(2, 30), &live, Some(since));
     let (asked_at, status) = (returned.isolations(), first.status_for(&returned.me));
     returned.on_status(Some(asked_at), status, first.history());
-    assert!(returned.must_reload().is_none() && !returned.offers_all());
+    assert!(returned.must_reload().is_none() && !returned.offers_all);
 }

@@ -68,7 +68,7 @@ impl Primary {
                 continue;
             }
             // A member has returned since the key was read, so the sender's retry has to read it again.
-            if !request.is_plain() && self.view.routing().returns() != batch.returns {
+            if !request.is_plain() && self.view.routing().returns != batch.returns {
                 continue;
             }
             // The writes selected so far replace `before`, but they may still be rolled back. A request that
