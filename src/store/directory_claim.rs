@@ -103,12 +103,8 @@ impl DirectoryClaim {
         let (named, _) = node.resolve_peers(peers);
         let mut remembered = BTreeSet::new();
         if self.origin != Origin::OtherCluster {
-            remembered.extend(
-                self.former_members
-                    .iter()
-                    .chain(&self.former_address)
-                    .cloned(),
-            );
+            remembered.clone_from(&self.former_members);
+            remembered.extend(self.former_address.clone());
         }
         let addresses = remembered.iter().chain(&named).cloned().collect();
         let mut answers = survey(node, &self.network, &addresses);
@@ -125,11 +121,8 @@ impl DirectoryClaim {
             view.check_store_of(&answer.address)
         });
         checks.into_iter().collect::<Result<(), Error>>()?;
-        if self.origin == Origin::OtherCluster {
-            return Ok(BTreeSet::new());
-        }
         if !self.is_displaced_copy(node.location(), &answers) {
-            return Ok(self.former_members.clone());
+            return Ok(&remembered & &self.former_members);
         }
         let former: Vec<&Answer> = answers
             .iter()

@@ -57,7 +57,7 @@ pub(crate) struct Restart {
     claim: Option<DirectoryClaim>,
     /// The addresses at which to look for the cluster: the members that this node knew before it stopped, and
     /// the peers that it was started with.
-    seeds: OnceLock<BTreeSet<Location>>,
+    seeds: OnceLock<Vec<Location>>,
 }
 
 impl Restart {
@@ -107,28 +107,27 @@ impl Restart {
         let recovered = Recovered::load(directory.engine(), &on_stored)
             .map_err(|e| Error::Data(format!("cannot load the data directory {path}: {e}")))?;
         let mut lineage = self.view.open_lineage(directory.path())?;
+        let keys = counted(recovered.totals.keys, "key");
         let has_values = recovered.totals.keys > 0;
+        let state = directory.state();
         // Without its state, the directory of a settled member would pass for the remains of an unfinished first join.
         let was_settled =
             directory.used_at().is_some() || lineage.base_term().is_some_and(|it| it.number > 1);
-        if has_values && was_settled && directory.state().is_none() {
+        if has_values && was_settled && state.is_none() {
             return Err(Error::Data(format!(
-                "the data directory {path} has {}, but its file node.json is missing. Put the file back, or move the \
-                 directory aside to start without these keys",
-                counted(recovered.totals.keys, "key")
+                "the data directory {path} has {keys}, but its file node.json is missing. Put the file back, or move \
+                 the directory aside to start without these keys"
             )));
         }
         let mut saved = Saved::default();
-        if let Some(state) = directory.state() {
-            let (keys, network) = (counted(recovered.totals.keys, "key"), &state.network);
-            let took = began.elapsed().as_secs_f64();
+        if let Some(state) = state {
+            let (network, took) = (&state.network, began.elapsed().as_secs_f64());
             info!("loaded {keys} of the cluster {network} from {path} in {took:.2} s");
             saved = state.saved.clone();
             let (replicas, stops_on_split) = (state.replicas, state.stops_on_split);
             self.view.rebalance().agree_on(replicas, stops_on_split);
         }
         let (mut promises, storage) = (PromiseFile::open(directory.path())?, self.storage.clone());
-        let state = directory.state();
         // If the last run used `--on-split continue`, the members may have changed without a vote. Forget the
         // promises, so that a later run with `stop` cannot use them.
         if state.is_some_and(|state| !state.stops_on_split) {
@@ -216,10 +215,9 @@ impl Restart {
         }
         seeds.extend(peers.iter().cloned());
         seeds.remove(self.view.node.location());
-        let seeds = self.seeds.get_or_init(|| seeds);
-        let seeds = Vec::from_iter(seeds.iter().cloned());
-        self.view.node.check_certificates(&seeds)?;
-        self.view.node.add_seeds(seeds).map_err(Error::Io)
+        let seeds = self.seeds.get_or_init(|| Vec::from_iter(seeds));
+        self.view.node.check_certificates(seeds)?;
+        self.view.node.add_seeds(seeds.clone()).map_err(Error::Io)
     }
 
     /// If the node was started with `--force-bootstrap`, contacts each known member and peer once. Returns
@@ -228,14 +226,10 @@ impl Restart {
         let is_forced = self.view.rebalance().is_forced();
         // With `--force-bootstrap`, this node does not wait for missing members, but it must still find the
         // running members. Otherwise it would serve possibly stale entries alone, next to the real cluster.
-        let mut seeds = Vec::new();
         if is_forced && let Some(known) = self.seeds.get() {
-            let known: Vec<Location> = known.iter().cloned().collect();
-            (seeds, _) = self.view.node.resolve_peers(&known);
+            let (seeds, _) = self.view.node.resolve_peers(known);
+            parallel_map(&seeds, PARALLEL, |it| self.view.node.push_pull(it).is_ok());
         }
-        parallel_map(&seeds, PARALLEL, |seed| {
-            self.view.node.push_pull(seed).is_ok()
-        });
         is_forced
     }
 
@@ -426,13 +420,7 @@ impl Restart {
         if !self.storage.disk().sync() {
             return false;
         }
-        let written = directory.save(&state);
-        if let Err(e) = &written {
-            let path = directory.path().display();
-            self.view.fail(Error::Data(format!(
-                "cannot save the node's state in {path}: {e}"
-            )));
-        }
-        written.is_ok()
+        self.view
+            .check_saved(directory.path(), directory.save(&state))
     }
 }

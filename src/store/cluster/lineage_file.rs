@@ -1,5 +1,6 @@
 //! Keeps this node's [lineage](crate::store::lineage) in the [`StateFile`] `lineage` of its data directory.
 
+use std::fmt::Display;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -42,6 +43,17 @@ impl View {
         self.save_lineage_unless(is_recorded)
     }
 
+    /// Returns true if a save in `directory` has succeeded, and otherwise shuts the store down.
+    pub fn check_saved(&self, directory: &Path, result: Result<(), impl Display>) -> bool {
+        if let Err(e) = &result {
+            let path = directory.display();
+            self.fail(Error::Data(format!(
+                "cannot save the node's state in {path}: {e}"
+            )));
+        }
+        result.is_ok()
+    }
+
     fn save_lineage_unless(&self, is_done: impl Fn() -> bool) -> bool {
         let directory = self.lineage_directory.lock();
         let Some(directory) = &*directory else {
@@ -63,11 +75,8 @@ impl View {
         }
         // A sync makes the storage engine release the space that it holds in reserve for a full disk.
         let make_room = || _ = self.storage.disk().sync();
-        if let Err(e) = FILE.write(directory, &wire::Lineage::from(&*lineage), make_room) {
-            let path = directory.display();
-            self.fail(Error::Data(format!(
-                "cannot save the node's state in {path}: {e}"
-            )));
+        let written = FILE.write(directory, &wire::Lineage::from(&*lineage), make_room);
+        if !self.check_saved(directory, written) {
             return false;
         }
         self.rebalance().on_lineage_saved(lineage);

@@ -287,11 +287,7 @@ impl Lineage {
             own.add_clearances_of(theirs);
         }
         for (node, number) in &mut self.absentees.silent {
-            *number = witness
-                .absentees
-                .silent
-                .get(node)
-                .map_or(*number, |theirs| *theirs);
+            *number = *witness.absentees.silent.get(node).unwrap_or(number);
         }
     }
 
@@ -316,10 +312,8 @@ impl Lineage {
 
     /// Records that the members of the base have got all that this node has.
     pub fn link_to_base(&mut self) {
-        let (base, known) = (
-            self.base_term(),
-            BTreeSet::from_iter(self.terms.keys().copied()),
-        );
+        let base = self.base_term();
+        let known = BTreeSet::from_iter(self.terms.keys().copied());
         for (_, term) in self.terms.iter_mut().filter(|(id, _)| Some(**id) != base) {
             term.successor = term.successor.filter(|id| known.contains(id)).or(base);
         }
@@ -345,12 +339,10 @@ impl Lineage {
         spare.truncate(spare.len().saturating_sub(MAX_TERMS));
         for id in spare {
             let folded = self.terms.remove(&id).unwrap_or_default();
-            for term in self
-                .terms
-                .values_mut()
-                .filter(|term| term.successor == Some(id))
-            {
-                term.successor = folded.successor;
+            for term in self.terms.values_mut() {
+                if term.successor == Some(id) {
+                    term.successor = folded.successor;
+                }
             }
             let heir = self.term(folded.successor.unwrap_or(current));
             heir.add_clearances_of(&folded);

@@ -128,8 +128,6 @@ impl Contents {
             let mut processes = evidence.witnesses.iter().flat_map(|it| &it.processes);
             *member != base.holder && processes.any(|it| it.location == member.location)
         };
-        let others = base.members.iter().filter(|member| !is_heir(member));
-        !base.members.contains(&base.holder)
-            || others.count() < base.replicas.min(base.members.len())
+        !base.members.contains(&base.holder) || base.gap(|it| !is_heir(it), 0).is_none()
     }
 }
