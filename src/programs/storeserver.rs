@@ -44,8 +44,8 @@ struct Options {
     ///
     /// With `continue`, every side of the partition keeps serving, and an acknowledged write can be
     /// overwritten by the other side when the partition heals. With `stop`, only a side with a majority of
-    /// the members keeps serving, so a partition never causes an acknowledged write to be rolled back. A
-    /// side with exactly half of the members, or fewer, refuses reads and writes. All nodes in a cluster
+    /// the voters keeps serving, so a partition never causes an acknowledged write to be rolled back. A
+    /// side with exactly half of the voters, or fewer, refuses reads and writes. All nodes in a cluster
     /// use the same setting, which you can change in the same way as --replicas.
     #[arg(long, value_name = "WHAT", value_parser = ["continue", "stop"])]
     on_split: Option<String>,

@@ -101,6 +101,7 @@ impl DirectoryClaim {
     ) -> Result<BTreeSet<Location>, Error> {
         let node = &view.node;
         let (named, _) = node.resolve_peers(peers);
+        // A backup that is opened as a separate cluster must not look for its former members.
         let mut remembered = BTreeSet::new();
         if self.origin != Origin::OtherCluster {
             remembered.clone_from(&self.former_members);

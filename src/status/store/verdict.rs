@@ -152,7 +152,7 @@ impl StoreStatus {
         };
         let mut advice = format!(
             "{}, or use storestatus --declare-gone if {condition}",
-            list(&names)
+            names.join(", ")
         );
         // Such a node waits for the directory that was at its own address.
         let is_replaced = |node: &&NodeStatus| {

@@ -128,8 +128,8 @@ impl Handoff<'_> {
                 && self.storage.disk().is_durable()
             {
                 return warn!(
-                    "skipping the handoff, because too few nodes remain to serve (see --cluster-size); this node \
-                     stays a member, and its data directory keeps its keys"
+                    "skipping the handoff, because too few nodes are in reach (see --cluster-size); the data \
+                     directory keeps its keys, and the cluster may need it to serve again"
                 );
             }
             if self.is_last_node() {
