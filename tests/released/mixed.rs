@@ -34,17 +34,22 @@ fn the_commands_of_each_version_work_with_the_nodes_and_the_dumps_of_the_other()
 
 #[test]
 fn a_rolling_upgrade_and_the_way_back_refuse_no_call_in_memory() {
-    upgrade_and_go_back(false, "continue");
+    upgrade_and_go_back(false, "continue", None);
 }
 
 #[test]
 fn a_rolling_upgrade_and_the_way_back_refuse_no_call_with_directories() {
-    upgrade_and_go_back(true, "continue");
+    upgrade_and_go_back(true, "continue", None);
 }
 
 #[test]
 fn a_rolling_upgrade_and_the_way_back_refuse_no_call_where_splits_stop() {
-    upgrade_and_go_back(true, "stop");
+    upgrade_and_go_back(true, "stop", None);
+}
+
+#[test]
+fn a_rolling_upgrade_that_adopts_a_cluster_size_and_the_way_back_refuse_no_call() {
+    upgrade_and_go_back(true, "stop", Some(3));
 }
 
 /// Commands in their order, each with its exit status and a part of what it prints.
@@ -166,7 +171,7 @@ fn nodes_of_e285748_are_told_apart_and_pass_on_refusals_with_their_kind() {
 
 /// Restarts three released nodes one by one with today's `storeserver`, and again with the released one,
 /// under a load in which no call may fail.
-fn upgrade_and_go_back(has_data: bool, on_split: &str) {
+fn upgrade_and_go_back(has_data: bool, on_split: &str, size: Option<i32>) {
     let Some(old) = released(E285748) else { return };
     let directory = tempfile::tempdir().unwrap();
     let ports = [(); 3].map(|()| free_port().to_string());
@@ -175,6 +180,10 @@ fn upgrade_and_go_back(has_data: bool, on_split: &str) {
         let data = format!("--data={}/{port}", directory.path().display());
         let mut options = vec!["--port", port, "--on-split", on_split];
         options.extend(has_data.then_some(data.as_str()));
+        let size = size.map(|size| format!("--cluster-size={size}"));
+        if commands == today() {
+            options.extend(size.as_deref());
+        }
         match stores.nodes.first() {
             Some(peer) => options.extend(["-h", peer.at()]),
             None => options.push("--bootstrap"),
@@ -202,6 +211,11 @@ fn upgrade_and_go_back(has_data: bool, on_split: &str) {
                 !stores.callable.exclude(&node.location)
             });
             add(&mut stores, commands, port);
+        }
+        if commands == today() {
+            eventually("the size is in force", SOON, || {
+                stats(&stores.nodes[0].location).unwrap().cluster_size == size.or(Some(0))
+            });
         }
     }
     run_for_a_while(&load);
