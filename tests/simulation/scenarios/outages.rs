@@ -12,7 +12,7 @@ use crate::run::simulate_seeds;
 use crate::story;
 
 pub const SIZED: &str = "--data --on-split stop --cluster-size 3";
-const STOP: &str = "--data --on-split stop";
+pub const STOP: &str = "--data --on-split stop";
 const CONTINUE: &str = "--data --on-split continue";
 
 const HOSTS: [Host; 3] = [1, 2, 3];

@@ -1,26 +1,21 @@
-//! Tests which nodes are enough to found, keep or restart a store, and the advice that ends each wait.
+//! Tests the votes that members keep while they are away, and the changes of a cluster that has a size.
 
-use thrifty_p2p::rpc::dialer::Dialer;
-use thrifty_p2p::status::store::StoreStatus;
-
-use super::outages::{SIZED, follow_advice, peers, serves, verdict};
+use super::outages::{SIZED, STOP, peers, serves};
 use super::tombstones::mode;
-use crate::cluster::{Cluster, client, location, stats};
+use crate::cluster::{Cluster, client, stats};
 use crate::kernel::{self, Host, Link, any, below, eventually, ms, one_in, sleep, up_to};
 use crate::run::{simulate, simulate_seeds};
 use crate::story::has_logged;
 
-const STOP: &str = "--data --on-split stop";
-
 /// Checks that the counter has had `before` increments, and adds one.
-fn count(host: Host, before: i64) {
+pub fn count(host: Host, before: i64) {
     assert_eq!(
         client(host).increment(b"counter", 1, None).unwrap(),
         before + 1
     );
 }
 
-fn assert_stops(host: Host) {
+pub fn assert_stops(host: Host) {
     sleep(ms(5_000));
     assert!(!serves(host), ".{host} serves");
 }
@@ -72,46 +67,6 @@ fn two_directories_are_enough_if_the_third_dies_before_it_has_passed_its_keys_on
         cluster.start(2);
         cluster.settle();
         count(1, if is_restore { 1 } else { 2 });
-    });
-}
-
-#[test]
-fn a_lone_survivor_serves_once_the_members_that_it_names_are_declared_gone() {
-    long_test!();
-    simulate_seeds(3, |seed| {
-        let mut cluster = Cluster::of(3, [STOP, SIZED, "--data"][seed as usize % 3]);
-        count(1, 0);
-        sleep(ms(1_000));
-        (1..=3).for_each(|host| cluster.cut_power(host));
-        cluster.start(1);
-        assert_stops(1);
-        follow_advice(1);
-        cluster.settle();
-        count(1, 1);
-        cluster.cut_power(1);
-        cluster.start(1);
-        cluster.settle();
-        count(1, 2);
-    });
-}
-
-#[test]
-fn a_store_is_founded_only_when_all_its_nodes_have_met() {
-    long_test!();
-    simulate(2, || {
-        let mut cluster = Cluster::new(SIZED);
-        cluster.start(4);
-        cluster.start(1);
-        assert_stops(1);
-        cluster.leave(4);
-        cluster.start(2);
-        assert_stops(2);
-        assert!(verdict(1).contains("start 1 more node"), "{}", verdict(1));
-        cluster.start(3);
-        cluster.settle();
-        count(1, 0);
-        cluster.black_out();
-        count(2, 1);
     });
 }
 
@@ -277,61 +232,6 @@ fn the_writes_of_a_node_that_outlived_a_power_cut_are_awaited_or_else_reported_a
 }
 
 #[test]
-fn only_one_node_decides_after_all_members_are_declared_gone() {
-    long_test!();
-    simulate(12, || {
-        let mut cluster = Cluster::of(5, &format!("{STOP} --cluster-size 5 --replicas 5"));
-        count(1, 0);
-        (1..=2).for_each(|host| cluster.leave(host));
-        (3..=5).for_each(|host| cluster.cut_power(host));
-        [1, 2, 6, 7, 8]
-            .into_iter()
-            .for_each(|host| cluster.start(host));
-        // The empty nodes get the old configuration from one standby before they hear what the other has decided.
-        let (slow, others) = any(&[([1], [2, 6, 7, 8]), ([2], [1, 6, 7, 8])]);
-        cluster.spoil(&slow, &others, Link::Delays(ms(200)));
-        assert_stops(1);
-        follow_advice(1);
-        cluster.settle();
-        assert_eq!(crate::story::eras(), 2);
-        count(1, 1);
-    });
-}
-
-#[test]
-fn the_founders_find_a_peer_that_bootstraps_after_them() {
-    long_test!();
-    simulate(1, || {
-        let mut cluster = Cluster::new(SIZED);
-        cluster.start_with(2, &peers(3));
-        cluster.start_with(3, &peers(3));
-        sleep(ms(15_000));
-        cluster.start_with(1, "--bootstrap");
-        cluster.settle();
-    });
-}
-
-#[test]
-fn a_founder_does_not_serve_alone_if_the_others_leave_before_the_first_vote() {
-    long_test!();
-    simulate(2, || {
-        let mut cluster = Cluster::new(SIZED);
-        cluster.spoil(&[1, 2, 3], &[1, 2, 3], Link::DelaysCalls("report", ms(600)));
-        (1..=3).for_each(|host| cluster.start(host));
-        let is_admitted = |host| stats(host).is_some_and(|it| it.serving == Some(true));
-        assert!(eventually(ms(5_000), || (1..=3).all(is_admitted)));
-        cluster.interrupt(2);
-        cluster.leave(3);
-        cluster.heal();
-        assert_stops(1);
-        cluster.start(2);
-        cluster.start(3);
-        cluster.settle();
-        count(1, 0);
-    });
-}
-
-#[test]
 fn a_node_that_is_stopped_as_the_others_lose_power_exits_quickly_with_status_0() {
     long_test!();
     simulate(2, || {
@@ -361,64 +261,6 @@ fn a_cluster_size_rules_out_nodes_without_a_directory_or_with_continue() {
             assert_eq!(cluster.wait_for_end(4), 2);
             assert!(has_logged(4, advice));
         }
-    });
-}
-
-#[test]
-fn empty_nodes_wait_for_a_directory_that_has_come_and_gone() {
-    long_test!();
-    simulate_seeds(4, |seed| {
-        let mut cluster = Cluster::of(3, [SIZED, "--data"][seed as usize / 2 % 2]);
-        count(3, 0);
-        (1..=3).for_each(|host| cluster.cut_power(host));
-        cluster.start(3);
-        for host in [1, 2] {
-            cluster.replace_disk(host);
-            cluster.start(host);
-        }
-        assert_stops(1);
-        [Cluster::leave, Cluster::cut_power][seed as usize % 2](&cluster, 3);
-        cluster.start(4);
-        sleep(ms(10_000));
-        assert_stops(4);
-        assert!(verdict(1).contains(location(3).name()), "{}", verdict(1));
-        cluster.start(3);
-        assert_stops(3);
-        follow_advice(3);
-        cluster.settle();
-        count(4, 1);
-    });
-}
-
-#[test]
-fn a_member_can_be_declared_gone_as_soon_as_it_has_left() {
-    long_test!();
-    simulate(2, || {
-        let cluster = Cluster::of(5, &format!("{STOP} --cluster-size 5"));
-        for host in [4, 5] {
-            cluster.leave(host);
-            cluster.declare_gone(host);
-        }
-        cluster.settle();
-        cluster.leave(3);
-        count(1, 0);
-    });
-}
-
-#[test]
-fn members_that_hang_can_be_declared_gone_while_they_are_still_on_the_ring() {
-    long_test!();
-    simulate(2, || {
-        let cluster = Cluster::of(3, SIZED);
-        cluster.stop(2);
-        cluster.stop(3);
-        assert!(eventually(ms(5_000), || has_logged(1, "--declare-gone")));
-        for host in [2, 3] {
-            let nodes =
-                StoreStatus::declare_gone(&Dialer::default(), &location(1), &location(host));
-            assert_eq!(nodes.unwrap(), 1);
-        }
-        cluster.settle_among(&[1]);
     });
 }
 
