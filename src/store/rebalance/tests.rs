@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use super::{Authority, MemberSnapshot, Phase, Rebalance};
 use crate::base::location::Location;
 use crate::protocol::placement::{Key, ProcessId};
+use crate::protocol::versions::{just_above, next_version};
 
 fn node(port: u16, generation: i64) -> ProcessId {
     ProcessId::new(Location::new("127.0.0.1", port).unwrap(), generation)
@@ -413,4 +414,12 @@ fn a_minority_keeps_the_placement_by_which_it_is_one() {
     // The other two processes have exited, so they do not count towards the quorum.
     minority.follow(Authority::default(), alone);
     assert!(minority.is_settled() && !minority.routing().knows(before));
+}
+
+#[test]
+fn the_expiry_of_a_members_write_needs_no_further_save() {
+    let (one, other) = (node(1, 1), node(2, 1));
+    let (mut first, _) = two_settled(&one, &other);
+    first.record_write(next_version(10, 0, one.writer_id()));
+    assert!(first.has_recorded(just_above(next_version(20, 0, other.writer_id()))));
 }
