@@ -222,7 +222,7 @@ fn a_copy_that_starts_behind_a_partition_leaves_and_does_not_displace_its_origin
 
 #[test]
 fn a_copy_that_has_replaced_an_unreachable_original_leaves_when_the_original_returns() {
-    simulate_seeds(2, |seed| {
+    simulate_seeds(16, |seed| {
         let mut scene = scene(seed);
         scene.copy_disk(3, 9);
         scene.spoil(&[3], &[1, 2, 9], Drops);

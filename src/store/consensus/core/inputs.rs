@@ -191,6 +191,12 @@ impl Core {
         if sender.voter == self.me.voter {
             return;
         }
+        // A copy of a directory reports that its original has exited. Until gossip has corrected that, the original
+        // must not become a member, because its removal would not wait for its lease.
+        let process = (sender.node.location.clone(), report.gossip_generation);
+        if self.view.exited.contains(&process) {
+            return;
+        }
         // Up to this size there is at most one standby, which every release passes on.
         if self.configuration.cluster_size > 3 && report.may_have_dropped_fields() {
             return;
