@@ -2,12 +2,15 @@
 
 use std::sync::Arc;
 
+use super::attempt::AttemptId;
 use super::participants::{Authority, Liveness, MemberSnapshot};
+use super::progress::Phase;
 use super::saved::Saved;
 use super::standing::Reason;
 use super::state::Rebalance;
 use crate::base::location::Location;
 use crate::protocol::placement::{Placement, ProcessId};
+use crate::protocol::stripes::Cursor;
 use crate::protocol::versions::{just_above, writer_of, written_at};
 use crate::store::lineage::{Lineage, TermId, Writes};
 
@@ -195,6 +198,21 @@ impl Rebalance {
         self.routing.authority = authority;
         self.update_members(members);
         self.advance();
+    }
+
+    /// Records that a page from `source` has been applied. `next` is the start of the next page, or None if
+    /// this was the last page.
+    pub fn pulled(&mut self, attempt_id: AttemptId, source: &ProcessId, next: Option<Cursor>) {
+        // The transfer may have restarted while the page was in flight. Accepting the old cursor would
+        // skip keys that the new attempt needs, or even mark the source as complete.
+        if attempt_id == self.attempt.id && self.phase == Phase::Drained {
+            match next {
+                Some(cursor) => self.attempt.sources.insert(source.clone(), cursor),
+                None => self.attempt.sources.remove(source),
+            };
+            self.changes += 1;
+            self.advance();
+        }
     }
 
     /// Records that the caller has saved `saved` durably.

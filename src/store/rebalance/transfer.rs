@@ -177,21 +177,6 @@ impl Rebalance {
         self.attempt.id
     }
 
-    /// Records that a page from `source` has been applied. `next` is the start of the next page, or None if
-    /// this was the last page.
-    pub fn pulled(&mut self, attempt_id: AttemptId, source: &ProcessId, next: Option<Cursor>) {
-        // The transfer may have restarted while the page was in flight. Accepting the old cursor would
-        // skip keys that the new attempt needs, or even mark the source as complete.
-        if attempt_id == self.attempt.id && self.phase == Phase::Drained {
-            match next {
-                Some(cursor) => self.attempt.sources.insert(source.clone(), cursor),
-                None => self.attempt.sources.remove(source),
-            };
-            self.changes += 1;
-            self.advance();
-        }
-    }
-
     /// Returns the keys that both this node and `other` replicate, or None if either node is not in the
     /// current placement or the replication factor is unknown.
     pub fn shared_keys(&self, other: &ProcessId) -> Option<SharedKeys> {
