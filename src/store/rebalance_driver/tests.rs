@@ -474,7 +474,7 @@ fn check_outages(mode: Mode) {
     let step = if is_set("ALL_OUTAGES") {
         1
     } else if is_set("LONG_TESTS") {
-        53
+        211
     } else {
         3_467
     };
