@@ -32,6 +32,7 @@ use crate::node::Node;
 use crate::protocol::placement::ProcessId;
 use crate::protocol::types::{Client, PEER_TIMEOUTS};
 use crate::rpc::pool::Pool;
+use crate::store::rebalance::waits_for;
 use crate::sys::{Instant, UnfairCondvar, UnfairMutex, random_bits, thread};
 
 /// The time between two ticks.
@@ -449,7 +450,12 @@ impl Consensus {
         if awaited_before != awaited {
             self.host.on_change();
         }
-        if awaited.is_empty() && !awaited_before.is_empty() {
+        if awaited_before.is_empty() && !awaited.is_empty() {
+            warn!(
+                "this node cannot reach a majority of the members and has stopped serving; {}",
+                waits_for(awaited)
+            );
+        } else if awaited.is_empty() && !awaited_before.is_empty() {
             warn!("this node can reach a majority of the members again");
         }
     }

@@ -89,8 +89,12 @@ impl PartitionGuard {
             return;
         }
         *logged = wait.cloned();
-        // The first vote needs no operator.
-        if let Some(wait) = wait.filter(|it| it.reason != Reason::FirstVote) {
+        // The consensus logs the loss of its majority itself, and the first vote needs no operator.
+        let is_covered = routing.is_agreed() && routing.waits_for(Reason::Majority);
+        if let Some(wait) = wait
+            && !is_covered
+            && wait.reason != Reason::FirstVote
+        {
             warn!("{wait}");
         }
     }

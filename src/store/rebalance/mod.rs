@@ -117,7 +117,7 @@ pub use progress::{Phase, PlacementHistory, RebalanceStatus};
 pub use routing::{ReadRoute, Routing};
 pub use saved::{Restored, Saved};
 pub use standing::Doubt;
-pub(crate) use standing::{Reason, Wait};
+pub(crate) use standing::{Reason, Wait, waits_for};
 pub use state::{DEFAULT_REPLICAS, Rebalance};
 pub use ticket::WriteTicket;
 pub use transfer::{Pull, SharedKeys, TransferFilter};

@@ -1,5 +1,6 @@
 //! `Standing`: what a node that starts or returns may do, and how that is explained to an operator.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use crate::base::error::Error;
@@ -74,10 +75,7 @@ impl Reason {
 
 impl fmt::Display for Wait {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let names = Vec::from_iter(self.members.iter().map(Location::name)).join(", ");
-        let waits_for = format!(
-            "it waits for {names} (if a member will never return, remove it with storestatus --declare-gone)"
-        );
+        let (names, waits_for) = (names(&self.members), waits_for(&self.members));
         match self.reason {
             Reason::Outdated => write!(
                 f,
@@ -124,6 +122,19 @@ impl fmt::Display for Wait {
             ),
         }
     }
+}
+
+/// Returns the end of a message, which names the awaited `members` and says what an operator can do about them.
+pub(crate) fn waits_for(members: &[Location]) -> String {
+    format!(
+        "it waits for {} (if a member will never return, remove it with storestatus --declare-gone)",
+        names(members)
+    )
+}
+
+fn names(members: &[Location]) -> String {
+    let names = BTreeSet::from_iter(members.iter().map(Location::name));
+    Vec::from_iter(names).join(", ")
 }
 
 impl fmt::Display for Proof {
