@@ -320,7 +320,9 @@ impl Node {
                 return Err(failure);
             }
             if reminder.is_due() {
-                if !has_limit && !self.shared.state.lock().defers_founding {
+                if !has_limit && self.shared.state.lock().defers_founding {
+                    info!("waiting for a peer: {failure} (this node waits until a peer is up)");
+                } else if !has_limit {
                     Node::log_unlimited_wait(&failure);
                 } else if is_patient {
                     info!("waiting for a peer: {failure}");
