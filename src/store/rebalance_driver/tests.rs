@@ -442,7 +442,13 @@ impl Outage {
                 );
             }
         }
+        let had_all = cluster.nodes.len() == 3;
         self.follow_advice(&mut cluster);
+        // A directory may find out only after the vote that `--bootstrap` has founded a second store. It then exits
+        // with advice of its own.
+        if had_all && !cluster.settle(20_000) && cluster.nodes.len() < 3 {
+            self.follow_advice(&mut cluster);
+        }
         cluster.assert_serves(&stored);
         assert_eq!(cluster.nodes.len(), 3);
     }
