@@ -36,7 +36,7 @@ pub(crate) struct VoteResult {
     pub smallest_placement: usize,
 }
 
-/// What gossip knows about the members, whoever has chosen them.
+/// What gossip knows about the members. It is also used under consensus.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Liveness {
     /// The members that are down and may still be serving clients.
