@@ -1,5 +1,6 @@
 //! `storestatus`: shows what the nodes of a store hold, and the progress of a rebalance.
 
+use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 use std::process::ExitCode;
@@ -108,12 +109,8 @@ const LACKS_AFTER: Duration = Duration::from_secs(2);
 /// Runs the command and returns its exit status.
 pub fn main() -> ExitCode {
     super::run(|options: Options| {
-        for gone in &options.declare_gone {
-            let (dialer, peer) = options.client.store_peer()?;
-            if StoreStatus::declare_gone(&dialer, &peer, gone)? == 0 {
-                let status = StoreStatus::ask_once(&dialer, &peer, None)?;
-                return Err(nothing_to_declare(&status, gone));
-            }
+        if !options.declare_gone.is_empty() {
+            declare_gone(&options)?;
         }
         if options.forget_directories {
             let (dialer, peer) = options.client.store_peer()?;
@@ -126,6 +123,23 @@ pub fn main() -> ExitCode {
         cli::print_status(options.json, &status.json(), &status.table())?;
         Ok(ExitCode::from(u8::from(!status.is_safe())))
     })
+}
+
+/// Declares the members gone. One that nobody waits for is reported last, so that an interrupted command can be
+/// repeated for the sake of the others.
+fn declare_gone(options: &Options) -> Result<(), Error> {
+    let (dialer, peer) = options.client.store_peer()?;
+    let mut needless = None;
+    for gone in BTreeSet::from_iter(&options.declare_gone) {
+        if StoreStatus::declare_gone(&dialer, &peer, gone)? == 0 {
+            needless = needless.or(Some(gone));
+        }
+    }
+    let Some(gone) = needless else {
+        return Ok(());
+    };
+    let status = StoreStatus::ask_once(&dialer, &peer, None)?;
+    Err(nothing_to_declare(&status, gone))
 }
 
 /// Returns the error that explains why no node has accepted the declaration that `gone` is gone.

@@ -328,13 +328,20 @@ fn no_key_counts_as_missing_while_all_its_replicas_on_this_host_have_crashed() {
     }
 
     crash(&mut stores);
-    let mut status = String::new();
-    for port in &stores.ports[2..] {
+    let mut ports = stores.ports[2..].to_vec();
+    ports.sort();
+    let declare = |indexes: [usize; 2]| {
         assert!(client.get(hidden).is_err());
-        let gone = format!("127.0.0.1:{port}");
-        let declared = run("storestatus", &["-h", &first, "--declare-gone", &gone]);
-        status = String::from_utf8(declared.stdout).unwrap();
-    }
+        let gone = indexes.map(|index| format!("127.0.0.1:{}", ports[index]));
+        run(
+            "storestatus",
+            &["-h", &first, "--declare-gone", &gone.join(",")],
+        )
+    };
+    assert_eq!(declare([0, 0]).status.code(), Some(1));
+    // A member that has been declared before is an error, which does not hold up the next one.
+    assert_eq!(declare([0, 1]).status.code(), Some(2));
+    let status = String::from_utf8(declare([2, 2]).stdout).unwrap();
     assert!(status.ends_with("settled, but 2 of 3 copies\n"), "{status}");
     // The key has a value if a survivor has not swept its copy from the first crash yet.
     assert!(client.get(hidden).is_ok());
