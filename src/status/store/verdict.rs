@@ -13,8 +13,6 @@ impl StoreStatus {
     /// Returns a one-line summary. It gives the number of replicas if the store is settled, and otherwise
     /// describes the problem.
     pub fn verdict(&self) -> String {
-        let without_reply = self.store_nodes().filter(|node| node.stats.is_none());
-        let (without_reply, all) = (without_reply.count(), self.nodes.len());
         let mut outdated = self.stats().filter_map(|stats| stats.outdated.as_ref());
         if let Some(reason) = outdated.find(|reason| !reason.is_empty()) {
             return format!("outdated: {}", printable(reason));
@@ -22,9 +20,8 @@ impl StoreStatus {
         if let Some(split) = self.split().or_else(|| self.split_elsewhere()) {
             return split;
         }
-        if without_reply > 0 {
-            let all = counted(all, "node");
-            return format!("degraded: no answer from {without_reply} of {all}");
+        if let Some(unanswered) = self.unanswered() {
+            return unanswered;
         }
         let missing = self.missing();
         if !missing.is_empty() {
@@ -88,6 +85,22 @@ impl StoreStatus {
             None if without == self.store_nodes().count() => String::new(),
             None => format!("; no zone is set on {without} of the nodes"),
         }
+    }
+
+    /// Describes the nodes that are on the ring, but have not answered.
+    fn unanswered(&self) -> Option<String> {
+        let nodes = self.store_nodes().filter(|node| node.stats.is_none());
+        let names = Vec::from_iter(nodes.map(|node| node.location.name()));
+        if names.is_empty() {
+            return None;
+        }
+        let all = counted(self.nodes.len(), "node");
+        let mut verdict = format!("degraded: no answer from {} of {all}", names.len());
+        // A node that is out of service declares nobody down, so it can take minutes to report a split.
+        if !self.stats().any(serves) {
+            verdict += &format!("; restart or reconnect {}", list(&names));
+        }
+        Some(verdict)
     }
 
     /// Describes the side of the node that was asked, if that node cannot reach some members.

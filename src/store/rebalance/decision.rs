@@ -2,6 +2,7 @@
 //!
 //! The rebalance, the errors for clients, the log and `storestatus` all go by this decision. The first row that
 //! applies counts. A restore waits for no member that is declared gone, and with `--force-bootstrap` for none at all.
+//! An empty node has nothing to restore, so that option does not end its wait in the second row.
 //!
 //! | the node | and | standing |
 //! |---|---|---|

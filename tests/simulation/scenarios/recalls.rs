@@ -7,6 +7,7 @@ use thrifty_p2p::locator::TLocatorSyncClient;
 use thrifty_p2p::rpc::dialer::{Dialer, Timeouts};
 use thrifty_p2p::sys::simulated::net::TcpStream;
 
+use super::outages::verdict;
 use crate::cluster::{Cluster, client, location, stats};
 use crate::defect::Defect;
 use crate::kernel::{
@@ -215,5 +216,23 @@ fn a_joiner_learns_in_one_step_that_a_member_is_down_and_that_it_is_out_of_servi
             record()
         });
         assert!(first_record.unwrap().fault.is_some());
+    });
+}
+
+#[test]
+fn the_status_of_a_node_that_is_out_of_service_names_the_members_that_have_just_died() {
+    long_test!();
+    simulate_seeds(2, |seed| {
+        let mut cluster = with_outdated_node(&format!("--data {}", MODES[seed as usize % 2]), 3);
+        (1..=2).for_each(|host| cluster.cut_power(host));
+        Defect::repair(&cluster, OUT);
+        let (verdict, names) = (verdict(OUT), format!("{}, {}", location(1), location(2)));
+        assert!(
+            verdict.contains(&format!("restart or reconnect {names}")),
+            "{verdict}"
+        );
+        (1..=2).for_each(|host| cluster.start(host));
+        cluster.settle();
+        assert_current(OUT);
     });
 }
