@@ -177,9 +177,14 @@ impl Node {
             return Ok(None);
         }
         drop(state);
+        let has_name = self.network().contains('/');
+        let advice = if has_name {
+            ""
+        } else {
+            "; use --bootstrap to start a new cluster without waiting"
+        };
         info!(
-            "waiting {CALLER_TIMEOUT:?} in case an existing cluster contacts this address; \
-             use --bootstrap to start a new cluster without waiting"
+            "waiting {CALLER_TIMEOUT:?} in case an existing cluster contacts this address{advice}"
         );
         let deadline = Instant::now() + CALLER_TIMEOUT;
         loop {

@@ -302,6 +302,10 @@ fn run(
         warn!("{e}");
     }
     let node = Node::bind(&bind, SERVICE)?;
+    // The running store would merge into the new one, and serve its empty table until the keys were copied.
+    if options.node.may_reuse_cluster_id() {
+        node.expect_callers();
+    }
     if let Some(users) = users {
         node.endpoint().restrict_to(users, &bind)?;
     }

@@ -54,8 +54,7 @@ pub fn check_consensus() {
     );
 }
 
-/// Accepts that the consensus forks, as it must if old copies make up a majority and decide their epochs again, or
-/// if `--bootstrap` founds a second store under the same name.
+/// Accepts that the consensus forks, as it must if old copies make up a majority and decide their epochs again.
 pub fn allow_forks() {
     MAY_FORK.store(true, Relaxed);
 }

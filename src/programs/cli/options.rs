@@ -91,7 +91,8 @@ pub struct NodeOptions {
     /// Start a new cluster without looking for a peer
     ///
     /// Give this option to only one node of a cluster. A store node whose data directory already belongs to a
-    /// cluster returns to that cluster instead.
+    /// cluster returns to that cluster instead. So does a store node with --network, if the cluster of that name
+    /// calls it within 2.5 seconds.
     #[arg(long)]
     bootstrap: bool,
 
@@ -319,6 +320,11 @@ impl NodeOptions {
             }
         }
         failure.map_or(Ok(None), Err)
+    }
+
+    /// Returns true if a cluster that `--bootstrap` starts may have the id of one that still calls this address.
+    pub(crate) fn may_reuse_cluster_id(&self) -> bool {
+        self.bootstrap && self.network.is_some() && self.port != Some(0)
     }
 
     /// Returns the peers to join, in the form that [`serve`](crate::service::handler::serve) takes. With `--bootstrap`,

@@ -224,9 +224,10 @@ impl Cluster {
             !keys.is_empty(),
             &id.location,
         ));
+        let joins_caller = self.has_name && !self.nodes.is_empty();
         if self.mode == Mode::Sized {
             rebalance.set_cluster_size(3);
-        } else if bootstraps && network.is_none() {
+        } else if bootstraps && network.is_none() && !joins_caller {
             rebalance.bootstrap(3);
             self.directories[host].network = Some(self.now);
         }
@@ -442,13 +443,7 @@ impl Outage {
                 );
             }
         }
-        let had_all = cluster.nodes.len() == 3;
         self.follow_advice(&mut cluster);
-        // A directory may find out only after the vote that `--bootstrap` has founded a second store. It then exits
-        // with advice of its own.
-        if had_all && !cluster.settle(20_000) && cluster.nodes.len() < 3 {
-            self.follow_advice(&mut cluster);
-        }
         cluster.assert_serves(&stored);
         assert_eq!(cluster.nodes.len(), 3);
     }

@@ -2,8 +2,9 @@
 
 use super::outages::{SIZED, follow_advice, peers, verdict};
 use super::standbys::{assert_stops, count};
+use super::tombstones::mode;
 use crate::cluster::{Cluster, location, stats};
-use crate::kernel::{Link, eventually, ms, sleep};
+use crate::kernel::{Link, any, eventually, ms, sleep, up_to};
 use crate::run::{simulate, simulate_seeds};
 
 #[test]
@@ -82,5 +83,25 @@ fn empty_nodes_wait_for_a_directory_that_has_come_and_gone() {
         follow_advice(3);
         cluster.settle();
         count(4, 1);
+    });
+}
+
+#[test]
+fn an_empty_node_that_bootstraps_again_rejoins_the_running_store_of_its_name() {
+    long_test!();
+    simulate_seeds(8, |seed| {
+        let data = ["--data", ""][seed as usize / 2 % 2];
+        let mut cluster = Cluster::of(3, &format!("{data} --network shop {}", mode(seed)));
+        count(2, 0);
+        [Cluster::cut_power, Cluster::leave][seed as usize / 4 % 2](&cluster, 1);
+        cluster.settle();
+        sleep(up_to(90_000));
+        cluster.replace_disk(1);
+        cluster.start_with(1, "--bootstrap");
+        for before in 1..100 {
+            count(any(&[1, 2, 3]), before);
+            sleep(ms(30));
+        }
+        cluster.settle();
     });
 }

@@ -141,8 +141,7 @@ impl Outage {
         }
         let has_old_majority =
             self.hosts_with(Disk::OldCopy).len() > usize::from(self.options == SIZED);
-        let bootstraps_again = self.bootstraps && self.starts.contains(&(1, Disk::Empty));
-        if has_old_majority || (bootstraps_again && self.has_name && self.options != SIZED) {
+        if has_old_majority {
             story::allow_forks();
         }
         client(1).delete(b"deleted").unwrap();
