@@ -250,8 +250,9 @@ fn local_view(view: &View, routing: &Routing) -> LocalView {
 /// report that it is settled, because an operator takes that as permission to stop the next node.
 pub(crate) fn is_decision_due(view: &View, routing: &Routing) -> bool {
     let Some(status) = view.agreement.lease_status() else {
-        // Consensus has been suspended, and the rebalance may not have followed yet.
-        return routing.is_agreed() || routing.wait.iter().any(|it| it.reason.precedes_start());
+        // Before the first vote, a store with `--on-split stop` cannot go on without any of its members.
+        return routing.stops_on_split()
+            || routing.wait.iter().any(|it| it.reason.precedes_start());
     };
     let (placement, live) = (status.configuration.placement(), view.node.snapshot().live);
     let placed = placement.iter().map(|node| &node.location);

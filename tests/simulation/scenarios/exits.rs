@@ -281,7 +281,7 @@ fn without_consensus() -> (Scene, [Host; 4]) {
     scene.spoil(&hosts, &hosts, Link::DelaysCalls("report", ms(60_000)));
     scene.set_options("--data --on-split stop");
     (1..=4).for_each(|host| scene.start(host));
-    scene.settle();
+    sleep(ms(5_000));
     assert!(scene.put(hosts[0]));
     (scene, hosts)
 }

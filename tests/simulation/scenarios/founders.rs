@@ -1,6 +1,6 @@
 //! Tests when nodes with empty disks may found a store.
 
-use super::outages::{SIZED, follow_advice, peers, verdict};
+use super::outages::{SIZED, STOP, follow_advice, peers, verdict};
 use super::standbys::{assert_stops, count};
 use super::tombstones::mode;
 use crate::cluster::{Cluster, location, stats};
@@ -103,5 +103,23 @@ fn an_empty_node_that_bootstraps_again_rejoins_the_running_store_of_its_name() {
             sleep(ms(30));
         }
         cluster.settle();
+    });
+}
+
+#[test]
+fn a_store_survives_a_failure_as_soon_as_it_calls_itself_settled() {
+    long_test!();
+    simulate(2, || {
+        let mut cluster = Cluster::of(3, "--data");
+        count(1, 0);
+        cluster.spoil(&[1, 2, 3], &[1, 2, 3], Link::DelaysCalls("report", ms(300)));
+        cluster.set_options(STOP);
+        (1..=3).for_each(|host| cluster.cut_power(host));
+        (1..=3).for_each(|host| cluster.start(host));
+        cluster.settle();
+        cluster.cut_power(1);
+        cluster.heal();
+        cluster.settle();
+        count(2, 1);
     });
 }

@@ -270,8 +270,10 @@ fn a_gap_outlasts_the_start_of_the_consensus() {
         // The store serves in its new mode, but the members cannot agree on a first configuration yet.
         scene.spoil(&all, &all, Link::DelaysCalls("report", HOUR));
         scene.set_options("--replicas 2 --data --on-split stop");
-        scene.black_out();
-        scene.settle();
+        all.into_iter().for_each(|host| scene.cut_power(host));
+        all.into_iter().for_each(|host| scene.start(host));
+        sleep(ms(5_000));
+        assert!(scene.read(stays).is_some());
         // Without consensus, the others go on only if they know that these two have exited.
         scene.kill_with_proof(&[one, two]);
         sleep(DETECTION);

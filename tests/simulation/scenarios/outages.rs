@@ -122,8 +122,6 @@ impl Outage {
             sleep(ms(300));
         }
         cluster.settle();
-        // The consensus starts just after the store has settled.
-        sleep(ms(1_000));
     }
 
     fn run(&self) {
