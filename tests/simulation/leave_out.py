@@ -24,7 +24,19 @@ from typing import NotRequired, TypedDict
 
 ROOT = Path(__file__).resolve().parents[2]
 COPY = ROOT / "target/leave_out"
-LAYERS = ["programs", "redis", "store", "client", "status", "protocol", "node", "membership", "rpc", "auth", "sys"]
+LAYERS = [
+    "programs",
+    "redis",
+    "store",
+    "client",
+    "status",
+    "protocol",
+    "node",
+    "membership",
+    "rpc",
+    "auth",
+    "sys",
+]
 
 # The time limit of one run of the simulator, in seconds, and the exit status of `timeout` when it is reached.
 TIME_LIMIT = 240
