@@ -337,6 +337,11 @@ fn the_package_spreads_work() {
 }
 
 #[test]
+fn the_package_runs_a_service_of_your_own() {
+    package_passes("test_service");
+}
+
+#[test]
 fn the_client_of_the_examples_goes_on_when_the_owner_of_its_key_is_killed() {
     let Some((python, stubs)) = python() else {
         return;

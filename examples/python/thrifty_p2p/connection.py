@@ -209,6 +209,7 @@ class Connection:
         transport = TBufferedTransport(self._stream, BUFFER)
         protocol = TBinaryProtocolAccelerated(transport, strictRead=True, string_length_limit=MAX_VALUE)
         self.name = name
+        self.protocol = protocol
         self.stub = Store.Client(protocol)
         self.used_at = now()
         self.is_reusable = True  # false for a legacy node, which serves only one connection at a time

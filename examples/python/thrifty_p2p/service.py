@@ -6,12 +6,8 @@ Once per second, the node asks every member for its member list. This is how it 
 how it finds members whose `add` call it missed. The approach works for up to a few dozen nodes.
 
 To write your own service, define a Thrift interface that extends `locator.Locator`. Derive its handler from
-`Node`, set `service_chain`, and add your methods. They can look up the owner of a key with `ring()`:
-
-    class Visits(Node):
-        service_chain = [*Node.service_chain, "visits.Visits"]
-        ...
-    serve(Visits, visits.Visits.Processor, options())
+`Node`, set `service_chain`, add your methods, and pass the class to `serve`. A method can look up the owner
+of a key with `ring()`, and call the owner with `calling`. The guide's page on Python has a complete example.
 """
 
 from __future__ import annotations
@@ -24,10 +20,24 @@ import sys
 import threading
 import time
 from collections.abc import Iterable, Iterator
-from contextlib import closing, contextmanager, suppress
-from typing import TypeVar
+from contextlib import suppress
+from ipaddress import ip_address
+from pathlib import Path
+from typing import Any, TypeVar
 
-from .address import FIRST_PORT, given_peers, location_of, matching, name_of, own_address, resolve, split
+from .address import (
+    FIRST_PORT,
+    all_peers,
+    given_peers,
+    is_local,
+    location_of,
+    matching,
+    name_of,
+    own_address,
+    parse,
+    resolve,
+    split,
+)
 from .connection import FAILURES as FAILURES
 from .connection import CallFailed, Connection
 from .errors import Error, Unavailable
@@ -49,18 +59,30 @@ PROBE_PAUSE = 1.0
 DOWN_AFTER = 3  # a member is removed after this many consecutive failed probes
 FORGET_AFTER = 600  # a silent node is probed this many times, so the cluster can heal after a partition
 MAX_KNOWN = 5000
+INCLUDE_DIR = Path(__file__).with_name("gen")  # holds locator.thrift and diststore.thrift, for `thrift -I`
 
 N = TypeVar("N", bound="Node")
 
 
-@contextmanager
-def calling(name: str) -> Iterator[Locator.Client]:
-    """Opens a connection for a `with` block, and closes it when the block ends.
+# `contextmanager` would not do: it assigns to the exceptions that pass through, and Thrift's are immutable.
+class calling:
+    """Connects to the node `name` for a `with` block, and gives the block a Thrift client.
 
-    Keep the block short, because a legacy node serves only one connection at a time.
+    To call the methods of your own service, pass its generated `Client` class as `client`. A call raises one
+    of the exceptions in `FAILURES` if it fails, or if the node is silent for `timeout` seconds. It is not
+    retried. Keep the block short, because a legacy node serves only one connection at a time.
     """
-    with closing(Connection(name, None, TIMEOUT)) as connection:
-        yield connection.stub
+
+    def __init__(self, name: str, client: type | None = None, *, timeout: float = TIMEOUT) -> None:
+        self._name = name if ":" in name else parse(name)
+        self._client, self._timeout = client, timeout
+
+    def __enter__(self) -> Any:
+        self._connection = Connection(self._name, None, self._timeout)
+        return self._client(self._connection.protocol) if self._client else self._connection.stub
+
+    def __exit__(self, *_: object) -> None:
+        self._connection.close()
 
 
 class Node:
@@ -79,6 +101,7 @@ class Node:
         self._lock = threading.Lock()  # held while replacing the ring, and never during a call to a node
         self._process = os.getpid()
         self._has_left = threading.Event()
+        self._is_searching = False  # true while the node looks for a cluster on this host
 
     @classmethod
     def start(
@@ -91,29 +114,30 @@ class Node:
     ) -> N:
         """Starts a node in background threads, and joins the cluster of the first peer that responds.
 
-        If no peers are given, the node uses the peers in THRIFTY_PEER, or else looks for nodes on this
-        host. If no peer responds, this method raises `Unavailable`, with two exceptions. The node starts a
-        new cluster instead if no peers were named, or if it is one of the named peers itself.
+        If no peers are given, the node uses the peers in THRIFTY_PEER, or else looks for a node of the same
+        service on this host. If no peer responds, this method raises `Unavailable`, with two exceptions. The
+        node starts a new cluster instead if no peers were named, or if it is one of the named peers itself.
 
         With `bootstrap=True`, the node starts a new cluster without contacting any peer. `advertise` is the
         node's address, and defaults to the local address that this host uses to reach the peers.
         """
-        named = [] if bootstrap else given_peers(peers)
+        named = [] if bootstrap else all_peers(given_peers(peers))
         server = Server(advertise or own_address(named), PORTS if port is None else [port])
         if any(map(os.environ.get, VARIABLES)):
             log.warning("a Python node ignores THRIFTY_TLS_*: anyone can call %s without TLS", server.name)
         node = cls(server.name)
-        served = processor(node)
-        served._processMap = {name: call for name, call in served._processMap.items() if hasattr(node, name)}
-        server.start(served)
-        candidates = named if named or bootstrap else [f"127.0.0.1:{port}" for port in PROBED]
-        others = [peer for peer in candidates if not matching(peer, [node.name])]
+        node._is_searching = not named and not bootstrap
+        server.start(node._processor_of(processor))
         try:
+            others = node._search_host() if node._is_searching else node._others_among(named)
+            node._is_searching = False
             node._join_any(others, must_join=bool(named) and others == named)
         except BaseException:
             server.stop()
             raise
-        threading.Thread(target=node._run, args=(server, others if named else []), daemon=True).start()
+        threading.Thread(target=node._run, args=(server, others), daemon=True).start()
+        if ip_address(split(server.name)[0]).is_loopback and not all(map(is_local, node.known())):
+            log.warning("members on other hosts cannot reach %s: set --advertise (or advertise=)", node.name)
         log.info("Starting the server at %s...", node.name)
         return node
 
@@ -196,6 +220,38 @@ class Node:
             raise ConnectionError(f"the peer is a {found}, not a {self.service_type()}")
         return set(map(name_of, node.get_all()))
 
+    def _processor_of(self, processor: type) -> Locator.Processor:
+        """Returns an instance of `processor` that knows only the methods that this handler implements."""
+        served = processor(self)
+        has_own_methods = not all(hasattr(Locator.Iface, name) for name in served._processMap)
+        if has_own_methods and self.service_type() == Node.service_chain[-1]:
+            log.warning("set %s.service_chain, or the node may join another service", type(self).__name__)
+        for name in list(served._processMap):
+            method = getattr(self, name, None)
+            # A handler that extends its generated `Iface` inherits an empty version of every method.
+            if method is None or getattr(method, "__qualname__", "") == f"Iface.{name}":
+                del served._processMap[name]
+        return served
+
+    def _others_among(self, peers: Iterable[str]) -> list[str]:
+        return [peer for peer in peers if not matching(peer, [self.name])]
+
+    def _search_host(self) -> list[str]:
+        """Returns the first node of this service on this host that has a cluster, or else all that search.
+
+        A node serves before it searches, so nodes that start together see each other. It lists no members
+        during its search. Otherwise two such nodes could join each other, and miss a cluster at higher ports.
+        """
+        searching = []
+        addresses = dict.fromkeys([split(self.name)[0], "127.0.0.1"])
+        for peer in self._others_among(f"{address}:{port}" for address in addresses for port in PROBED):
+            with suppress(*FAILURES), calling(peer) as node:
+                if self._members_at(node):
+                    return [peer]
+                searching.append(peer)
+        log.info("found no %s cluster on this host, so a new one is starting", self.service_type())
+        return searching
+
     def _join_any(self, peers: list[str], must_join: bool) -> None:
         deadline = time.monotonic() + JOIN_TIMEOUT
         while True:
@@ -203,17 +259,21 @@ class Node:
             for peer in peers:
                 try:
                     self.join_network(peer)
+                    log.info("Joining the network...")
                     return
                 except FAILURES as e:
                     reasons.append(str(CallFailed.of(peer, e)))
             if not must_join:
+                for reason in reasons:
+                    log.info("%s", reason)
+                log.info("Initiating the network...")
                 return
             if time.monotonic() > deadline:
                 raise Unavailable(f"cannot join the cluster: {'; '.join(reasons)}")
             pause()
 
     def _run(self, server: Server, peers: list[str]) -> None:
-        # Probe the named peers too. Peers that started at the same time may have formed separate clusters.
+        # Probe the peers too. Peers that started at the same time may have formed separate clusters.
         misses = {f"{address}:{port}": 0 for host, port in map(split, peers) for address in resolve(host)[:1]}
         while not self.leaving.wait(PROBE_PAUSE):
             with suppress(RuntimeError):  # no thread could be started, so try again in the next round
@@ -309,7 +369,7 @@ class Node:
             self._forward("remove", name, {self.name, *map(name_of, authorities)})
 
     def get_all(self) -> list[Location]:
-        return list(map(location_of, self._ring.nodes))
+        return [] if self._is_searching else list(map(location_of, self._ring.nodes))
 
     def get_node(self, key: bytes) -> Location:
         owner = self._ring.owner(key)
@@ -321,6 +381,9 @@ def serve(handler: type[Node], processor: type, options: argparse.Namespace) -> 
     logging.basicConfig(level=logging.INFO, format="%(message)s")
     for name in (signal.SIGINT, signal.SIGTERM):
         signal.signal(name, signal.default_int_handler)
+    bootstrap = getattr(options, "bootstrap", False)  # a program's own parser may lack this option
+    if bootstrap and os.environ.get("THRIFTY_PEER"):
+        log.warning("--bootstrap ignores the peers in THRIFTY_PEER, and starts a separate cluster")
     try:
         with (
             suppress(KeyboardInterrupt),
@@ -328,7 +391,7 @@ def serve(handler: type[Node], processor: type, options: argparse.Namespace) -> 
                 options.host or "",
                 port=options.port,
                 advertise=options.advertise,
-                bootstrap=options.host is None,
+                bootstrap=bootstrap,
                 processor=processor,
             ) as node,
         ):
@@ -340,18 +403,36 @@ def serve(handler: type[Node], processor: type, options: argparse.Namespace) -> 
     log.info("done.")
 
 
-def options() -> argparse.Namespace:
-    parser = argparse.ArgumentParser(description="Runs a location node.", add_help=False)
-    parser.add_argument("-h", "--host", metavar="PEER", help="join the cluster of the node at HOST:PORT")
+def options(description: str = "Runs a location node.") -> argparse.Namespace:
+    """Parses the command line of a node for `serve`. `description` is shown by `--help`."""
+    return _parser(description).parse_args()
+
+
+def _parser(description: str) -> argparse.ArgumentParser:
+    parser = argparse.ArgumentParser(description=description, add_help=False)
+    cluster = parser.add_mutually_exclusive_group()
+    cluster.add_argument(
+        "-h",
+        "--host",
+        metavar="PEER",
+        help="join the cluster of the node at HOST:PORT (default: THRIFTY_PEER, or a node on this host)",
+    )
+    cluster.add_argument("--bootstrap", action="store_true", help="start a new cluster, and look for no peer")
     parser.add_argument("-p", "--port", type=int, help="port to listen on (default: first free from 9900)")
     parser.add_argument(
         "--advertise",
         metavar="ADDRESS",
-        help="address of this node (default: the local address that is used to reach PEER)",
+        help="address of this node (default: the local address that is used to reach PEER, or 127.0.0.1)",
     )
     parser.add_argument("--help", action="help", help="show this help and exit")
-    return parser.parse_args()
+    return parser
 
 
 def main() -> None:
-    serve(Node, Locator.Processor, options())
+    parser = _parser("Runs a location node.")
+    parser.add_argument("--include-dir", action="store_true", help="print the path for `thrift -I` and exit")
+    given = parser.parse_args()
+    if given.include_dir:
+        print(INCLUDE_DIR)
+    else:
+        serve(Node, Locator.Processor, given)

@@ -80,7 +80,7 @@ class WorkTest(Case):
         for file in files:
             file.touch()
         with Node.start(bootstrap=True, port=0, advertise="127.0.39.3") as node:
-            example, peers = examples_of(GUIDE)[-1], '"192.0.2.10", "192.0.2.11", "192.0.2.12"'
+            example, peers = examples_of(GUIDE)[2], '"192.0.2.10", "192.0.2.11", "192.0.2.12"'
             self.assertIn(peers, example)
             example = example.replace(peers, 'port=0, advertise="127.0.39.3"').replace(
                 "/data", str(self.directory)

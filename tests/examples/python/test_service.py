@@ -1,0 +1,146 @@
+"""Tests the guide's own service, and which cluster a Python node joins."""
+
+from __future__ import annotations
+
+import ctypes
+import os
+import re
+import shutil
+import signal
+import subprocess
+import sys
+import tempfile
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from threading import Barrier
+from typing import Any
+from unittest.mock import patch
+
+from nodes import GUIDE, IS_LONG, ROOT, SOON, Case, eventually
+
+from thrifty_p2p import Network, Node
+from thrifty_p2p.gen.diststore import Store
+from thrifty_p2p.gen.locator import Locator
+
+CLONE_NEWNET = 0x40000000
+SECTION = (ROOT / GUIDE).read_text().split("## Run your own service\n")[1].split("\n## ")[0]
+
+
+class ServiceTest(Case):
+    """Each test has a network namespace of its own, so its nodes can use the default ports."""
+
+    package = str(ROOT / "examples/python")
+
+    @classmethod
+    def setUpClass(cls) -> None:
+        if IS_LONG:  # pip has to download the build backend
+            source, cls.package = cls.package, cls.enterClassContext(tempfile.TemporaryDirectory())
+            install = ["pip", "install", "--quiet", "--no-deps", "--target", cls.package, source]
+            subprocess.run([sys.executable, "-m", *install], check=True, timeout=SOON)
+
+    def setUp(self) -> None:
+        super().setUp()
+        if sys.platform != "linux" or not shutil.which("ip") or ctypes.CDLL(None).unshare(CLONE_NEWNET):
+            self.skipTest("a network namespace needs Linux, root and ip")
+        subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
+        self.enterContext(patch.dict(os.environ, PYTHONPATH=self.package, THRIFTY_PEER=""))
+
+    def start(self, *peers: str, handler: type[Node] = Node, **options: Any) -> Node:
+        return self.enterContext(handler.start(*peers, **options))
+
+    def serve(self, *arguments: str, peer: str = "") -> Path:
+        """Runs a Python program until its node serves, and returns its log."""
+        process, log = self.spawn(sys.executable, *arguments, peer=peer)
+        eventually("the node serves", lambda: "Starting the server" in log.read_text() or process.poll())
+        found = re.search(r"Starting the server at (\S+)\.\.\.", log.read_text())
+        assert found, log.read_text()
+        self.nodes[found[1]] = process
+        return log
+
+    def shell(self, line: str) -> str:
+        """Runs a command line in the test's directory, and returns all that it prints."""
+        command = ["sh", "-c", f'python() {{ "$0" "$@"; }}; {line}', sys.executable]
+        done = subprocess.run(command, cwd=self.directory, capture_output=True, text=True, timeout=SOON)
+        return (done.stdout + done.stderr).strip()
+
+    def test_the_service_of_the_guide_forwards_calls_and_outlives_their_owner(self) -> None:
+        for name, text in re.findall(r"```\w+\n# (\S+)\n(.*?)```", SECTION, re.DOTALL):
+            (self.directory / name).write_text(text)
+        generate, visits = re.findall(r"```sh\n(.*?)```", SECTION, re.DOTALL)
+        self.assertEqual(self.shell(generate), "")
+        stranger, server = self.start(port=9905), str(self.directory / "server.py")
+        self.assertIn("Initiating the network...", self.serve(server).read_text())
+        self.assertIn("Joining the network...", self.serve(server).read_text())
+        network = self.enterContext(Network("localhost"))
+        eventually("both are members", lambda: network.ring().nodes == tuple(self.nodes))
+        self.assertEqual(stranger.known(), {stranger.name})
+        self.assertEqual(self.shell(visits).splitlines(), re.findall("# (.*)", visits))
+
+        first, second = self.nodes
+        page = network.share_of([f"/{number}" for number in range(100)], second)[0]
+        visit = f"python visit.py localhost {page}"
+        self.nodes[second].send_signal(signal.SIGSTOP)
+        self.assertEqual(self.shell(visit), f"the call to {second}, which owns {page}, failed: timed out")
+        self.kill(second)
+        eventually("the owner is removed", lambda: len(network.members()) == 1)
+        self.assertEqual(self.shell(visit), "1")
+        self.nodes[first].send_signal(signal.SIGINT)
+        self.assertEqual(self.nodes[first].wait(SOON), 0)
+
+    def test_options_come_before_the_variable_and_the_variable_before_a_local_node(self) -> None:
+        local, variable, option = (self.start(bootstrap=True).name for _ in range(3))
+        for arguments, peer, joined in [
+            (["--bootstrap"], variable, []),
+            (["-h", option], variable, [option]),
+            ([], variable, [variable]),
+            ([], "", [local]),
+        ]:
+            with self.subTest(arguments=arguments, peer=peer):
+                log = self.serve("-m", "thrifty_p2p", *arguments, peer=peer)
+                self.assertEqual(re.findall("added (.*)", log.read_text()), joined)
+
+    def test_nodes_that_start_together_join_each_other_and_a_node_at_a_higher_port(self) -> None:
+        all_listen = Barrier(3, timeout=SOON)
+
+        class Simultaneous(Node):
+            def __init__(self, name: str) -> None:
+                super().__init__(name)
+                all_listen.wait()
+
+        for running_ports in ([], [9909]):
+            nodes = [self.start(port=port) for port in running_ports]
+            with ThreadPoolExecutor(3) as threads:
+                nodes += threads.map(lambda _: self.start(handler=Simultaneous), range(3))
+            for node in nodes:
+                node.wait_for(len(nodes), SOON)
+            for node in nodes:
+                node.close()
+
+    def test_nodes_that_advertise_the_same_address_find_each_other(self) -> None:
+        first, second = (self.start(advertise="127.0.0.2") for _ in range(2))
+        self.assertIn(first.name, second.known())
+
+    def test_a_node_joins_the_other_addresses_of_a_name_that_includes_its_own(self) -> None:
+        addresses = ["127.0.0.2", "127.0.0.3"]
+        with patch("thrifty_p2p.address.resolve", lambda host: addresses if host == "all" else [host]):
+            first, second = (self.start("all", advertise=address) for address in addresses)
+        self.assertIn(first.name, second.known())
+
+    def test_a_handler_may_also_extend_its_generated_interface(self) -> None:
+        node = self.start(handler=type("Handler", (Node, Locator.Iface), {}))
+        with Network(node.name, timeout=5) as network:
+            self.assertEqual(network.members(), {node.name: {}})
+
+    def test_a_service_without_a_type_of_its_own_gets_a_warning(self) -> None:
+        with self.assertLogs("thrifty_p2p", "WARNING") as logged:
+            self.start(processor=Store.Processor)
+        self.assertIn("service_chain", logged.output[0])
+
+    def test_a_node_on_loopback_gets_a_warning_if_its_cluster_has_other_hosts(self) -> None:
+        self.start(advertise="127.0.0.2")
+        with (
+            patch("thrifty_p2p.service.is_local", lambda name: name.startswith("127.0.0.1:")),
+            self.assertLogs("thrifty_p2p", "WARNING") as logged,
+        ):
+            self.start("127.0.0.2", advertise="127.0.0.1")
+        self.assertIn("--advertise", logged.output[0])
