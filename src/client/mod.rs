@@ -37,6 +37,8 @@ pub(crate) mod topology;
 pub(crate) mod unwritten;
 mod values;
 mod watch;
+#[doc(hidden)]
+pub mod work;
 
 #[cfg(doc)]
 use crate::base::{error::Error, refusal::RefusalKind};

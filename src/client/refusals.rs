@@ -55,3 +55,13 @@ impl Refusals {
         self.first.take()
     }
 }
+
+/// Returns true if an error will not go away when the cluster recovers.
+pub(super) fn is_final(error: &Error) -> bool {
+    use RefusalKind::{Denied, Invalid, OutOfSpace, OverLimit, Unsupported};
+    matches!(error, Error::Usage(_))
+        || matches!(
+            error.refusal_kind(),
+            Some(Denied | Invalid | OutOfSpace | OverLimit | Unsupported)
+        )
+}

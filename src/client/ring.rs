@@ -169,7 +169,8 @@ impl RingClient {
         terms: Terms,
     ) -> Result<Executed, Error> {
         check_size(key, value.as_deref())?;
-        let (mut results, _, failure) = self.write_until_done(&[&(Key::new(key), value)], terms)?;
+        let (mut results, _, failure) =
+            self.write_until_done(&[&(Key::new(key), value)], |_| terms)?;
         let late = || Err(failure.unwrap_or_else(|| self.router.no_primary()));
         results.pop().flatten().unwrap_or_else(late)
     }
@@ -277,7 +278,7 @@ impl RingClient {
         let last: Vec<usize> = by_key().map(|same| same[same.len() - 1].1).collect();
         let sent: Vec<&Mutation<'_>> = last.iter().map(|at| &writes[*at]).collect();
         let results = self
-            .write_until_done(&sent, Terms::default())
+            .write_until_done(&sent, |_| Terms::default())
             .map_err(first)?;
         let mut before = vec![false; writes.len()];
         for (same_key, mut has_value) in by_key().zip(existed(&last, results)?) {
@@ -289,17 +290,40 @@ impl RingClient {
         Ok(before)
     }
 
+    /// Works like [`put_if`](RingClient::put_if) for each key, value and version. After an error, any of the writes
+    /// may have taken effect.
+    pub(super) fn put_each_if(
+        &self,
+        writes: &[(Vec<u8>, Vec<u8>, i64)],
+    ) -> Result<Vec<Conditional>, Error> {
+        let mut mutations: Vec<Mutation<'_>> = Vec::new();
+        for (key, value, _) in writes {
+            check_size(key, Some(value))?;
+            mutations.push((Key::new(key), Some(value[..].into())));
+        }
+        let terms = |index: usize| Terms::write(Some(writes[index].2));
+        let (results, _, failure) = self.write_until_done(&Vec::from_iter(&mutations), terms)?;
+        let results: Option<Vec<_>> = results.into_iter().collect();
+        let results = results.ok_or_else(|| failure.unwrap_or_else(|| self.router.no_primary()))?;
+        results
+            .into_iter()
+            .map(|result| Ok(result?.outcome.into()))
+            .collect()
+    }
+
     /// Sends the writes to their primaries, and retries until each has succeeded, been refused or timed out.
+    /// `terms` gets the index of a write.
     fn write_until_done(
         &self,
         writes: &[&Mutation<'_>],
-        terms: Terms,
+        terms: impl Fn(usize) -> Terms,
     ) -> Result<WriteResults, Error> {
         let keys: Vec<Key<'_>> = writes.iter().map(|(key, _)| *key).collect();
         let size = |index: usize| size_of(writes[index]);
-        let open = writes.iter().zip(self.ids.several());
-        let open = open.map(|((key, value), id)| {
-            WriteRequest::new((key.bytes.to_vec(), value.clone()), id, Duration::ZERO).with(terms)
+        let open = writes.iter().zip(self.ids.several()).enumerate();
+        let open = open.map(|(index, ((key, value), id))| {
+            WriteRequest::new((key.bytes.to_vec(), value.clone()), id, Duration::ZERO)
+                .with(terms(index))
         });
         let open = Mutex::new(open.collect::<Vec<_>>());
         let call = |batch: &KeyBatch<'_>| self.attempt_batch(&open, batch);

@@ -19,6 +19,7 @@ pub mod storeput;
 pub mod storeserver;
 pub mod storestatus;
 pub mod storetest;
+pub mod storework;
 
 use std::process::{ExitCode, Termination};
 

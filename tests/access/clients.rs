@@ -46,6 +46,8 @@ fn the_commands_work_within_a_prefix_and_exit_with_status_7_outside_it() {
             "storeprimer",
             "storebench",
             "storetest",
+            "storework --status nightly",
+            &format!("storework -a {pairs} nightly -- true"),
             "storeget --watch a",
             "storelist --watch a",
             "storestatus --wait",

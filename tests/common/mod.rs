@@ -107,6 +107,7 @@ pub fn command_path(name: &str) -> &'static str {
         "storedump" => env!("CARGO_BIN_EXE_storedump"),
         "storelist" => env!("CARGO_BIN_EXE_storelist"),
         "storelock" => env!("CARGO_BIN_EXE_storelock"),
+        "storework" => env!("CARGO_BIN_EXE_storework"),
         "storebench" => env!("CARGO_BIN_EXE_storebench"),
         _ => panic!("there is no program {name}"),
     }

@@ -15,7 +15,7 @@ use clap::{Args, FromArgMatches};
 use thrifty_p2p::cli::ClientOptions;
 use thrifty_p2p::hash_ring::point;
 
-const COMMANDS: [&str; 15] = [
+const COMMANDS: [&str; 16] = [
     "location",
     "storeserver",
     "storeput",
@@ -29,6 +29,7 @@ const COMMANDS: [&str; 15] = [
     "storedump",
     "storelist",
     "storelock",
+    "storework",
     "storebench",
     "locatekeys",
 ];

@@ -1,6 +1,6 @@
 //! Tests that the JSON output of the commands conforms to the schemas in `src/guide/schema`.
 
-use crate::common::{NodeProcess, run};
+use crate::common::{NodeProcess, run, run_with_input};
 use serde_json::{Value, json};
 use thrifty_p2p::client::StoreClient;
 
@@ -97,6 +97,13 @@ fn the_json_of_each_command_conforms_to_its_schema() {
     check("storelist", list, &[], true);
     let located = include_str!("../../src/guide/schema/locatekeys.json");
     check("locatekeys", located, &["a", "b"], true);
+    run_with_input(
+        "storework",
+        &["-h", first.at(), "job", "--", "false"],
+        b"a\n",
+    );
+    let job = include_str!("../../src/guide/schema/storework.json");
+    check("storework", job, &["--status", "job"], false);
     let bench = include_str!("../../src/guide/schema/storebench.json");
     let short = [
         "--operations",

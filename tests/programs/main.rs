@@ -20,5 +20,6 @@ mod shell;
 mod signals;
 mod storebench;
 mod storelock;
+mod storework;
 mod terminal;
 mod updates;

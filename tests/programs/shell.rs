@@ -8,6 +8,15 @@ use tempfile::TempDir;
 
 use crate::common::{NodeProcess, command_path, ended};
 
+/// Defines `await FILE`, which waits until a file has content, and `gone FILE`, which waits until the process
+/// whose id is in that file has exited. Both fail after a minute.
+const HELPERS: &str = r#"
+poll() { n=0; until "$@"; do n=$((n + 1)); [ $n -lt 3000 ] || exit 99; sleep 0.02; done; }
+await() { poll test -s "$1"; }
+has_exited() { ! grep -qs '^State:.[^Z]' "/proc/$(cat "$1")/status"; }
+gone() { poll has_exited "$1"; }
+"#;
+
 /// A shell in an empty directory, with the commands and a store of one node.
 pub struct Shell {
     node: NodeProcess,
@@ -51,6 +60,12 @@ impl Shell {
         let (code, stderr) = ended(&output);
         assert_eq!(code, Some(status), "{line}: {stderr}");
         (String::from_utf8(output.stdout).unwrap(), stderr)
+    }
+
+    /// Like [`run`](Shell::run), with the functions of [`HELPERS`].
+    #[track_caller]
+    pub fn script(&self, status: i32, lines: &str) -> (String, String) {
+        self.run(status, &format!("{HELPERS}{lines}"))
     }
 
     #[track_caller]

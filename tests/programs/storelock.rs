@@ -2,19 +2,6 @@
 
 use crate::shell::Shell;
 
-/// Defines `await FILE`, which waits until a file has content, and `gone FILE`, which waits until the process
-/// whose id is in that file has exited. Both fail after a minute.
-const HELPERS: &str = r#"
-poll() { n=0; until "$@"; do n=$((n + 1)); [ $n -lt 3000 ] || exit 99; sleep 0.02; done; }
-await() { poll test -s "$1"; }
-has_exited() { ! grep -qs '^State:.[^Z]' "/proc/$(cat "$1")/status"; }
-gone() { poll has_exited "$1"; }
-"#;
-
-fn script(shell: &Shell, status: i32, lines: &str) -> (String, String) {
-    shell.run(status, &format!("{HELPERS}{lines}"))
-}
-
 #[test]
 fn the_command_gets_its_input_and_a_growing_token_and_its_status_is_passed_on() {
     let shell = Shell::new();
@@ -63,13 +50,13 @@ fn a_signal_reaches_every_process_and_the_lock_is_held_until_the_last_has_exited
     let lines = "storelock l -- sh -c 'sh step; touch continued' &
         await started; kill $!; wait $! || echo $?
         test -s held; test ! -e continued; storelock -n l -- true";
-    assert_eq!(script(&shell, 0, lines).0, "143\n");
+    assert_eq!(shell.script(0, lines).0, "143\n");
 }
 
 #[test]
 fn the_command_dies_with_storelock() {
     let lines = "storelock l -- sh -c 'echo $$ >id; exec sleep 100 >/dev/null 2>&1' & await id; kill -9 $!; gone id";
-    script(&Shell::new(), 0, lines);
+    Shell::new().script(0, lines);
 }
 
 #[test]
@@ -85,8 +72,7 @@ fn a_job_whose_lock_is_deleted_is_killed_with_its_orphans() {
         "job",
         "trap '' TERM; (sleep 100 & echo $! >id); storedel l; sleep 100",
     );
-    let (status, _) = script(
-        &shell,
+    let (status, _) = shell.script(
         0,
         "storelock --ttl 6s l -- sh job || echo $?; has_exited id",
     );
@@ -118,5 +104,5 @@ fn a_job_gets_sigterm_and_then_sigkill_before_its_lock_can_expire() {
         test -s terminated; has_exited id; test $time -lt 6000",
         node = shell.node_id()
     );
-    assert_eq!(script(&shell, 0, &lines).0, "6\n");
+    assert_eq!(shell.script(0, &lines).0, "6\n");
 }

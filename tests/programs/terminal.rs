@@ -33,6 +33,7 @@ impl OnTerminal {
         // Only the controlling terminal of a process turns Ctrl-C into a signal.
         let child = Command::new("setsid")
             .args(["--ctty", command_path(name)])
+            .env("TERM", "xterm")
             .args(arguments)
             .stdin(stdio())
             .stdout(stdio())
@@ -246,4 +247,29 @@ fn a_watched_status_says_that_it_is_old_while_the_node_hangs() {
     shown.wait_for("settled");
     node.signal("STOP");
     shown.wait_for(" s old: waiting for an answer");
+}
+
+#[test]
+fn a_worker_shows_a_bar_with_an_estimate_until_ctrl_c() {
+    let node = NodeProcess::start_bootstrap("storeserver");
+    let list = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&list, "0\n100\n").unwrap();
+    let arguments = [
+        "-h",
+        node.at(),
+        "-a",
+        list.path().to_str().unwrap(),
+        "job",
+        "--",
+        "sleep",
+    ];
+    let mut shown = OnTerminal::start("storework", &arguments);
+    shown.wait_for("] 1/2, 1 running here, ");
+    shown.wait_for("s remaining");
+    shown.keyboard.write_all(b"\x03").unwrap();
+    shown.wait_for("run the same command again");
+    assert_eq!(
+        shown.child.wait().unwrap().signal(),
+        Some(Signal::SIGINT as i32)
+    );
 }

@@ -13,8 +13,8 @@ use log::warn;
 use super::Lock;
 use super::wait::Wait;
 use crate::base::error::Error;
-use crate::base::refusal::RefusalKind;
 use crate::base::retry::jittered;
+use crate::client::refusals::is_final;
 use crate::client::{Conditional, RingClient, Versioned};
 use crate::diststore::TStoreSyncClient;
 use crate::protocol::features::Feature;
@@ -260,14 +260,4 @@ impl Claim {
         let is_own = state.value.as_ref() == Some(&self.value);
         Ok(is_own.then_some(state.version))
     }
-}
-
-/// Returns true if an error will not go away when the cluster recovers.
-fn is_final(error: &Error) -> bool {
-    use RefusalKind::{Denied, Invalid, OutOfSpace, OverLimit, Unsupported};
-    matches!(error, Error::Usage(_))
-        || matches!(
-            error.refusal_kind(),
-            Some(Denied | Invalid | OutOfSpace | OverLimit | Unsupported)
-        )
 }

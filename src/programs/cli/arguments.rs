@@ -11,6 +11,8 @@ use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Command};
 use jiff::{Span, SpanRelativeTo};
 
+use crate::client::Lock;
+
 /// Parses the arguments of this process. Exits if they are invalid or if they ask for help.
 pub(super) fn parse(command: Command) -> ArgMatches {
     let arguments = join_peers(args_os(), command.get_positionals().next().is_some());
@@ -129,4 +131,10 @@ pub(crate) fn duration(text: &str) -> Result<Duration, String> {
         "months and years vary in length; use days instead, as in 30d or 365d",
     ))?;
     Ok(time.try_into().or(Err("the duration is negative"))?)
+}
+
+/// Parses the value of an option that is the time to live of a lock.
+pub(crate) fn lock_ttl(text: &str) -> Result<Duration, String> {
+    let ttl = duration(text)?;
+    Lock::check_ttl(ttl).map(|()| ttl)
 }

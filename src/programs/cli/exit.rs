@@ -27,7 +27,9 @@ static IS_TIMEOUT_CANCELLED: Mutex<bool> = Mutex::new(false);
 
 /// The cleanup that must run before the process exits. The lock is held while the cleanup runs, so that another
 /// thread cannot end the process in the middle of it.
-static UNDO: Mutex<Option<Box<dyn FnOnce() + Send>>> = Mutex::new(None);
+static UNDO: Mutex<Option<Cleanup>> = Mutex::new(None);
+
+type Cleanup = Box<dyn FnOnce() + Send>;
 
 /// A guard that runs the cleanup registered with [`undo_at_end`] when it is dropped.
 #[must_use]
@@ -35,7 +37,7 @@ pub struct Undo(());
 
 impl Drop for Undo {
     fn drop(&mut self) {
-        undo();
+        undo(&mut UNDO.lock());
     }
 }
 
@@ -78,8 +80,7 @@ fn abort_on_signals() {
     set_handler(|| end(INTERRUPTED));
 }
 
-fn undo() {
-    let mut registered = UNDO.lock();
+fn undo(registered: &mut Option<Cleanup>) {
     if let Some(undo) = registered.take() {
         undo();
     }
@@ -88,7 +89,9 @@ fn undo() {
 /// Runs the cleanup, flushes the log and exits with `status`. Dies of SIGINT instead if Ctrl-C has aborted the
 /// command.
 pub(super) fn end(status: i32) -> ! {
-    undo();
+    // The lock is kept, so that a thread that drops its guard cannot go on to exit with another status.
+    let mut registered = UNDO.lock();
+    undo(&mut registered);
     super::log::flush();
     die_if_aborted();
     crate::sys::process::exit(status)

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 use env_logger::{Builder, Target, WriteStyle};
+use indicatif::ProgressBar;
 use log::LevelFilter;
 use serde_json::json;
 
@@ -30,6 +31,9 @@ const FLUSH_PAUSE: Duration = Duration::from_millis(1);
 
 /// The queue of this process. Empty until logging starts.
 static QUEUE: OnceLock<Arc<Queue>> = OnceLock::new();
+
+/// The progress bar that shares stderr with the log, if there is one.
+static BAR: OnceLock<ProgressBar> = OnceLock::new();
 
 /// The format of log lines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -73,6 +77,11 @@ pub(super) fn start(level: LevelFilter, format: LogFormat, is_plain: bool) {
         builder.target(Target::Pipe(Box::new(writer)));
     }
     builder.init();
+}
+
+/// Writes log lines above `bar` from now on, and never while somebody else has suspended it.
+pub(crate) fn log_above(bar: &ProgressBar) {
+    BAR.get_or_init(|| bar.clone());
 }
 
 /// Waits up to a second until all queued lines are written. Call it before the process exits.
@@ -146,7 +155,10 @@ impl Queue {
     fn write_lines(&self, lines: &Receiver<Vec<u8>>, mut output: impl Write) {
         for line in lines {
             // Errors are ignored: there is no other place to report them.
-            let _ = output.write_all(&line);
+            let _ = match BAR.get() {
+                Some(bar) => bar.suspend(|| output.write_all(&line)),
+                None => output.write_all(&line),
+            };
             let dropped = self.dropped.swap(0, SeqCst);
             if dropped > 0 {
                 let dropped = counted(dropped, "log line");

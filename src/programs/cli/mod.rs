@@ -10,6 +10,7 @@ mod exit;
 mod host;
 mod limits;
 mod log;
+mod names;
 mod options;
 mod password;
 mod redis;
@@ -38,11 +39,15 @@ use crate::protocol::placement::Key;
 use crate::service::handler::{LocatorHandler, serve};
 use common::CommonOptions;
 
-pub(crate) use arguments::duration;
+pub(crate) use arguments::{duration, lock_ttl};
+pub(crate) use exit::{
+    Interruptible, cancel_timeout, end_with_reader, say_if_interrupted, undo_if_interrupted,
+};
 pub use exit::{Undo, keeps_waiting, undo_at_end};
-pub(crate) use exit::{cancel_timeout, end_with_reader, say_if_interrupted, undo_if_interrupted};
 pub(crate) use host::{fit_to_threads, warn_about_memory};
 pub use limits::LimitOptions;
+pub(crate) use log::log_above;
+pub(crate) use names::read_names;
 pub(crate) use options::network_name;
 pub use options::{ClientOptions, NodeOptions, TlsOptions};
 pub(crate) use password::{decode as decode_password, print_password_hash};

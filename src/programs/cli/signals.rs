@@ -3,7 +3,8 @@
 //! follows:
 //!
 //! * `storedump FILE` removes its temporary file, `storeload` and a `storedel` of many keys report how far they got,
-//!   and `--watch` of a status command restores the terminal. After SIGTERM or SIGHUP they exit with status 130.
+//!   `storework` gives its tasks back, and `--watch` of a status command restores the terminal. After SIGTERM or SIGHUP
+//!   they exit with status 130.
 //! * `storebench` prints its results and deletes its keys. After SIGTERM or SIGHUP it exits with its usual status.
 //! * A command that follows events or watches keys exits with status 0 after SIGTERM or SIGHUP.
 //! * `storelock` exits as its command does.

@@ -1,7 +1,7 @@
 //! `Input`: reads the keys for `locatekeys` from the arguments, a file or stdin.
 
 use std::ffi::OsString;
-use std::io::{self, BufRead, BufReader, IsTerminal, Read};
+use std::io::{self, IsTerminal};
 use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;
 
@@ -9,9 +9,7 @@ use clap::Args;
 use log::warn;
 
 use crate::base::error::Error;
-use crate::client::bulk::keys::{Escapes, Keys};
 use crate::programs::cli;
-use crate::protocol::limits::MAX_KEY;
 
 #[derive(Args)]
 pub struct Input {
@@ -34,7 +32,7 @@ pub struct Input {
 
 impl Input {
     /// Passes each key to `take` as it arrives, until the input ends or there is an error.
-    pub fn read(self, mut take: impl FnMut(Vec<u8>) -> Result<(), Error>) -> Result<(), Error> {
+    pub fn read(self, take: impl FnMut(Vec<u8>) -> Result<(), Error>) -> Result<(), Error> {
         if !self.keys.is_empty() {
             return self
                 .keys
@@ -46,28 +44,6 @@ impl Input {
             warn!("reading keys from the terminal, one per line; press Ctrl-D to finish");
         }
         let (input, _) = cli::open(self.keys_from.as_deref())?;
-        if !self.null {
-            return Keys::open(input, Escapes::Literal)?.try_for_each(|key| match key? {
-                key if key.contains(&0) => Err(Error::Usage(
-                    "the input contains zero bytes; if they separate the keys, use --null".into(),
-                )),
-                key => take(key),
-            });
-        }
-        let mut input = BufReader::new(input);
-        loop {
-            let (mut key, mut limited) = (Vec::new(), input.by_ref().take(MAX_KEY as u64 + 1));
-            if limited.read_until(0, &mut key).map_err(Error::Io)? == 0 {
-                return Ok(());
-            }
-            let has_end = key.pop_if(|last| *last == 0).is_some();
-            if key.len() > MAX_KEY || !has_end && key.ends_with(b"\n") {
-                let why = format!(
-                    "with --null, each key must end with a zero byte and be at most {MAX_KEY} bytes long"
-                );
-                return Err(Error::Usage(why));
-            }
-            take(key)?;
-        }
+        cli::read_names(input, self.null, take)
     }
 }

@@ -1,4 +1,4 @@
-//! `Inheritance`: gives the command the signal settings and streams with which `storelock` was started.
+//! `Inheritance`: gives a command the signal settings and streams with which this process was started.
 
 use std::convert::Infallible;
 use std::ffi::OsString;
@@ -9,8 +9,6 @@ use nix::sys::signal::{SigSet, Signal};
 
 use super::signals;
 use crate::programs::cli;
-
-const TOKEN_VARIABLE: &str = "THRIFTY_LOCK_TOKEN";
 
 static WAS_SIGPIPE_IGNORED: AtomicBool = AtomicBool::new(false);
 
@@ -46,19 +44,19 @@ impl Inheritance {
             .collect()
     }
 
-    /// Replaces this process with the command `words`. Returns only if that fails.
-    pub fn execute(&self, words: &[OsString], token: i64) -> io::Error {
+    /// Replaces this process with the command `words`, which finds `token` in `variable`. Returns only if that fails.
+    pub fn execute(&self, words: &[OsString], variable: &str, token: i64) -> io::Error {
         cli::keep_streams_closed();
         // This call only fails for an unknown operation.
         let _ = self.blocked.thread_set_mask();
-        let Err(error) = replace_process(words, token);
+        let Err(error) = replace_process(words, variable, token);
         error
     }
 }
 
 /// Avoids the standard library's `exec`, which would always give SIGPIPE its default action.
 #[cfg(target_os = "linux")]
-fn replace_process(words: &[OsString], token: i64) -> io::Result<Infallible> {
+fn replace_process(words: &[OsString], variable: &str, token: i64) -> io::Result<Infallible> {
     use std::ffi::CString;
     use std::os::unix::ffi::OsStrExt;
 
@@ -66,8 +64,8 @@ fn replace_process(words: &[OsString], token: i64) -> io::Result<Infallible> {
         // A signal that has a handler gets its default action in the new program.
         signal_hook::flag::register(signal_hook::consts::SIGPIPE, std::sync::Arc::default())?;
     }
-    let mut variables = vec![CString::new(format!("{TOKEN_VARIABLE}={token}"))?];
-    for (name, value) in std::env::vars_os().filter(|(name, _)| name != TOKEN_VARIABLE) {
+    let mut variables = vec![CString::new(format!("{variable}={token}"))?];
+    for (name, value) in std::env::vars_os().filter(|(name, _)| name != variable) {
         variables.push(CString::new(
             [name.as_bytes(), value.as_bytes()].join(&b'='),
         )?);
@@ -78,12 +76,12 @@ fn replace_process(words: &[OsString], token: i64) -> io::Result<Infallible> {
 }
 
 #[cfg(not(target_os = "linux"))]
-fn replace_process(words: &[OsString], token: i64) -> io::Result<Infallible> {
+fn replace_process(words: &[OsString], variable: &str, token: i64) -> io::Result<Infallible> {
     use std::os::unix::process::CommandExt;
 
     let mut command = std::process::Command::new(&words[0]);
     Err(command
         .args(&words[1..])
-        .env(TOKEN_VARIABLE, token.to_string())
+        .env(variable, token.to_string())
         .exec())
 }

@@ -13,6 +13,8 @@ use super::inheritance::Inheritance;
 use super::link::{self, Exit, Forked, Link, Message};
 use super::{processes, signals};
 
+const TOKEN_VARIABLE: &str = "THRIFTY_LOCK_TOKEN";
+
 pub fn run(supervisor: Link, inheritance: &Inheritance) -> io::Result<ExitCode> {
     let words = Vec::from_iter(env::args_os().skip_while(|word| word != "--").skip(1));
     processes::set_title("lock-launcher");
@@ -30,7 +32,11 @@ pub fn run(supervisor: Link, inheritance: &Inheritance) -> io::Result<ExitCode> 
         Ok(Forked::Child(launcher)) => {
             processes::die_with(launcher.process);
             launcher.receive().ok_or(io::ErrorKind::BrokenPipe)?;
-            return Ok(report_failure(&words[0], &inheritance.execute(&words, token)).into());
+            return Ok(report_failure(
+                &words[0],
+                &inheritance.execute(&words, TOKEN_VARIABLE, token),
+            )
+            .into());
         }
         Err(error) => {
             supervisor.send(Message::Ended(Exit::Status(report_failure(

@@ -18,12 +18,12 @@
 //! dispositions. They are forked before any thread exists.
 
 mod front;
-mod inheritance;
+pub(super) mod inheritance;
 mod job;
 mod launcher;
-mod link;
-mod processes;
-mod signals;
+pub(super) mod link;
+pub(super) mod processes;
+pub(super) mod signals;
 mod supervisor;
 
 use std::ffi::OsString;
@@ -37,7 +37,6 @@ use nix::unistd::Pid;
 
 use self::inheritance::Inheritance;
 use self::link::Forked;
-use crate::client::Lock;
 use crate::programs::cli::{self, ClientOptions};
 
 const AFTER_HELP: &str = concat!(
@@ -91,7 +90,7 @@ struct Options {
     ///
     /// With a shorter time, a shorter outage of the cluster stops the command. The command has a sixth of this
     /// time between SIGTERM and SIGKILL.
-    #[arg(long, value_name = "TIME", default_value = "30s", value_parser = ttl)]
+    #[arg(long, value_name = "TIME", default_value = "30s", value_parser = cli::lock_ttl)]
     ttl: Duration,
 
     /// Name of the lock, which is the key that stores it
@@ -131,9 +130,4 @@ fn run_processes() -> io::Result<ExitCode> {
             launcher::run(supervisor, &inheritance)
         }
     }
-}
-
-fn ttl(text: &str) -> Result<Duration, String> {
-    let ttl = cli::duration(text)?;
-    Lock::check_ttl(ttl).map(|()| ttl)
 }

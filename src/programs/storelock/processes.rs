@@ -10,7 +10,7 @@ use std::{process, thread};
 use log::warn;
 use nix::errno::Errno;
 use nix::sys::signal::{Signal, kill};
-use nix::unistd::{Pid, getppid};
+use nix::unistd::{Pid, getppid, getsid};
 
 use crate::sys::Instant;
 
@@ -103,6 +103,18 @@ pub fn kill_descendants(spared: &[Pid]) {
         }
         thread::sleep(pause);
         pause = MAX_KILL_PAUSE.min(2 * pause);
+    }
+}
+
+/// Kills the processes of the session that `leader` has started. Does not wait until they are gone.
+pub fn kill_session(leader: Pid) {
+    let mut killed = Vec::new();
+    // A process may fork just before it is killed, so the search goes on until it finds nobody new.
+    while let Some(process) = ids_in("/proc")
+        .find(|process| getsid(Some(*process)) == Ok(leader) && !killed.contains(process))
+    {
+        let _ = kill(process, Signal::SIGKILL);
+        killed.push(process);
     }
 }
 

@@ -68,3 +68,4 @@ mod updates;
 mod verdicts;
 mod waits;
 mod watches;
+mod work;

@@ -1,0 +1,321 @@
+//! `Backlog`: what one worker knows about the tasks on its list, and which task it tries next. It makes no calls.
+//!
+//! This knowledge may be out of date. A claim is conditional on the version that was seen last, so an outdated entry
+//! only costs a failed write. Workers likewise need not agree on their shares. A worker learns of another worker by
+//! finding its id in a record, so it shares only with those whose lists overlap with its own.
+
+use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::sync::Arc;
+
+use super::record::{Observation, Record, State};
+use crate::base::error::Error;
+use crate::base::rng::mix;
+use crate::hashing::rendezvous::{Rendezvous, Weight};
+
+/// The most memory that a list may take, and what each name counts for in addition to its length.
+const MAX_BYTES: u64 = 4 << 30;
+const BYTES_PER_NAME: u64 = 200;
+
+/// The position of a task in the worker's list.
+pub(super) type Index = usize;
+
+/// The groups of waiting tasks, in the order in which a worker runs them.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Priority {
+    /// Nobody else can run these tasks.
+    Exclusive,
+    /// The owner of such a task is computed when its turn comes, so that workers that join later get a share.
+    Shared,
+    /// The shares of other workers. They are in a random order, or all helpers would compete for the same task.
+    Foreign(u64),
+    /// Retries come last, which gives the cause of a failure time to pass.
+    Retry,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Place {
+    Queued(Priority),
+    /// A thread of this worker is responsible for the task, until it calls [`Backlog::put_back`].
+    Taken,
+    RunningElsewhere,
+    Done,
+    Failed,
+}
+
+/// A task, with the version and the number of failures of its record.
+#[derive(Clone)]
+pub(super) struct Entry {
+    pub name: Arc<[u8]>,
+    pub version: i64,
+    pub failures: u32,
+    place: Place,
+}
+
+/// The numbers of the tasks on one worker's list.
+#[derive(Debug, Clone, Copy)]
+pub struct Progress {
+    /// The tasks that have been listed so far.
+    pub listed: usize,
+    /// The tasks that have succeeded or failed, on any machine.
+    pub finished: usize,
+    /// The tasks that had finished before this worker listed them.
+    pub finished_earlier: usize,
+    /// The tasks that have failed.
+    pub failed: usize,
+    /// The tasks that this worker is running.
+    pub running: usize,
+    /// True once the list has ended.
+    pub is_closed: bool,
+}
+
+pub(super) struct Backlog {
+    entries: Vec<Entry>,
+    names: HashSet<Arc<[u8]>>,
+    bytes: u64,
+    is_closed: bool,
+    queue: BTreeSet<(Priority, Index)>,
+    elsewhere: BTreeSet<Index>,
+    failed: BTreeMap<Index, Record>,
+    done: usize,
+    finished_earlier: usize,
+    /// The id of this worker's session.
+    session: String,
+    /// The sessions among which `shares` divides the tasks.
+    workers: BTreeSet<String>,
+    shares: Rendezvous<String>,
+    seed: u64,
+}
+
+impl Backlog {
+    /// Creates an empty backlog. `seed` decides the order in which the worker helps others.
+    pub fn new(seed: u64) -> Backlog {
+        Backlog {
+            entries: Vec::new(),
+            names: HashSet::new(),
+            bytes: 0,
+            is_closed: false,
+            queue: BTreeSet::new(),
+            elsewhere: BTreeSet::new(),
+            failed: BTreeMap::new(),
+            done: 0,
+            finished_earlier: 0,
+            session: String::new(),
+            workers: BTreeSet::new(),
+            shares: Rendezvous::weighted([]),
+            seed,
+        }
+    }
+
+    pub fn begin_session(&mut self, id: &str) {
+        self.workers.remove(&self.session);
+        self.session = id.into();
+        self.note_worker(id, true);
+    }
+
+    /// Returns the names that were not listed before. Fails if the list has become too large.
+    pub fn deduplicate(&mut self, names: Vec<Vec<u8>>) -> Result<Vec<Arc<[u8]>>, Error> {
+        let mut new = Vec::from_iter(names.into_iter().map(Arc::<[u8]>::from));
+        new.retain(|name| self.names.insert(name.clone()));
+        self.bytes += new
+            .iter()
+            .map(|name| name.len() as u64 + BYTES_PER_NAME)
+            .sum::<u64>();
+        if self.bytes > MAX_BYTES {
+            return Err(Error::Usage(format!(
+                "the list would take more than {} GiB of memory; run the job on one part of the list at a time",
+                MAX_BYTES >> 30
+            )));
+        }
+        Ok(new)
+    }
+
+    pub fn append(&mut self, name: Arc<[u8]>, seen: Observation) {
+        if matches!(seen.record.state, State::Done | State::Failed) {
+            self.finished_earlier += 1;
+        }
+        self.entries.push(Entry {
+            name,
+            version: 0,
+            failures: 0,
+            place: Place::Taken,
+        });
+        self.put_back(self.entries.len() - 1, seen);
+    }
+
+    pub fn close(&mut self) {
+        self.is_closed = true;
+    }
+
+    /// Hands out the task that this worker should try to claim next.
+    pub fn take(&mut self) -> Option<(Index, Entry)> {
+        loop {
+            let (priority, index) = self.queue.pop_first()?;
+            let entry = &mut self.entries[index];
+            if priority != Priority::Shared || self.shares.owner(&entry.name) == Some(&self.session)
+            {
+                entry.place = Place::Taken;
+                return Some((index, entry.clone()));
+            }
+            let foreign = Priority::Foreign(mix(self.seed ^ index as u64));
+            entry.place = Place::Queued(foreign);
+            self.queue.insert((foreign, index));
+        }
+    }
+
+    /// Takes note of a task's record, unless a thread has taken the task or the task is known to be done.
+    pub fn observe(&mut self, index: Index, seen: Observation) {
+        match self.entries[index].place {
+            Place::Taken | Place::Done => return,
+            Place::Queued(_) if seen.version == self.entries[index].version => return,
+            Place::Queued(priority) => _ = self.queue.remove(&(priority, index)),
+            Place::RunningElsewhere => _ = self.elsewhere.remove(&index),
+            Place::Failed => _ = self.failed.remove(&index),
+        }
+        self.put_back(index, seen);
+    }
+
+    /// Files a task that was taken according to its record.
+    pub fn put_back(&mut self, index: Index, seen: Observation) {
+        let Observation {
+            record,
+            version,
+            is_worker_alive,
+        } = seen;
+        self.note_worker(&record.worker, is_worker_alive);
+        // A claim of this session that no thread acts on is left from a write whose reply was lost.
+        let is_running = is_worker_alive && !record.is_claim_of(&self.session);
+        let place = match record.state {
+            State::Done => Place::Done,
+            State::Failed => Place::Failed,
+            State::Running if is_running => Place::RunningElsewhere,
+            State::Listed => Place::Queued(Priority::Exclusive),
+            State::Shared if record.failures > 0 => Place::Queued(Priority::Retry),
+            State::Shared | State::Running => Place::Queued(Priority::Shared),
+        };
+        let entry = &mut self.entries[index];
+        (entry.version, entry.failures, entry.place) = (version, record.failures, place);
+        match place {
+            Place::Queued(priority) => _ = self.queue.insert((priority, index)),
+            Place::RunningElsewhere => _ = self.elsewhere.insert(index),
+            Place::Failed => _ = self.failed.insert(index, record),
+            Place::Done => self.done += 1,
+            Place::Taken => unreachable!("no record leads to this place"),
+        }
+    }
+
+    fn note_worker(&mut self, id: &str, is_alive: bool) {
+        let has_changed = if is_alive {
+            self.workers.insert(id.into())
+        } else {
+            self.workers.remove(id)
+        };
+        if has_changed {
+            self.shares = Rendezvous::weighted(
+                self.workers
+                    .iter()
+                    .map(|id| (id.clone(), Weight::default())),
+            );
+        }
+    }
+
+    /// Returns the first `count` tasks of the queue.
+    pub fn upcoming(&self, count: usize) -> Vec<Index> {
+        self.queue
+            .iter()
+            .take(count)
+            .map(|(_, index)| *index)
+            .collect()
+    }
+
+    /// Returns up to `count` queued tasks in the order of the list, starting at `first`.
+    pub fn queued_from(&self, first: Index, count: usize) -> Vec<Index> {
+        let is_queued = |index: &Index| matches!(self.entries[*index].place, Place::Queued(_));
+        (first..self.entries.len())
+            .filter(is_queued)
+            .take(count)
+            .collect()
+    }
+
+    pub fn running_elsewhere(&self) -> Vec<Index> {
+        self.elsewhere.iter().copied().collect()
+    }
+
+    pub fn failed(&self) -> &BTreeMap<Index, Record> {
+        &self.failed
+    }
+
+    pub fn name(&self, index: Index) -> Arc<[u8]> {
+        self.entries[index].name.clone()
+    }
+
+    pub fn has_queued(&self) -> bool {
+        !self.queue.is_empty()
+    }
+
+    /// Returns true if this worker neither runs a task nor has a task that it could start.
+    pub fn is_idle(&self) -> bool {
+        self.queue.is_empty() && self.progress().running == 0
+    }
+
+    pub fn is_finished(&self) -> bool {
+        self.is_closed && self.is_idle() && self.elsewhere.is_empty()
+    }
+
+    pub fn progress(&self) -> Progress {
+        let (listed, finished) = (self.entries.len(), self.done + self.failed.len());
+        Progress {
+            listed,
+            finished,
+            finished_earlier: self.finished_earlier,
+            failed: self.failed.len(),
+            running: listed - finished - self.queue.len() - self.elsewhere.len(),
+            is_closed: self.is_closed,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the order in which a worker runs the tasks that have these records.
+    fn order(session: &str, records: &[&str]) -> Vec<Index> {
+        let mut backlog = Backlog::new(1);
+        backlog.begin_session(session);
+        for (index, line) in records.iter().enumerate() {
+            let record = Record::decode(line.as_bytes()).unwrap();
+            let is_worker_alive = ["a", "b"].contains(&record.worker.as_str());
+            let seen = Observation {
+                record,
+                version: 1,
+                is_worker_alive,
+            };
+            backlog.append(index.to_string().as_bytes().into(), seen);
+        }
+        std::iter::from_fn(|| backlog.take())
+            .map(|(index, _)| index)
+            .collect()
+    }
+
+    #[test]
+    fn tasks_that_nobody_else_has_listed_come_first_and_retries_last() {
+        let records = [
+            "1 shared 1",
+            "1 shared 0",
+            "1 running 0 dead",
+            "1 listed 0",
+            "1 failed 1",
+            "1 listed 0",
+        ];
+        assert_eq!(order("a", &records), [3, 5, 1, 2, 0]);
+    }
+
+    #[test]
+    fn workers_start_with_different_shares_and_then_help_each_other() {
+        let records = [&["1 done 0 a", "1 done 0 b"][..], &["1 shared 0"; 200]].concat();
+        let (a, b) = (order("a", &records), order("b", &records));
+        assert_eq!((a.len(), b.len()), (200, 200));
+        assert!(a[..80].is_sorted() && b[..80].is_sorted());
+        assert!(a[..80].iter().all(|index| !b[..80].contains(index)));
+    }
+}

@@ -1,0 +1,74 @@
+//! `Session`: the lock on which all claims of a worker depend.
+
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::time::Duration;
+
+use log::warn;
+
+use crate::base::error::Error;
+use crate::base::shutdown::Shutdown;
+use crate::client::{Claim, Lock, RingClient};
+use crate::sys::{self, process, random_bits};
+
+/// A task is told to stop when only this part of the time to live is left.
+const GRACE_DIVISOR: u32 = 6;
+
+/// The time in which a worker may run the tasks that it claims. Dropping the session gives its claims back.
+pub struct Session {
+    /// `HOST:PROCESS:RANDOM`.
+    pub(super) id: String,
+    lock: Lock,
+    grace: Duration,
+    has_ended: AtomicBool,
+    worker_stop: Shutdown,
+}
+
+impl Session {
+    /// Takes a new lock whose name starts with `prefix`. The session ends at the latest with `worker_stop`.
+    pub(super) fn open(
+        store: &RingClient,
+        prefix: &[u8],
+        ttl: Duration,
+        worker_stop: &Shutdown,
+    ) -> Result<Session, Error> {
+        let host = sys::host_name().replace(|letter: char| !letter.is_ascii_graphic(), "-");
+        let id = format!("{host}:{}:{:012x}", process::id(), random_bits() >> 80);
+        let claim = Claim::new(store, &[prefix, id.as_bytes()].concat(), ttl, process::id())?;
+        // Nobody else knows this lock, so only slow writes can make it seem busy.
+        let too_slow = || Error::NoPeer(format!("the store is too slow for a --ttl of {ttl:?}"));
+        Ok(Session {
+            id,
+            lock: Lock::take(claim, Duration::ZERO)?.ok_or_else(too_slow)?,
+            grace: Session::grace(ttl),
+            has_ended: AtomicBool::new(false),
+            worker_stop: worker_stop.clone(),
+        })
+    }
+
+    /// Returns how long a task may take to stop, in a session with this time to live.
+    pub fn grace(ttl: Duration) -> Duration {
+        ttl / GRACE_DIVISOR
+    }
+
+    /// Returns for how long no other worker can take over this session's tasks.
+    pub fn time_left(&self) -> Duration {
+        self.lock.time_left()
+    }
+
+    /// Returns true if the tasks must stop. The answer then stays true.
+    pub fn has_ended(&self) -> bool {
+        if self.worker_stop.is_requested() {
+            return true;
+        }
+        if self.time_left() <= self.grace && !self.has_ended.swap(true, SeqCst) {
+            warn!(
+                "this worker could not renew its claims, so it stops its tasks; they will run again"
+            );
+        }
+        self.has_ended.load(SeqCst)
+    }
+
+    pub(super) fn end(&self) {
+        self.has_ended.store(true, SeqCst);
+    }
+}

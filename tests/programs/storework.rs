@@ -1,0 +1,230 @@
+//! Tests how `storework` treats its names, processes and output. The simulator tests how workers share a job.
+
+use crate::shell::Shell;
+
+/// A task that ignores SIGTERM, and starts an orphan in another process group whose id is in the file `id`.
+const STUBBORN: &str = "trap '' TERM; echo $PPID >runner
+    (timeout 100 sh -c 'trap \"\" TERM; echo $$ >id; exec sleep 100' &); sleep 100";
+
+fn with_task(script: &str) -> Shell {
+    let shell = Shell::new();
+    shell.write("task", script);
+    shell
+}
+
+#[test]
+fn workers_with_overlapping_lists_complete_each_name_once() {
+    let shell = Shell::new();
+    let lines = "for first in 1 1 41; do seq $first $((first + 59)) | storework -j 3 job -- echo >>output & done; wait
+        seq 100 >all; sort -n output | cmp - all; storework --status job";
+    assert_eq!(
+        shell.run(0, lines).0,
+        "job: 100 of 100 tasks done, 0 failed, 0 running, 0 waiting\n"
+    );
+    shell.says(0, "storework -a all job -- false", "nothing to do");
+    assert_eq!(
+        shell.run(0, "seq 101 | storework job -- echo"),
+        ("101\n".into(), String::new())
+    );
+}
+
+#[test]
+fn a_name_is_one_argument_whatever_it_contains() {
+    let shell = Shell::new();
+    shell.write("list", b"a b\0$(touch x);'\0two\nlines\0\0{}\0a b\0\xff\0");
+    shell.write("expected", b"<a b><$(touch x);'><two\nlines><{}><\xff>");
+    shell.run(
+        0,
+        "storework -0 -j 1 one -- printf '<%s>' <list | cmp - expected",
+    );
+    shell.says(
+        1,
+        "storework -0 two -- sh -c ': {}' <list",
+        "a shell would interpret this name",
+    );
+    shell.says(2, "storework three -- true <list", "use --null");
+    shell.run(1, "test -e x");
+}
+
+#[test]
+fn tasks_start_before_the_list_ends_and_cannot_read_it() {
+    let shell = with_task("cat; echo $1 | tee $1");
+    let line = "{ echo a; await a; echo b; } | storework -j 1 job -- sh task";
+    assert_eq!(shell.script(0, line).0, "a\nb\n");
+}
+
+#[test]
+fn the_output_of_a_task_is_whole_and_stays_together() {
+    let shell = with_task(
+        "echo $1; touch $1; until [ -e a -a -e b ]; do sleep 0.01; done
+        yes $1 | head -n 99998 >/dev/stdout; (sleep 0.1; echo $1) &",
+    );
+    let line = "printf 'a\\nb\\n' | storework -j 2 job -- sh task | uniq -c | sort";
+    assert_eq!(shell.run(0, line).0, " 100000 a\n 100000 b\n");
+}
+
+#[test]
+fn failures_are_retried_named_and_kept_until_somebody_asks() {
+    let shell = with_task(
+        "echo $1 | tee -a runs; [ $1 != 2 -o -e repaired ] || { echo 'bad block' >&2; exit 3; }",
+    );
+    let work = "seq 3 | storework -j 1 --retries 2 job -- sh task";
+    let (output, errors) = shell.run(1, work);
+    assert_eq!(output, "1\n3\n2\n");
+    for text in [
+        errors,
+        shell.run(1, work).1,
+        shell.run(0, "storework --status job").0,
+    ] {
+        assert!(
+            text.contains("failed 2 (3 attempts, on ")
+                && text.contains("): exit status 3: bad block\n"),
+            "{text}"
+        );
+    }
+    assert_eq!(shell.run(0, "cat runs").0, "1\n2\n3\n2\n2\n");
+    shell.run(0, "touch repaired");
+    assert_eq!(
+        shell.run(0, &work.replace("job", "--retry-failed job")).0,
+        "2\n"
+    );
+}
+
+#[test]
+fn a_running_worker_picks_up_the_failures_that_are_to_be_retried() {
+    let shell = with_task(
+        "case $1 in 1) test -e repaired;; 2) touch repaired; storework --retry-failed job;; esac",
+    );
+    assert!(
+        shell
+            .run(0, "seq 2 | storework -j 1 job -- sh task")
+            .0
+            .starts_with("queued 1 failed task")
+    );
+}
+
+#[test]
+fn only_a_job_without_workers_can_be_forgotten_and_other_jobs_stay() {
+    let shell = Shell::new();
+    shell.run(
+        0,
+        "for job in job job0 job-1; do seq 2 | storework $job -- true; done",
+    );
+    shell.says(
+        1,
+        "echo job | storework job -- storework --forget",
+        "exit status 5: the job job still has workers",
+    );
+    assert_eq!(
+        shell.run(0, "storework --forget job; storework --list").0,
+        "forgot 3 tasks\njob-1\njob0\n"
+    );
+    shell.says(1, "storework --status job", "there is no job job");
+    shell.says(2, "storework --forget job0/task", "without slashes");
+    shell.says(
+        2,
+        "storeput storework/job/task/a apple; echo a | storework job -- true",
+        "by another program",
+    );
+}
+
+#[test]
+fn a_machine_that_cannot_run_tasks_fails_none_of_them() {
+    let shell = Shell::new();
+    shell.says(
+        127,
+        "seq 3 | storework job -- 'gzip -t'",
+        "leave out its quotes",
+    );
+    shell.says(
+        126,
+        "seq 3 | storework job -- /dev/null",
+        "cannot run /dev/null",
+    );
+    shell.says(
+        4,
+        "seq 3 | TMPDIR=missing storework job -- true",
+        "TMPDIR can name",
+    );
+    shell.says(
+        4,
+        "seq 3 | storework job -- echo >/dev/full",
+        "could not be written",
+    );
+    shell.says(
+        4,
+        "ulimit -f 1; seq 3 | storework job -- seq {} 9999",
+        "cannot keep the output",
+    );
+    assert_eq!(
+        shell.run(0, "seq 3 | storework -j 1 job -- echo").0,
+        "1\n2\n3\n"
+    );
+}
+
+#[test]
+fn the_time_limit_ends_a_task_but_not_the_daemon_of_an_earlier_task() {
+    let shell = with_task("sleep 100 >/dev/null 2>&1 & echo $! >$1; [ $1 = 1 ] || wait");
+    let (_, errors) = shell.run(1, "seq 2 | storework -j 1 --time-limit 2s job -- sh task");
+    shell.script(
+        0,
+        "has_exited 2; if has_exited 1; then exit 1; fi; kill $(cat 1)",
+    );
+    assert!(
+        errors.contains("timed out") && errors.contains("1 of 2 tasks failed"),
+        "{errors}"
+    );
+}
+
+#[test]
+fn an_interrupted_task_is_given_back_at_once_whatever_its_status() {
+    // A service manager signals the runner and the task too.
+    for (stop, status) in [
+        ("kill -INT $!", 0),
+        ("kill $!", 1),
+        ("kill $! $(cat ids)", 0),
+    ] {
+        let shell = with_task(&format!(
+            "[ $1 = 2 ] || exit 0; trap 'kill $!; touch cleaned; exit {status}' TERM; sleep 100 & echo $PPID $$ >ids; wait"
+        ));
+        let lines = format!(
+            "seq 3 | storework -j 1 --ttl 1h job -- sh task & await ids; {stop}; wait $! || echo $?
+            test -e cleaned; seq 3 | storework -j 1 --timeout 20 job -- echo"
+        );
+        assert_eq!(shell.script(0, &lines).0, "130\n2\n3\n", "{stop}");
+    }
+}
+
+#[test]
+fn the_processes_of_a_task_die_with_the_worker_and_with_the_runner() {
+    for (victim, status) in [("$!", 137), ("$(cat runner)", 1)] {
+        let lines = format!(
+            "echo a | storework --ttl 1h job -- sh task & await id; kill -9 {victim}; gone id; wait $!"
+        );
+        with_task(STUBBORN).script(status, &lines);
+    }
+}
+
+#[test]
+fn the_task_of_a_stopped_worker_is_gone_before_another_worker_starts_it() {
+    long_test!();
+    let lines = "echo a | storework --ttl 6s job -- sh task & await id; kill -STOP $!
+        echo a | storework job -- sh -c 'test -e /proc/$(cat id) || echo gone'; kill -CONT $!; wait $!";
+    assert_eq!(with_task(STUBBORN).script(0, lines).0, "gone\n");
+}
+
+#[test]
+fn a_worker_stops_its_task_and_gives_up_if_the_store_stays_away() {
+    long_test!();
+    let shell = with_task(STUBBORN);
+    let lines = format!(
+        "echo a | storework --ttl 6s --max-outage 1s job -- sh task & await id; kill -9 {}; gone id; wait $!",
+        shell.node_id()
+    );
+    assert!(
+        shell
+            .script(3, &lines)
+            .1
+            .contains("could not renew its claims")
+    );
+}
