@@ -23,3 +23,4 @@ mod storelock;
 mod storework;
 mod terminal;
 mod updates;
+mod walk_through;

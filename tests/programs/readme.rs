@@ -1,4 +1,4 @@
-//! Tests that the commands in the README and the guide print the output shown there, and that all links resolve.
+//! Tests that the commands in the guide print the output shown there, and that all links resolve.
 //!
 //! The pages use the default ports from 9900 upward and four Redis ports, one page at a time. A page is skipped, with a
 //! message, if another process uses one of the ports.
@@ -49,20 +49,6 @@ fn typed_slowly(command: &str) -> Option<String> {
     Some(format!("{command}\n{}", wait.unwrap_or_default()))
 }
 
-/// The last step of the quick start.
-const STOP: &str = "kill $(jobs -p)";
-
-/// Like [`typed`], but the last step also prints each exit status other than 0, and each error in the logs.
-fn typed_with_checked_stop(command: &str) -> Option<String> {
-    if !command.starts_with(STOP) {
-        return typed(command);
-    }
-    let statuses = "for id in $ids; do wait $id || echo status $?; done";
-    Some(format!(
-        "ids=$(jobs -p)\n{command}\n{statuses}; grep ERROR target/*.log"
-    ))
-}
-
 /// Runs every command of a page, of which there are at least `least`, in a directory like a clone.
 fn run_page(file: &str, least: usize, typed: impl Fn(&str) -> Option<String>) {
     let _ports = default_ports();
@@ -79,19 +65,6 @@ fn run_page(file: &str, least: usize, typed: impl Fn(&str) -> Option<String>) {
     };
     let count = console::run_page(&read(file), in_clone, typed, message);
     assert!(count >= least, "only {count} commands");
-}
-
-#[test]
-fn the_quick_start_prints_what_the_readme_shows_also_when_it_is_pasted() {
-    let has_redis_cli = Command::new("redis-cli").arg("--version").output().is_ok();
-    assert!(read("README.md").contains(&format!("\n$ {STOP} ")));
-    run_page("README.md", 14, |command| {
-        if command.starts_with("redis-cli") && !has_redis_cli {
-            skip("redis-cli is not installed");
-            return None;
-        }
-        typed_with_checked_stop(command)
-    });
 }
 
 #[test]
