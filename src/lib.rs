@@ -5,25 +5,91 @@
 //! commands, so you can use it to call a store, to embed a store in your program, or to run your own Thrift
 //! service as a cluster.
 //!
-//! This example connects to a store, writes a key and reads it back:
+//! | to | use |
+//! |---|---|
+//! | call a store | [`RingClient`], with [`Conditional`], [`Lock`] and [`Error`] |
+//! | find the owner of a key | [`HashRing`] and [`Location`] |
+//! | run your own service | [`run_service`], with [`BaseHandler`], [`LocatorHandler`] and [`Node`] |
+//!
+//! # Call a store
+//!
+//! A [`RingClient`] learns the whole cluster from any one node, and threads can share it:
 //!
 //! ```no_run
-//! fn main() -> Result<(), thrifty_p2p::error::Error> {
-//!     let store = thrifty_p2p::client::ring::RingClient::connect(&"localhost:9900".parse()?)?;
+//! fn main() -> Result<(), thrifty_p2p::Error> {
+//!     let store = thrifty_p2p::RingClient::connect(&"localhost:9900".parse()?)?;
 //!     store.put(b"b", b"banana")?;
 //!     assert_eq!(store.get(b"b")?, Some(b"banana".to_vec()));
 //!     Ok(())
 //! }
 //! ```
 //!
-//! # Where to start
+//! Programs can coordinate through a [`Conditional`] write, or through a [`Lock`] that renews itself. An [`Error`]
+//! says whether a failed write may still have taken effect:
 //!
-//! - The [`guide`] explains how to run a cluster and what it guarantees. [`guide::glossary`] defines the terms.
-//! - To write your own service, start with [`handler`] and [`cli::run_service`]. The directory
-//!   `examples/service` contains a complete service.
-//! - To change this crate, read [`guide::architecture`] and [`guide::contributing`].
+//! ```no_run
+//! use thrifty_p2p::{Conditional, Lock, RingClient};
 //!
-//! # Public modules
+//! let store = RingClient::connect(&"localhost:9900".parse()?)?;
+//! let version = store.read(b"b")?.version;
+//! match store.put_if(b"b", b"blueberry", version) {
+//!     Ok(Conditional::Written(_)) => println!("written"),
+//!     Ok(Conditional::Differs(_)) => println!("somebody else was faster"),
+//!     Err(error) if error.may_have_taken_effect() => println!("outcome unknown: {error}"),
+//!     Err(error) => println!("not written: {error}"),
+//! }
+//!
+//! let lock = store.lock(b"lock:backup", Lock::DEFAULT_TTL)?; // released when it is dropped
+//! println!("holding the lock with the fencing token {}", lock.token());
+//! # Ok::<(), thrifty_p2p::Error>(())
+//! ```
+//!
+//! # Find the owner of a key
+//!
+//! A [`Location`] is the address of a node. A [`HashRing`] computes the same owners as a cluster of these nodes:
+//!
+//! ```
+//! use thrifty_p2p::{HashRing, Location};
+//!
+//! let nodes: [Location; 2] = ["127.0.0.1:9900".parse()?, "127.0.0.1:9901".parse()?];
+//! let ring = HashRing::from_iter(nodes);
+//! assert_eq!(ring.owner(b"c.gz").map(Location::port), Some(9901));
+//! # Ok::<(), thrifty_p2p::Error>(())
+//! ```
+//!
+//! # Run your own service
+//!
+//! Let your Thrift interface extend `locator.Locator`, and give its handler a [`Node`], which knows the ring and calls
+//! the other nodes. [`run_service`] adds the options, the log and the signal handling of `location`. The directory
+//! `examples/service` has a whole crate, which forwards each call to the owner of its key.
+//!
+//! ```no_run
+//! use thrifty_p2p::{BaseHandler, Endpoint, LocatorHandler, Node, run_service, service_chain};
+//! # use thrifty_p2p::locator::LocatorSyncProcessor as VisitsSyncProcessor;
+//!
+//! #[derive(Clone)]
+//! struct Handler(Node);
+//!
+//! impl BaseHandler for Handler {
+//!     fn endpoint(&self) -> &Endpoint { self.0.endpoint() }
+//!     fn service_types(&self) -> Vec<String> {
+//!         service_chain(&["locator.Base", "locator.Locator", "visits.Visits"])
+//!     }
+//! }
+//! impl LocatorHandler for Handler {
+//!     fn node(&self) -> &Node { &self.0 }
+//! }
+//! // impl VisitsSyncHandler for Handler { … }, the trait generated from your interface
+//!
+//! fn main() -> std::process::ExitCode {
+//!     run_service("Counts page visits", "visits.Visits", Handler, VisitsSyncProcessor::new)
+//! }
+//! ```
+//!
+//! # Further reading
+//!
+//! The [`guide`] explains how to run a cluster and what it guarantees, and [`guide::glossary`] defines the terms. To
+//! change this crate, read [`guide::architecture`] and [`guide::contributing`]. The modules have the rest of the API:
 //!
 //! | purpose | modules |
 //! |---|---|
@@ -97,6 +163,19 @@ pub mod diststore;
 #[path = "gen/locator.rs"]
 #[allow(missing_docs, clippy::all)]
 pub mod locator;
+
+// What most programs need. The documentation lists these names before the modules.
+#[doc(no_inline)]
+pub use {
+    cli::run_service,
+    client::{Conditional, Lock, RingClient},
+    endpoint::Endpoint,
+    error::Error,
+    handler::{BaseHandler, LocatorHandler, service_chain},
+    hash_ring::HashRing,
+    location::Location,
+    node::Node,
+};
 
 // Programs import these modules from the top of the crate. Code inside the crate uses their full paths.
 #[doc(hidden)]

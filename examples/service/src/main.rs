@@ -7,10 +7,7 @@ use std::collections::HashMap;
 use std::process::ExitCode;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use thrifty_p2p::cli;
-use thrifty_p2p::endpoint::Endpoint;
-use thrifty_p2p::handler::{BaseHandler, LocatorHandler, service_chain};
-use thrifty_p2p::node::Node;
+use thrifty_p2p::{BaseHandler, Endpoint, LocatorHandler, Node, run_service, service_chain};
 use visits::visits::{TVisitsSyncClient, VisitsSyncClient};
 use visits::visits::{VisitsSyncHandler, VisitsSyncProcessor};
 
@@ -62,7 +59,7 @@ impl VisitsSyncHandler for Handler {
 fn main() -> ExitCode {
     // `run_service` parses the options, sets up logging and signals, joins the cluster, serves calls, leaves
     // the cluster, and returns the exit status.
-    cli::run_service(
+    run_service(
         "Counts page visits. Each page is counted by the node that owns it",
         "visits.Visits",
         |node| Handler {
