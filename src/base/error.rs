@@ -1,6 +1,7 @@
 //! `Error`: why a call or the start of a node failed, and what that means for the caller.
 
 use std::io;
+use std::net::IpAddr;
 
 use nix::errno::Errno;
 use thrift::{ApplicationErrorKind, TransportErrorKind};
@@ -28,7 +29,7 @@ pub enum Error {
     Unresolved(Location, #[source] io::Error),
     /// The connection was refused, because no process listens on the port or a firewall rejected it. Nothing
     /// was sent. A node that refuses a call is reported as [`Remote`](Error::Remote) instead.
-    #[error("nothing listens at {0}: {1}; is a node running there, at that port?")]
+    #[error("nothing listens at {0}: {1}; is a node running there, at that port?{advice}", advice = address_advice(.0))]
     Refused(Location, #[source] io::Error),
     /// There is no route to the host, or connecting timed out. Nothing was sent.
     #[error("cannot connect to {0}: {1}; check that the host is up and the address is correct")]
@@ -54,7 +55,8 @@ pub enum Error {
     Bind(Location, #[source] io::Error),
     /// The peer belongs to a different cluster. No state was exchanged with it.
     #[error(
-        "{peer} belongs to the cluster {found}, not to {expected}; choose another peer with -h"
+        "{peer} belongs to the cluster {found}, not to {expected}; choose another peer with -h{advice}",
+        advice = service_advice(.found, .expected)
     )]
     WrongNetwork {
         /// The peer that was called.
@@ -282,6 +284,37 @@ fn is_local(failure: &io::Error) -> bool {
     use Errno::{EADDRNOTAVAIL, EMFILE, ENFILE, ENOBUFS, ENOMEM};
     let errno = failure.raw_os_error().map(Errno::from_raw);
     errno.is_none_or(|errno| [EADDRNOTAVAIL, EMFILE, ENFILE, ENOBUFS, ENOMEM].contains(&errno))
+}
+
+/// Says how to get a node that has this service type.
+pub(crate) fn how_to_start(service_type: &str) -> &'static str {
+    match service_type {
+        "diststore.Store" => "start `storeserver` (a `location` node holds no keys)",
+        "locator.Locator" => "start `location` or `storeserver`",
+        _ => "start such a node",
+    }
+}
+
+fn service_advice(found: &str, expected: &str) -> &'static str {
+    match (found, expected) {
+        ("locator.Locator", "diststore.Store") => " (it must run `storeserver`, not `location`)",
+        _ => "",
+    }
+}
+
+/// Says why a running node may not listen at `location`. Debian resolves the host's own name to 127.0.1.1, so a node
+/// without `--advertise` finds no address for other hosts, and listens only on 127.0.0.1.
+fn address_advice(location: &Location) -> &'static str {
+    let host = location.address();
+    if host == "localhost" {
+        ""
+    } else if host == "127.0.1.1" || host == crate::sys::host_name() {
+        " For a node on this host, try -h localhost"
+    } else if host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback()) {
+        ""
+    } else {
+        " If its log shows 127.0.0.1, restart it with --advertise"
+    }
 }
 
 fn bind_message(at: &Location, error: &io::Error) -> String {

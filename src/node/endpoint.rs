@@ -105,6 +105,8 @@ pub struct Endpoint {
     advertised: IpAddr,
     /// The addresses that the server listens on.
     listened: Vec<IpAddr>,
+    /// True if a loopback address is advertised although no option has asked for that.
+    is_local_by_default: bool,
     dialer: Dialer,
     shutdown: Shutdown,
     server_handle: ServerHandle,
@@ -151,6 +153,9 @@ impl Endpoint {
             location,
             advertised: address,
             listened: listen,
+            is_local_by_default: address.is_loopback()
+                && options.advertise.is_none()
+                && options.bind != Some(address),
             dialer: Dialer::new(identity.clone()),
             shutdown: Shutdown::new(),
             server_handle: server.handle(),
@@ -210,6 +215,17 @@ impl Endpoint {
             warnings.push(NODES_NOT_NAMED.into());
         }
         warnings
+    }
+
+    /// Logs how to let other hosts in, if this host has a network that the node has not found by itself.
+    pub(crate) fn suggest_address(&self) {
+        if self.is_local_by_default
+            && let Some(address) = interface_address()
+        {
+            info!(
+                "only this host can join this node; for other hosts, restart it with an address, as in --advertise {address}"
+            );
+        }
     }
 
     /// Returns the advertised location.
@@ -390,6 +406,14 @@ fn host_name_address() -> Option<IpAddr> {
     sockets
         .map(|socket| socket.ip())
         .find(|ip| ip.is_ipv4() && !ip.is_loopback() && is_own_address(*ip))
+}
+
+/// Returns the first IPv4 address of this host's interfaces that is not a loopback address.
+fn interface_address() -> Option<Ipv4Addr> {
+    let interfaces = nix::ifaddrs::getifaddrs().ok()?;
+    let mut addresses =
+        interfaces.filter_map(|interface| Some(interface.address?.as_sockaddr_in()?.ip()));
+    addresses.find(|address| !address.is_loopback())
 }
 
 #[cfg(test)]

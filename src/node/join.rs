@@ -96,6 +96,7 @@ impl Node {
         }
         self.start(on_change).map_err(Error::Io)?;
         let Some(peer) = peer else {
+            self.endpoint().suggest_address();
             if is_returning {
                 info!("Returning to the cluster {}...", self.network());
             } else {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use log::debug;
 
-use crate::base::error::Error;
+use crate::base::error::{Error, how_to_start};
 use crate::base::location::Location;
 use crate::locator::{LocatorSyncClient, TBaseSyncClient, TLocatorSyncClient};
 use crate::rpc::dialer::{Dialer, Input, Output, Timeouts};
@@ -66,8 +66,9 @@ fn find(
 ) -> Result<Location, Error> {
     let last = FIRST_PORT + PORTS - 1;
     let mut failure = Error::NoPeer(format!(
-        "no {service_type} found on localhost at ports {FIRST_PORT} to {last}: specify a \
-         peer with -h"
+        "no {service_type} found on localhost at ports {FIRST_PORT} to {last}: {}, or specify a \
+         peer with -h",
+        how_to_start(service_type)
     ));
     for port in (FIRST_PORT..=last).filter(|port| own.is_none_or(|own| own.port() != *port)) {
         let location = Location::new("127.0.0.1", port)?;

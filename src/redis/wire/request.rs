@@ -42,6 +42,8 @@ pub enum ProtocolError {
     /// An inline command is too long.
     #[error("too big inline request")]
     LongInline,
+    #[error("expected a Redis command, but got a Thrift call")]
+    Thrift,
     /// The request has more than this many bytes.
     #[error("invalid bulk length: a request may have at most {0} bytes")]
     TooLarge(usize),
@@ -149,6 +151,10 @@ impl Parser {
         input: &mut [u8],
         max_size: usize,
     ) -> Result<Option<usize>, ProtocolError> {
+        // A Thrift call has no newline, so its sender would wait in vain.
+        if input.starts_with(&[0x80, 1, 0, 1]) {
+            return Err(ProtocolError::Thrift);
+        }
         let max_size = max_size.min(MAX_INLINE);
         let searched = input.len().min(max_size);
         let Some(offset) = memchr(b'\n', &input[self.position..searched]) else {

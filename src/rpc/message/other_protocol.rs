@@ -54,6 +54,12 @@ fn name(bytes: &[u8]) -> Option<&'static str> {
         _ if is_tls(bytes) => Some(UNEXPECTED_TLS),
         b"GET " | b"POST" | b"HEAD" | b"PUT " | b"OPTI" => Some(HTTP),
         [b'*', b'1'..=b'9', b'\r', b'\n'] => Some(REDIS),
+        b"HTTP" => {
+            Some("this is an HTTP port; use the node's Thrift port, which is 9900 by default")
+        }
+        b"-ERR" => {
+            Some("this is a Redis port; use the node's Thrift port, which is 9900 by default")
+        }
         [0x82, ..] => Some(COMPACT_BUFFERED),
         b"[1,\"" => Some(JSON),
         // The first four bytes are a strict header, the length of a frame, or the length of the method

@@ -245,7 +245,7 @@ impl Sweeper {
         }
         if values > 0 {
             info!(
-                "dropped {} that other nodes have taken over",
+                "rebalance: handed over {}, which other nodes now hold",
                 counted(values, "key")
             );
         }
