@@ -133,7 +133,7 @@ spec:
             httpGet: {scheme: HTTPS, port: 9980, path: /servingz}
             periodSeconds: 2
             timeoutSeconds: 2
-          # `storeserver --help` says how much memory --max-memory needs. A CPU limit would delay all writes.
+          # `storeserver --help-all` says how much memory --max-memory needs. A CPU limit would delay all writes.
           resources:
             requests: {cpu: 500m, memory: 2Gi}
             limits: {memory: 2Gi}

@@ -32,6 +32,8 @@ const STATUSES: &str = cli::client_statuses!(
     ""
 );
 
+const EXAMPLES: &[&str] = &["locationstatus -h localhost:9901"];
+
 /// Show the members of a cluster, and whether they agree on the membership
 ///
 /// The command works with location nodes and store nodes. For each member, the table shows its state, its
@@ -41,9 +43,12 @@ const STATUSES: &str = cli::client_statuses!(
 /// A membership change takes a moment to spread, so if the members disagree, the command keeps asking for
 /// up to two seconds before it reports the result.
 #[derive(Parser)]
-#[command(name = "locationstatus", version, disable_help_flag = true, after_help = STATUSES)]
+#[command(name = "locationstatus", version, disable_help_flag = true)]
+#[command(after_help = cli::after_help(EXAMPLES, STATUSES))]
 struct Options {
-    /// Print JSON instead of a table (schema: src/guide/schema/locationstatus.json)
+    /// Print JSON instead of a table
+    ///
+    /// The schema is src/guide/schema/locationstatus.json.
     #[arg(long)]
     json: bool,
 
@@ -51,7 +56,7 @@ struct Options {
     #[arg(long, value_name = "KEY", conflicts_with = "json")]
     key: Option<OsString>,
 
-    /// Ask the given node to leave the cluster gracefully, and wait until it has exited
+    /// Make a node leave gracefully, and wait for its exit
     ///
     /// This has the same effect as pressing Ctrl-C on the node. Without TLS, a node only accepts the
     /// request from its own host.

@@ -28,20 +28,26 @@ const USAGE: &str = "storedel [OPTIONS] <KEY>...
        storedel [OPTIONS] --keys-from <FILE>  (--keys-from - reads stdin)
        storedel [OPTIONS] --prefix <PREFIX>";
 
+const EXAMPLES: &[&str] = &["storedel a b", "storedel --prefix session:"];
+
 /// Delete keys, and wait until all replicas have applied the deletion
 ///
 /// If a key does not exist, the command still deletes the other keys, and then exits with status 1.
 #[derive(Parser)]
-#[command(name = "storedel", version, disable_help_flag = true, after_help = cli::DELETE_STATUSES)]
+#[command(name = "storedel", version, disable_help_flag = true)]
+#[command(after_help = cli::after_help(EXAMPLES, cli::DELETE_STATUSES))]
 #[command(override_usage = USAGE)]
 struct Options {
-    /// Delete the key only if it has this version (`storeget --json` prints the version)
+    /// Delete the key only if it has this version
+    ///
+    /// `storeget --json` prints the version.
     #[arg(long, value_name = "VERSION", conflicts_with_all = ["keys_from", "prefix"])]
     if_version: Option<i64>,
 
-    /// Read additional keys from FILE, one per line, in the format that `storelist` prints
+    /// Read additional keys from FILE, one per line
     ///
-    /// Use `-` for stdin. If any line is invalid, nothing is deleted.
+    /// The lines have the format that `storelist` prints. Use `-` for stdin. If any line is invalid, nothing is
+    /// deleted.
     #[arg(long, value_name = "FILE")]
     keys_from: Option<PathBuf>,
 

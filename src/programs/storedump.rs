@@ -24,6 +24,8 @@ use nix::errno::Errno;
 /// The number of bytes that are read to see whether a file is an empty dump. Such a dump is much shorter.
 const PEEKED_BYTES: u64 = 1024;
 
+const EXAMPLES: &[&str] = &["storedump --end backup.tsv"];
+
 /// Export the key-value pairs of the store to a file or stdout
 ///
 /// By default, each line contains a key, a tab and a value, and the lines are ordered by the position of
@@ -33,7 +35,8 @@ const PEEKED_BYTES: u64 = 1024;
 /// Nodes may join and leave during the dump. The dump is not a snapshot: a pair that is written or deleted
 /// while the command runs may or may not be included.
 #[derive(Parser)]
-#[command(name = "storedump", version, disable_help_flag = true, after_help = cli::STATUSES)]
+#[command(name = "storedump", version, disable_help_flag = true)]
+#[command(after_help = cli::after_help(EXAMPLES, cli::STATUSES))]
 struct Options {
     /// File to write, or `-` for stdout [default: stdout]
     ///
@@ -52,7 +55,7 @@ struct Options {
     #[arg(long, value_enum, ignore_case = true)]
     format: Option<DumpFormat>,
 
-    /// Add an end marker, so that `storeload` can detect a truncated file
+    /// Mark the end, so that `storeload` detects truncation
     ///
     /// The end marker is a last line that contains the number of key-value pairs. The first line of the file
     /// announces the marker. `storeload` refuses the file if it has been cut off.

@@ -15,32 +15,37 @@ use crate::sys::Instant;
 use clap::Parser;
 use serde_json::{Value, json};
 
+const EXAMPLES: &[&str] = &["storeget a", "storeget -h localhost:9901 --json a b"];
+
 /// Print the value of each KEY on its own line
 ///
 /// If a key does not exist, the command prints an empty line for it, continues with the other keys, and
 /// then exits with status 1. A Redis hash, set, sorted set or list is printed with its type, as in
 /// `hash {"fruit": "apple"}`.
 #[derive(Parser)]
-#[command(name = "storeget", version, disable_help_flag = true, after_help = cli::KEY_STATUSES)]
+#[command(name = "storeget", version, disable_help_flag = true)]
+#[command(after_help = cli::after_help(EXAMPLES, cli::KEY_STATUSES))]
 struct Options {
-    /// Print the values exactly as they are stored, without adding newlines
+    /// Print the values as stored, without adding newlines
     #[arg(long)]
     raw: bool,
 
-    /// Print one JSON object per key (schema: src/guide/schema/storeget.json)
+    /// Print one JSON object per key
     ///
-    /// The fields are `key`, `found`, `version` (0 if the key does not exist), `expires_at` (null if the
-    /// value never expires), `hex` (the value in hexadecimal) and `value` (the value as a string, if it is
-    /// valid UTF-8). A key that is not valid UTF-8 is also given in hexadecimal as `key_hex`. A Redis
-    /// collection also has `type` and `items`.
+    /// The schema is src/guide/schema/storeget.json. The fields are `key`, `found`, `version` (0 if the key does
+    /// not exist), `expires_at` (null if the value never expires), `hex` (the value in hexadecimal) and `value`
+    /// (the value as a string, if it is valid UTF-8). A key that is not valid UTF-8 is also given in hexadecimal as
+    /// `key_hex`. A Redis collection also has `type` and `items`.
     #[arg(long, conflicts_with = "raw")]
     json: bool,
 
-    /// Print to stderr the position of each key on the ring, its replicas, and how long the read took
+    /// Show on stderr where each key is
+    ///
+    /// The trace has the key's position on the ring, its replicas, and how long the read took.
     #[arg(long)]
     trace: bool,
 
-    /// Print the value of one KEY, and then each new value, until the command is interrupted
+    /// Print one KEY's value and each new one, until Ctrl-C
     ///
     /// An empty line means that the key has no value, because it is missing, deleted or expired. Values in
     /// between may be skipped, but the latest value always arrives, even after a failover or a restart of the
@@ -48,9 +53,9 @@ struct Options {
     #[arg(long, conflicts_with_all = ["raw", "trace", "keys_from"])]
     watch: bool,
 
-    /// Read additional keys from FILE, one per line, in the format that `storelist` prints
+    /// Read additional keys from FILE, one per line
     ///
-    /// Use `-` for stdin.
+    /// The lines have the format that `storelist` prints. Use `-` for stdin.
     #[arg(long, value_name = "FILE")]
     keys_from: Option<PathBuf>,
 

@@ -13,29 +13,35 @@ use crate::programs::cli::{self, ClientOptions};
 use clap::Parser;
 use serde_json::json;
 
+const EXAMPLES: &[&str] = &["storelist --long session:"];
+
 /// List the keys that start with PREFIX, one per line, in byte order
 ///
 /// Special bytes are escaped in the same way as by `storedump`. A key that exists for the whole duration of
 /// the command is printed exactly once, even if nodes join or leave. If a member does not answer, the
 /// command waits up to two minutes for that member and then fails.
 #[derive(Parser)]
-#[command(name = "storelist", version, disable_help_flag = true, after_help = cli::STATUSES)]
+#[command(name = "storelist", version, disable_help_flag = true)]
+#[command(after_help = cli::after_help(EXAMPLES, cli::STATUSES))]
 struct Options {
     /// Print only the number of keys
     #[arg(long, conflicts_with_all = ["long", "json"])]
     count: bool,
 
-    /// After each key, print the value's size in bytes and the version, separated by tabs
+    /// Also print each value's size in bytes and version
+    ///
+    /// The columns are separated by tabs.
     #[arg(long, conflicts_with = "json")]
     long: bool,
 
-    /// Print one JSON object per key (schema: src/guide/schema/storelist.json)
+    /// Print one JSON object per key
     ///
-    /// The fields are `key` (escaped as in the normal output), `bytes` and `version`.
+    /// The schema is src/guide/schema/storelist.json. The fields are `key` (escaped as in the normal output),
+    /// `bytes` and `version`.
     #[arg(long)]
     json: bool,
 
-    /// Print the keys, and then each key that changes, until the command is interrupted
+    /// Print the keys and then each change, until Ctrl-C
     ///
     /// Each line has the word `put` or `delete`, a tab and the key. An expiry counts as a deletion. With
     /// --json, that word is in the field `event`. A deleted key has the size 0 and the version 0. Changes in

@@ -12,9 +12,12 @@ const WORDS: [&str; 26] = [
     "Uniform", "Victor", "Whiskey", "X-ray", "Yankee", "Zulu",
 ];
 
+const EXAMPLES: &[&str] = &["storeprimer && storeget Q"];
+
 /// Store sample data: the keys A to Z, each with its word from the NATO alphabet
 #[derive(Parser)]
-#[command(name = "storeprimer", version, disable_help_flag = true, after_help = cli::LOAD_STATUSES)]
+#[command(name = "storeprimer", version, disable_help_flag = true)]
+#[command(after_help = cli::after_help(EXAMPLES, cli::LOAD_STATUSES))]
 struct Options {
     #[command(flatten)]
     client: ClientOptions,

@@ -14,6 +14,7 @@ use crate::base::error::Error;
 use crate::programs::cli::{self, ClientOptions};
 use crate::protocol::limits::MAX_VALUE;
 use clap::Parser;
+use log::warn;
 
 /// The `--help` paragraph about the exit statuses.
 const STATUSES: &str = cli::client_statuses!(
@@ -21,19 +22,25 @@ const STATUSES: &str = cli::client_statuses!(
     " (the write may still take effect); 5 if the condition of --if-version or --if-absent was not met"
 );
 
+const EXAMPLES: &[&str] = &[
+    "storeput a apple",
+    "storeput --ttl 10m greeting 'hello world'",
+];
+
 /// Store VALUE under KEY, and wait until all replicas have the value
 ///
 /// With --increment, the command adds to a counter instead. With --touch, it changes only the expiry.
 #[derive(Parser)]
-#[command(name = "storeput", version, disable_help_flag = true, after_help = STATUSES)]
+#[command(name = "storeput", version, disable_help_flag = true)]
+#[command(after_help = cli::after_help(EXAMPLES, STATUSES))]
 struct Options {
     /// Read the value from stdin
     #[arg(long, conflicts_with = "value")]
     stdin: bool,
 
-    /// Write only if the key has this version (`storeget --json` prints the version)
+    /// Write only if the key has this version
     ///
-    /// Version 0 means that the key must not exist.
+    /// `storeget --json` prints the version. Version 0 means that the key must not exist.
     #[arg(long, value_name = "VERSION")]
     if_version: Option<i64>,
 
@@ -41,21 +48,21 @@ struct Options {
     #[arg(long, conflicts_with = "if_version")]
     if_absent: bool,
 
-    /// Make the key expire after this time, for example 90s, 10m, 1h30m or 7d
+    /// Expire after this time, such as 90s, 1h30m or 7d
     #[arg(long, value_name = "TIME", value_parser = cli::duration)]
     ttl: Option<Duration>,
 
-    /// Keep the key's present expiry, which a write otherwise removes
+    /// Keep the expiry, which a write otherwise removes
     #[arg(long, conflicts_with = "ttl")]
     keep_ttl: bool,
 
-    /// Keep the value, and make it expire after --ttl, or never without --ttl
+    /// Change only the expiry: to --ttl, or else to never
     ///
     /// The value gets a new version.
     #[arg(long, conflicts_with_all = ["value", "stdin", "keep_ttl", "if_absent"])]
     touch: bool,
 
-    /// Add VALUE (by default 1) to the number in the key, and print the new number
+    /// Add VALUE (or 1) to a counter, and print the sum
     ///
     /// The numbers are signed 64-bit integers, and a missing key counts as 0. The key keeps its expiry, and
     /// --ttl applies only if the key is created.
@@ -87,6 +94,9 @@ pub fn main() -> ExitCode {
         }
         // Connect first. This starts the `--timeout` timer, which must also cover reading the value.
         let store = options.client.store()?;
+        if let Some(value) = &options.value {
+            warn_if_option(value);
+        }
         let value = match options.value.map(OsString::into_vec) {
             None => cli::read_value(cli::open(None)?.0, MAX_VALUE)?,
             Some(value) => match value.strip_prefix(b"@") {
@@ -112,6 +122,26 @@ pub fn main() -> ExitCode {
         };
         Ok(cli::status_of_condition(&key, result?))
     })
+}
+
+/// Warns if the value looks like a misspelled option. It is stored anyway, because scripts pass any text as the value.
+fn warn_if_option(value: &OsStr) {
+    let text = value.to_string_lossy();
+    let word = text
+        .strip_prefix("--")
+        .or(text.strip_prefix('-'))
+        .unwrap_or_default();
+    let name = word.split('=').next().unwrap_or_default();
+    // A random token may start with a hyphen too, and must not end up in a log.
+    let is_option = name.starts_with(|letter: char| letter.is_ascii_lowercase())
+        && name
+            .bytes()
+            .all(|byte| matches!(byte, b'a'..=b'z' | b'-' | b'_'));
+    if is_option && !std::env::args_os().any(|argument| argument == "--") {
+        warn!(
+            "{text:?} is not an option, so it is taken as the value; if that is what you want, put -- before it"
+        );
+    }
 }
 
 fn increment(options: &Options) -> Result<ExitCode, Error> {

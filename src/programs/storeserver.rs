@@ -24,15 +24,22 @@ use log::{info, warn};
 /// The number of ports that the node tries, from 9900 upward. The legacy `storeserver` tries as many.
 const PORTS: u16 = 25;
 
+const EXAMPLES: &[&str] = &[
+    "storeserver                           # on one host, in several terminals",
+    "storeserver --advertise 192.0.2.10    # on the first of several hosts",
+    "storeserver --host 192.0.2.10         # on the other hosts",
+];
+
 /// Run a store node, which holds a share of the keys and forwards requests for all other keys
 ///
 /// When the node leaves the cluster, it hands its keys over to other nodes before it exits. If the handover
 /// fails, it exits with status 4.
 #[derive(Parser)]
-#[command(name = "storeserver", version, disable_help_flag = true, after_help = cli::STORE_STATUSES)]
+#[command(name = "storeserver", version, disable_help_flag = true)]
+#[command(after_help = cli::after_help(EXAMPLES, cli::STORE_STATUSES))]
 #[command(group = ArgGroup::new("cache").multiple(true))]
 struct Options {
-    /// Number of replicas of each key [default: the cluster's setting, or 3 for a new cluster]
+    /// Number of replicas of each key [default: the cluster's, or 3]
     ///
     /// All nodes in a cluster use the same number. With 1 replica, keys are placed on the same nodes as in
     /// a cluster of legacy nodes (the Python program of 2009). To change the number in a cluster that uses
@@ -40,7 +47,7 @@ struct Options {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=64))]
     replicas: Option<u16>,
 
-    /// Behavior during a network partition [default: the cluster's setting, or continue for a new cluster]
+    /// Behavior in a network partition [default: the cluster's, or continue]
     ///
     /// With `continue`, every side of the partition keeps serving, and an acknowledged write can be
     /// overwritten by the other side when the partition heals. With `stop`, only a side with a majority of
@@ -50,22 +57,24 @@ struct Options {
     #[arg(long, value_name = "WHAT", value_parser = ["continue", "stop"])]
     on_split: Option<String>,
 
-    /// Also store the keys on disk in this directory, so that they survive a power failure
+    /// Also keep the keys on disk, in this directory
     ///
-    /// Each node needs its own directory, and creates it if necessary. A write is acknowledged once it is on
-    /// disk at every replica of the key. A node that restarts with the same directory keeps its identity,
-    /// even if its address has changed. A copy of the directory joins the cluster only if it has taken the
-    /// original's place or -h names a member, and never while the original node is running.
-    #[arg(long, value_name = "DIR")]
+    /// The keys then survive a power failure. Each node needs its own directory, and creates it if necessary. A
+    /// write is acknowledged once it is on disk at every replica of the key. A node that restarts with the same
+    /// directory keeps its identity, even if its address has changed. A copy of the directory joins the cluster
+    /// only if it has taken the original's place or -h names a member, and never while the original node is
+    /// running.
+    #[arg(long, value_name = "DIR", help_heading = "Data directory")]
     data: Option<PathBuf>,
 
-    /// Number of machines that a store with --data and --on-split stop is meant to have
+    /// Intended number of machines, with --on-split stop
     ///
     /// A new store is founded only when N empty nodes have met, and it never shrinks below N voters by itself. With 3
     /// and at least two replicas, any two intact directories serve every acknowledged write, in whatever order the
     /// nodes were stopped, and one node never serves alone. Give all nodes the same number; a rolling restart changes
     /// it. Without this option, the last node carries on after the others have left.
-    #[arg(long, value_name = "N", requires = "data", value_parser = clap::value_parser!(u16).range(1..=999))]
+    #[arg(long, value_name = "N", requires = "data", value_parser = clap::value_parser!(u16).range(1..=999),
+        help_heading = "Data directory")]
     cluster_size: Option<u16>,
 
     /// When to sync writes to disk
@@ -73,35 +82,35 @@ struct Options {
     /// With `always`, every write is synced before it is acknowledged. With `interval`, writes are synced
     /// once a second, so a power failure can lose the writes of the last second.
     #[arg(long, value_name = "WHEN", value_parser = ["always", "interval"], default_value = "always",
-        requires = "data")]
+        requires = "data", help_heading = "Data directory")]
     sync: String,
 
-    /// Do not wait for missing members when the whole cluster restarts
+    /// Do not wait for missing members after a full restart
     ///
     /// Use this option if some members have lost their disks. Before you use it, start all remaining members.
     /// Keys that were stored only on the missing members will be absent. If a missing member returns later,
     /// values written in the meantime replace the old values on that member.
-    #[arg(long, requires = "data")]
+    #[arg(long, requires = "data", help_heading = "Data directory")]
     force_bootstrap: bool,
 
-    /// Open a copy of a data directory as a separate cluster with this name
+    /// Open a copy of a directory as a new cluster NAME
     ///
     /// Use this option to inspect a backup or to rehearse a restore. The directory permanently becomes part of
     /// the new cluster, and the node never contacts the original cluster. Without -h, the node at once serves
     /// the keys in this one directory. To restore the directories of several nodes, start them all with the
     /// same name and the same -h list. The option has no effect once the directory belongs to the new cluster.
     #[arg(long, value_name = "NAME", requires = "data", conflicts_with = "network",
-        value_parser = cli::network_name)]
+        value_parser = cli::network_name, help_heading = "Data directory")]
     restore_as: Option<String>,
 
-    /// Let --restore-as convert a directory that is not a copy
+    /// Let --restore-as convert a directory that is no copy
     ///
     /// The node can then never return to its former cluster with this directory. A snapshot of a whole disk or
     /// file system needs this option too, because it looks like the original.
-    #[arg(long, requires = "restore_as")]
+    #[arg(long, requires = "restore_as", help_heading = "Data directory")]
     restore_in_place: bool,
 
-    /// Maximum size of a key, in bytes or with a unit as in 1kb
+    /// Maximum size of a key, such as 500 or 1kb
     #[arg(long, value_name = "SIZE", default_value_t = MAX_KEY, help_heading = "Limits",
         value_parser = cli::size_in(1..=MAX_KEY))]
     max_key: usize,
@@ -112,7 +121,7 @@ struct Options {
     #[arg(long, value_name = "SIZE", default_value_t = MAX_VALUE, help_heading = "Limits", value_parser = cli::size)]
     max_value: usize,
 
-    /// Maximum memory for the keys and values on this node [default: no limit]
+    /// Memory for this node's keys and values [default: no limit]
     ///
     /// At the limit, the node evicts the keys that --evict-prefix and --evict-db name. If there are none, it refuses
     /// writes until keys are deleted or expire. The whole process can take 1.6 times this limit, plus
@@ -123,25 +132,27 @@ struct Options {
     #[arg(long, value_name = "SIZE", help_heading = "Limits", value_parser = memory_limit)]
     max_memory: Option<usize>,
 
-    /// Treat the keys that start with this prefix as a cache, and evict the least recently used ones
+    /// Treat the keys with this prefix as a cache
     ///
-    /// When a replica nears its --max-memory, such keys are deleted on all replicas. The prefix applies to the keys of
-    /// Thrift clients and of the Redis database 0. You can repeat this option. Use the same values on all nodes.
+    /// The least recently used keys are evicted first. When a replica nears its --max-memory, such keys are deleted
+    /// on all replicas. The prefix applies to the keys of Thrift clients and of the Redis database 0. You can
+    /// repeat this option. Use the same values on all nodes.
     #[arg(long, value_name = "PREFIX", requires = "max_memory", group = "cache", help_heading = "Limits",
         value_parser = cache_prefix)]
     evict_prefix: Vec<String>,
 
-    /// Treat all keys of this Redis database as a cache
+    /// Treat this Redis database as a cache
     ///
     /// This works like --evict-prefix. Database 0 also has the keys of Thrift clients.
     #[arg(long, value_name = "N", requires = "max_memory", group = "cache", help_heading = "Limits",
         value_parser = clap::value_parser!(u8).range(0..DATABASES as i64))]
     evict_db: Vec<u8>,
 
-    /// Never evict the keys that start with this prefix, in any database
+    /// Never evict the keys with this prefix
     ///
-    /// Use this option if a Redis client keeps locks or sessions among the keys of its cache. The locks of storelock
-    /// and of the Rust and Python clients are never evicted anyway. You can repeat this option.
+    /// The prefix applies to all databases. Use this option if a Redis client keeps locks or sessions among the
+    /// keys of its cache. The locks of storelock and of the Rust and Python clients are never evicted anyway. You
+    /// can repeat this option.
     #[arg(long, value_name = "PREFIX", requires = "cache", help_heading = "Limits", value_parser = cache_prefix)]
     never_evict: Vec<String>,
 

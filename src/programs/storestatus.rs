@@ -23,6 +23,11 @@ const STATUSES: &str = cli::client_statuses!(
     ""
 );
 
+const EXAMPLES: &[&str] = &[
+    "storestatus --wait",
+    "storestatus -h localhost:9901 --explain a",
+];
+
 /// Show what the nodes of a store hold, and the progress of a rebalance
 ///
 /// The table has one row per node, with its state, software version and share of the ring. PRIMARY counts the keys
@@ -54,32 +59,37 @@ const STATUSES: &str = cli::client_statuses!(
 /// `split`: some members are unreachable but may still be running, as in a network partition. The line says
 /// whether the side of the node that was asked still serves, and what to do.
 #[derive(Parser)]
-#[command(name = "storestatus", version, disable_help_flag = true, after_help = STATUSES)]
+#[command(name = "storestatus", version, disable_help_flag = true)]
+#[command(after_help = cli::after_help(EXAMPLES, STATUSES))]
 struct Options {
-    /// Print JSON instead of a table (schema: src/guide/schema/storestatus.json)
+    /// Print JSON instead of a table
+    ///
+    /// The schema is src/guide/schema/storestatus.json.
     #[arg(long)]
     json: bool,
 
-    /// Wait until the store is settled and fully replicated, or until --timeout expires
+    /// Wait until the store is settled and replicated
     ///
-    /// If the store has settled but has fewer nodes than replicas, the command waits two more seconds and
-    /// then exits with status 1. For a rolling restart, restart one node, run `storestatus --wait -h NODE`
-    /// against that node, and then continue with the next node.
+    /// --timeout limits the wait. If the store has settled but has fewer nodes than replicas, the command waits two
+    /// more seconds and then exits with status 1. For a rolling restart, restart one node, run `storestatus --wait
+    /// -h NODE` against that node, and then continue with the next node.
     #[arg(long)]
     wait: bool,
 
-    /// Refresh the table every second, with the rate of calls, until you press `q`
+    /// Refresh the table until you press `q`
     ///
-    /// The rate counts the Thrift calls and the Redis commands of all nodes. Without a terminal, the command prints
-    /// the summary line once a second.
+    /// The table is refreshed every second, and also shows the rate of calls. The rate counts the Thrift calls and
+    /// the Redis commands of all nodes. Without a terminal, the command prints the summary line once a second.
     #[arg(long, conflicts_with_all = ["json", "wait"])]
     watch: bool,
 
-    /// Show the position of KEY on the ring and the version and expiry on each replica, without reading the value
+    /// Show where KEY is, without reading its value
+    ///
+    /// The output has the key's position on the ring, and its version and expiry on each replica.
     #[arg(long, value_name = "KEY", conflicts_with_all = ["wait", "watch"])]
     explain: Option<OsString>,
 
-    /// Tell all nodes that an unreachable member is permanently gone
+    /// Declare an unreachable member permanently gone
     ///
     /// Use this option only if the member will never return with its data, for example because its host
     /// was removed. Until you declare the member gone, the cluster assumes that the member may still be
@@ -88,11 +98,12 @@ struct Options {
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
     declare_gone: Vec<Location>,
 
-    /// Tell all nodes that the data directories of the former members will never be used again
+    /// Give up the data directories of former members
     ///
-    /// The cluster stops accepting the keys that it has given up with --declare-gone or --force-bootstrap. The option
-    /// also frees the memory of the deletions that the cluster remembers for an hour after a legacy node has gone. If
-    /// that node returns anyway, deleted keys can come back.
+    /// This tells all nodes that those directories will never be used again. The cluster stops accepting the keys
+    /// that it has given up with --declare-gone or --force-bootstrap. The option also frees the memory of the
+    /// deletions that the cluster remembers for an hour after a legacy node has gone. If that node returns anyway,
+    /// deleted keys can come back.
     #[arg(long)]
     forget_directories: bool,
 

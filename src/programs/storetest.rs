@@ -5,13 +5,16 @@ use std::process::ExitCode;
 use crate::programs::cli::{self, ClientOptions};
 use clap::Parser;
 
+const EXAMPLES: &[&str] = &["storeprimer && storetest"];
+
 /// Read the keys A to Z, which storeprimer writes, and print their values
 ///
 /// If a key does not exist, the command reports it on stderr and prints `None received from expected
 /// LOCATION`, where LOCATION is the owner of the key. It continues with the other keys, and then exits with
 /// status 1.
 #[derive(Parser)]
-#[command(name = "storetest", version, disable_help_flag = true, after_help = cli::KEY_STATUSES)]
+#[command(name = "storetest", version, disable_help_flag = true)]
+#[command(after_help = cli::after_help(EXAMPLES, cli::KEY_STATUSES))]
 struct Options {
     #[command(flatten)]
     client: ClientOptions,

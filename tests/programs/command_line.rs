@@ -429,3 +429,38 @@ fn the_install_script_installs_each_command_with_its_man_page_and_completions() 
         }
     }
 }
+
+#[test]
+fn each_help_has_one_line_for_each_option_and_an_example_on_a_small_terminal() {
+    let is_option = |line: &&str| line.starts_with("  -") || line.starts_with("      --");
+    for name in COMMANDS {
+        let line = format!(
+            "stty cols 80 rows 24; NO_COLOR=1 {} --help",
+            command_path(name)
+        );
+        let Ok(output) = Command::new("script")
+            .args(["-qec", &line, "/dev/null"])
+            .output()
+        else {
+            return skip("needs `script`, which gives a program a terminal");
+        };
+        let (help, all) = (printed(output, 0), printed(run(name, &["--help-all"]), 0));
+        assert!(
+            help.lines().count() < 100 && help.contains("\nExample"),
+            "{help}"
+        );
+        assert!(!help.contains("\n        "), "a line is wrapped: {help}");
+        let options = Vec::from_iter(help.lines().filter(is_option));
+        assert_eq!(
+            options.len(),
+            all.lines().filter(is_option).count(),
+            "{name}"
+        );
+        assert!(
+            options[0].contains("--host")
+                && options[1].contains("--port") == help.contains("--port"),
+            "{help}"
+        );
+        assert!(all.contains("Every address of a host name"), "{all}");
+    }
+}

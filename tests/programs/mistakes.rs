@@ -1,7 +1,8 @@
 //! Tests that small mistakes in options and environment variables are either tolerated or explained.
 
 use crate::common::namespace::Namespace;
-use crate::common::{NodeProcess, skip};
+use crate::common::network::free_high_port;
+use crate::common::{NodeProcess, ended, run, skip};
 use crate::shell::Shell;
 
 #[test]
@@ -36,6 +37,72 @@ fn peers_may_have_spaces_between_them_but_a_prefix_never_becomes_one() {
     shell.run(0, "storeload --check -h one, $THRIFTY_PEER /dev/null");
     shell.says(2, "storelist -h $THRIFTY_PEER, tmp", "in quotes");
     shell.says(2, "storelist -h", "use --help");
+}
+
+#[test]
+fn a_misplaced_word_gets_a_tip() {
+    let shell = Shell::new();
+    shell.says(2, "storeget -p 9901 a", "as in -h localhost:9901");
+    shell.says(2, "storeserver localhost:9900", "put -h before");
+    shell.says(2, "storework job gzip -t", "put -- before");
+    shell.says(2, "storeput a hello world", "quote an argument");
+}
+
+#[test]
+fn a_value_that_looks_like_an_option_is_stored_with_a_warning() {
+    let shell = Shell::new();
+    shell.says(0, "storeput a --tll", "\"--tll\" is not an option");
+    assert_eq!(shell.run(0, "storeget a").0, "--tll\n");
+    assert_eq!(
+        shell
+            .run(0, "storeput a -- --tll; storeput a -5; storeput a -x7Qf")
+            .1,
+        ""
+    );
+}
+
+#[test]
+fn a_command_that_calls_another_port_of_a_node_is_told_so() {
+    let [redis, http] = [(); 2].map(|()| format!("127.0.0.1:{}", free_high_port()));
+    let _node = NodeProcess::start(
+        "storeserver",
+        &["--bootstrap", "--redis", &redis, "--http", &http],
+    );
+    for (peer, words) in [
+        (redis, "this is a Redis port"),
+        (http, "this is an HTTP port"),
+    ] {
+        let (_, errors) = ended(&run("storeget", &["-h", &peer, "a"]));
+        assert!(errors.contains(words), "{errors}");
+    }
+}
+
+#[test]
+fn the_first_commands_on_a_host_say_what_is_missing() {
+    let host = match Namespace::new("first") {
+        Ok(host) => host,
+        Err(why) => return skip(why),
+    };
+    // The host's name does not resolve to this address.
+    host.ip(&["address", "add", "192.0.2.10/32", "dev", "lo"])
+        .unwrap();
+    let mut node = NodeProcess::spawn_command(host.command("location"), "location".into());
+    node.wait_until_it_serves();
+    assert!(node.says("--advertise 192.0.2.10"));
+    for (peer, words) in [
+        ("", "start `storeserver`"),
+        ("localhost", "must run `storeserver`"),
+        ("192.0.2.10", "restart it with --advertise"),
+        ("127.0.1.1", "try -h localhost"),
+    ] {
+        let output = host
+            .command("storeput")
+            .args(["a", "apple"])
+            .env("THRIFTY_PEER", peer)
+            .output();
+        let (status, errors) = ended(&output.unwrap());
+        assert!(status == Some(3) && errors.contains(words), "{errors}");
+    }
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Tests that all released options, exit statuses, JSON fields and Thrift definitions still exist.
 //!
-//! `interface.txt` lists them as the functions here read them from each release's `--help`, schemas and
+//! `interface.txt` lists them as the functions here read them from each release's full help, schemas and
 //! `thrift/`. No line is ever removed. Other tests compare the commands with their help and schemas.
 
 use std::collections::BTreeSet;
@@ -143,7 +143,7 @@ fn interface(root: &Path, help: impl Fn(&str) -> String) -> BTreeSet<String> {
 
 #[test]
 fn nothing_of_a_released_interface_is_gone() {
-    let help = |command: &str| String::from_utf8(run(command, &["--help"]).stdout).unwrap();
+    let help = |command: &str| String::from_utf8(run(command, &["--help-all"]).stdout).unwrap();
     let today = interface(Path::new(env!("CARGO_MANIFEST_DIR")), help);
     let released = RELEASED.split_inclusive('\n');
     let gone: String = released.filter(|fact| !today.contains(*fact)).collect();

@@ -11,6 +11,7 @@ use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Command};
 use jiff::{Span, SpanRelativeTo};
 
+use super::help;
 use crate::client::Lock;
 
 /// Parses the arguments of this process. Exits if they are invalid or if they ask for help.
@@ -23,6 +24,12 @@ pub(super) fn parse(command: Command) -> ArgMatches {
     });
     let parsed = command.try_get_matches_from_mut(&arguments);
     parsed.unwrap_or_else(|mut error| {
+        let wants_all = arguments.iter().any(|word| word == help::FULL_HELP);
+        if error.kind() == ErrorKind::DisplayHelp && !wants_all && !command.has_subcommands() {
+            // Like clap, ignore that the reader may have gone.
+            let _ = help::shorten(&command).print_help();
+            std::process::exit(0);
+        }
         if let Some(tip) = tip(&error, command, &arguments) {
             error.insert(
                 ContextKind::Suggested,
@@ -66,10 +73,13 @@ pub(super) fn variable_in(message: &str, command: &Command, matches: &ArgMatches
     variable.map_or(String::new(), |name| format!(" (from {})", name.display()))
 }
 
-/// Returns a hint to add to a parse error, if the user probably meant `--help` or if the invalid value came
+/// Returns a hint to add to a parse error, if it is clear what the user meant or if the invalid value came
 /// from an environment variable.
 fn tip(error: &clap::Error, command: Command, arguments: &[OsString]) -> Option<String> {
     let shown = error.get(ContextKind::InvalidArg)?.to_string();
+    if error.kind() == ErrorKind::UnknownArgument {
+        return tip_for_unexpected(&shown, &command).map(Into::into);
+    }
     let option = command
         .get_arguments()
         .find(|option| option.to_string() == shown)?;
@@ -83,6 +93,18 @@ fn tip(error: &clap::Error, command: Command, arguments: &[OsString]) -> Option<
         .try_get_matches_from(arguments);
     let is_typed = without.is_err_and(|other| other.kind() == error.kind());
     (!is_typed).then(|| format!("this value comes from {variable}"))
+}
+
+fn tip_for_unexpected(word: &str, command: &Command) -> Option<&'static str> {
+    match (word, command.get_positionals().last()) {
+        ("-p" | "--port", _) => Some("the port is a part of the peer, as in -h localhost:9901"),
+        _ if word.starts_with('-') => None,
+        (_, None) => Some("to name a peer, put -h before its address"),
+        (_, Some(last)) if last.is_last_set() => Some("put -- before the command"),
+        (_, Some(_)) => {
+            Some("check the spelling of the options, and quote an argument that contains spaces")
+        }
+    }
 }
 
 /// Rejoins a list of peers that the shell has split at a space, as in `-h A, B`.

@@ -10,15 +10,17 @@ use super::log::{self, LogFormat};
 // This is not a doc comment, because clap would use it as the description of every command in `--help`.
 #[derive(Debug, Args)]
 pub struct CommonOptions {
-    /// Log debug messages to stderr (RUST_LOG overrides this option)
+    /// Log debug messages, unless RUST_LOG is set
     #[arg(short, long)]
     verbose: bool,
 
-    /// Format of log lines (set NO_COLOR to turn colors off)
+    /// Format of log lines
+    ///
+    /// Set NO_COLOR to turn colors off.
     #[arg(long, value_enum, value_name = "FORMAT", default_value = "text")]
     log_format: LogFormat,
 
-    /// Print a completion script for the given shell and exit
+    /// Print a completion script for this shell and exit
     #[arg(long, exclusive = true, value_name = "SHELL")]
     completions: Option<Shell>,
 

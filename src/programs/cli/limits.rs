@@ -29,7 +29,7 @@ pub struct LimitOptions {
         value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     max_connections: u32,
 
-    /// Maximum number of open connections from one IP address [default: 1000]
+    /// Maximum connections from one IP address [default: 1000]
     ///
     /// For IPv6, a whole /64 network counts as one address. All local clients share the loopback address,
     /// so by default only --max-connections limits that address. If you set this option, it applies to the
@@ -37,21 +37,22 @@ pub struct LimitOptions {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     max_connections_per_ip: Option<u32>,
 
-    /// Close a connection that has been idle for this long [default: 600]
+    /// Close a connection that is idle this long [default: 600]
     ///
     /// A new connection is closed after at most 60 seconds if it has not made its first call. An authenticated
     /// Redis client is closed only if you set this option, and a subscriber never is.
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..=86_400))]
     idle_timeout: Option<u64>,
 
-    /// Close a connection if receiving one request or sending one reply stalls for this long
+    /// Close a connection that stalls this long
     ///
-    /// A transfer stalls when it falls behind 8 KiB a second.
+    /// This applies while the node receives one request or sends one reply. A transfer stalls when it falls behind
+    /// 8 KiB a second.
     #[arg(long, value_name = "SECONDS", default_value_t = ServerLimits::default().message_timeout.as_secs(),
         value_parser = clap::value_parser!(u64).range(1..=3_600))]
     message_timeout: u64,
 
-    /// Maximum size of an incoming message, in bytes or with a unit as in 4mb
+    /// Largest incoming message, such as 4mb
     ///
     /// The node closes a connection that sends a larger message. Use the same value on all nodes.
     #[arg(long, value_name = "SIZE", default_value_t = ServerLimits::default().max_message,

@@ -7,6 +7,7 @@ mod arguments;
 mod common;
 mod delivery;
 mod exit;
+mod help;
 mod host;
 mod limits;
 mod log;
@@ -44,6 +45,7 @@ pub(crate) use exit::{
     Interruptible, cancel_timeout, end_with_reader, say_if_interrupted, undo_if_interrupted,
 };
 pub use exit::{Undo, keeps_waiting, undo_at_end};
+pub(crate) use help::after_help;
 pub(crate) use host::{fit_to_threads, warn_about_memory};
 pub use limits::LimitOptions;
 pub(crate) use log::log_above;
@@ -225,6 +227,7 @@ fn run_command<O: FromArgMatches, T: Termination>(
     body: impl FnOnce(O) -> Result<T, Error>,
 ) -> ExitCode {
     signals::keep_hangup_ignored();
+    let command = help::prepare(command);
     let matches = arguments::parse(command.clone());
     let common = CommonOptions::from_arg_matches(&matches).unwrap_or_else(|e| e.exit());
     let options = || O::from_arg_matches(&matches).unwrap_or_else(|e| e.exit());
@@ -279,7 +282,10 @@ where
     let name = Path::new(&program).file_name().unwrap_or_default();
     let command = ServiceOptions::augment_args(Command::new(name.to_string_lossy().into_owned()));
     let command = command.about(about).version(env!("CARGO_PKG_VERSION"));
-    let command = command.disable_help_flag(true).after_help(NODE_STATUSES);
+    let example = format!("{} --host localhost:9900 --port 9901", name.display());
+    let command = command
+        .disable_help_flag(true)
+        .after_help(after_help(&[&example], NODE_STATUSES));
     run_command(command, false, |ServiceOptions { options, users }| {
         end_while_starting();
         let users = users.load()?;

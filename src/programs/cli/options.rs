@@ -49,7 +49,7 @@ const TLS_CREDENTIALS: [&str; 3] = ["node.pem", "node.key", "ca.pem"];
 /// The TLS options. Either all three are given or none.
 #[derive(Debug, Args)]
 pub struct TlsOptions {
-    /// Enable TLS and present this certificate (PEM) to every peer
+    /// Enable TLS with this certificate (PEM)
     ///
     /// Requires --tls-key and --tls-ca. Every peer must present a certificate signed by the same CA.
     /// Without TLS, traffic is not encrypted and anyone who can connect to a node can call it.
@@ -62,7 +62,7 @@ pub struct TlsOptions {
     #[arg(long, value_name = "FILE", env = "THRIFTY_TLS_KEY")]
     tls_key: Option<PathBuf>,
 
-    /// Certificate (PEM) of the CA that signs all certificates in the cluster
+    /// Certificate (PEM) of the cluster's CA
     ///
     /// While you migrate to a new CA, use a file that contains both the old and the new CA certificate.
     #[arg(long, value_name = "FILE", env = "THRIFTY_TLS_CA")]
@@ -72,7 +72,7 @@ pub struct TlsOptions {
 /// The options of commands that run a node.
 #[derive(Debug, Args)]
 pub struct NodeOptions {
-    /// Address of a node in the cluster to join [default: look for a node on this host]
+    /// Node to join, as HOST or HOST:PORT [default: a node on this host]
     ///
     /// The port defaults to 9900. You can list several peers, as in A,B:9901, and the node joins through
     /// the first peer that answers. Every address of a host name counts as a peer. All nodes can use the same
@@ -109,7 +109,7 @@ pub struct NodeOptions {
     #[arg(short, long, value_name = "PORT")]
     port: Option<u16>,
 
-    /// IP address at which other nodes and clients reach this node
+    /// IP address at which other hosts reach this node
     ///
     /// By default, the node advertises the local address that it uses to reach its peer. If that address is
     /// missing or is a loopback address, the node advertises the address that its host name resolves to. The
@@ -123,7 +123,7 @@ pub struct NodeOptions {
     #[arg(long, value_name = "ADDRESS")]
     bind: Option<IpAddr>,
 
-    /// Serve a status page, metrics and health checks over HTTP at this address
+    /// Serve a status page, metrics and health checks
     ///
     /// If you give only a port, the address is 127.0.0.1. The paths are / (a page for browsers), /metrics
     /// (for Prometheus), /servingz (for load balancers), /livez, /readyz and /status.json. All paths are
@@ -132,14 +132,14 @@ pub struct NodeOptions {
     #[arg(long, value_name = "ADDRESS:PORT", value_parser = listen_address)]
     http: Option<SocketAddr>,
 
-    /// Give this node a tag that all members can see (can be repeated)
+    /// Add a tag that all members see (can be repeated)
     ///
     /// The tags of a node are limited to 4 KiB in total. The tag `zone=NAME` is special: a store places the
     /// replicas of each key in different zones, as long as there are enough zones.
     #[arg(long = "tag", value_name = "NAME=VALUE")]
     tags: Vec<String>,
 
-    /// Print this help
+    /// Print a summary of the options
     #[arg(long, action = clap::ArgAction::HelpLong)]
     help: Option<bool>,
 
@@ -157,7 +157,7 @@ pub struct NodeOptions {
 /// The options of commands that call a node.
 #[derive(Debug, Args)]
 pub struct ClientOptions {
-    /// Address of a node to connect to [default: look for a node on this host]
+    /// Node to connect to, as HOST or HOST:PORT [default: on this host]
     ///
     /// The port defaults to 9900. You can list several nodes, as in A,B:9901, and the command uses the first
     /// node that answers. If that node fails later, the command continues with another member of the cluster.
@@ -165,11 +165,11 @@ pub struct ClientOptions {
     #[arg(short = 'h', long = "host", value_name = "PEER", value_delimiter = ',', env = PEERS, value_parser = peer)]
     peers: Vec<Location>,
 
-    /// Give up and exit with status 4 after this many seconds [default: no limit]
+    /// Give up with status 4 after this long [default: no limit]
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..=86_400))]
     timeout: Option<u64>,
 
-    /// Print this help
+    /// Print a summary of the options
     #[arg(long, action = clap::ArgAction::HelpLong)]
     help: Option<bool>,
 

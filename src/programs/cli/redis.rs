@@ -32,7 +32,7 @@ pub(crate) struct RedisOptions {
     #[arg(long, value_name = "[ADDRESS:]PORT", value_parser = listen_address)]
     redis: Option<SocketAddr>,
 
-    /// Also answer as a Redis Sentinel for a master with this name
+    /// Also answer as a Sentinel for this master
     ///
     /// Give a client the Redis ports of all nodes as its Sentinels, with the same credentials and TLS settings as for
     /// the master. It then fails over without a load balancer. A node that serves names itself as the master. A node
@@ -40,21 +40,21 @@ pub(crate) struct RedisOptions {
     #[arg(long, value_name = "NAME", value_parser = master_name, requires = "redis")]
     redis_sentinel: Option<String>,
 
-    /// The address to which this node sends the clients of Sentinel
+    /// Address to which Sentinel clients are sent
     ///
     /// The default is the address of --redis, with the node's own address in place of 0.0.0.0. Set this if the port is
     /// mapped, or if the node's certificate names a host.
     #[arg(long, value_name = "HOST:PORT", requires = "redis_sentinel")]
     redis_advertise: Option<Location>,
 
-    /// Require Redis clients to send the password in this file
+    /// Require the password in this file
     ///
     /// Without this option, the password is taken from the environment variable THRIFTY_REDIS_PASSWORD, if that
     /// is set. The password protects only the Redis port. Use TLS and --users to protect all ports.
     #[arg(long, value_name = "FILE", requires = "redis")]
     redis_password_file: Option<PathBuf>,
 
-    /// Whether Redis clients need a certificate if the node uses TLS
+    /// Whether TLS clients need a certificate
     ///
     /// With `optional`, a client can log in with just a password, as in rediss://user:password@host. That needs
     /// --users or --redis-password-file.
@@ -66,11 +66,11 @@ pub(crate) struct RedisOptions {
     )]
     redis_client_certs: ClientCertificates,
 
-    /// Allow a Redis port that other hosts can reach, although it has neither a password nor TLS
+    /// Admit other hosts without a password or TLS
     #[arg(long, requires = "redis")]
     redis_unprotected: bool,
 
-    /// What to do with a Redis transaction (MULTI) on several keys
+    /// What to do with a MULTI on several keys
     ///
     /// The store cannot write several keys atomically. Many caches use MULTI only to send their writes together,
     /// and work with per-key. Use the same value on all nodes.
@@ -82,7 +82,7 @@ pub(crate) struct RedisOptions {
     )]
     redis_transactions: Transactions,
 
-    /// In which order the commands of a Redis pipeline take effect
+    /// Order in which a pipeline takes effect
     ///
     /// The kinds of command are reads, writes, deletions and each script. The commands of one key always keep their
     /// order. Use `ordered` if a write must not overtake an earlier write of another key.

@@ -10,7 +10,7 @@ use crate::base::error::Error;
 // This is not a doc comment, because clap would use it as the description of the command in `--help`.
 #[derive(Debug, Args)]
 pub(crate) struct UserOptions {
-    /// Allow clients only what this file grants them, on all ports
+    /// Allow clients only what this file grants, on all ports
     ///
     /// Each line has a name and its rights, as in `shop write=shop:* read=config:*`. A client is identified by the
     /// name in its certificate, or on the Redis port by a password. The rights are read=KEYS and write=KEYS

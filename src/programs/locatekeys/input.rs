@@ -13,7 +13,7 @@ use crate::programs::cli;
 
 #[derive(Args)]
 pub struct Input {
-    /// Keys to locate, which may contain any bytes [default: read one key per line from stdin]
+    /// Keys to locate, which may contain any bytes [default: the lines of stdin]
     #[arg(value_name = "KEY")]
     keys: Vec<OsString>,
 
@@ -23,7 +23,7 @@ pub struct Input {
     #[arg(long, value_name = "FILE", conflicts_with = "keys")]
     keys_from: Option<PathBuf>,
 
-    /// End each key with a zero byte instead of a newline, in both input and output
+    /// End keys with a zero byte, in input and output
     ///
     /// Use this option with `find -print0` and `xargs -0`.
     #[arg(short = '0', long)]

@@ -35,8 +35,9 @@ const FLUSH_PAUSE: u8 = 20;
 /// The pause between two checks for membership changes.
 const LOOK_PAUSE: Duration = Duration::from_millis(500);
 
-const AFTER_HELP: &str = "Example: to divide files among nodes, use the file names as keys. Run this on each node's host:\n  \
-    find /data -name '*.gz' | locatekeys --mine --follow | xargs -d '\\n' -n1 -P4 process\n\n\
+const AFTER_HELP: &str = "Example: to see which node owns each file, run:\n  \
+    find /data -name '*.gz' | locatekeys\n\n\
+    --mine divides a list only if all hosts have the same list. To run a command once for each name, use storework.\n\n\
     Exit status: 0 on success; 2 if the arguments or the input are invalid; 3 if no suitable node can be \
     reached, or no node matches --mine, --of or --tag; 4 if the operation failed or timed out; 7 if access was \
     denied.";
@@ -54,12 +55,13 @@ struct Options {
     #[command(flatten)]
     selection: Selection,
 
-    /// Keep running until Ctrl-C, and print each key that the node takes over (requires --mine or --of)
+    /// Keep printing the keys that the node takes over
     ///
-    /// Think of each key as a job for the node that owns the key. When a node fails, other nodes take over
-    /// all its keys within seconds. Those keys are printed again for the new owners, even if the failed node
-    /// had already finished the jobs. Two nodes can own the same key for a moment after a membership change,
-    /// and throughout a network partition. With --json, the command also prints the keys that the node loses.
+    /// The command runs until Ctrl-C, and requires --mine or --of. Think of each key as a job for the node that
+    /// owns the key. When a node fails, other nodes take over all its keys within seconds. Those keys are printed
+    /// again for the new owners, even if the failed node had already finished the jobs. Two nodes can own the same
+    /// key for a moment after a membership change, and throughout a network partition. With --json, the command
+    /// also prints the keys that the node loses.
     #[arg(long, requires = "whose")]
     follow: bool,
 
@@ -70,7 +72,9 @@ struct Options {
     #[arg(long, value_name = "N")]
     min_nodes: Option<usize>,
 
-    /// Print one JSON object per key (schema: src/guide/schema/locatekeys.json)
+    /// Print one JSON object per key
+    ///
+    /// The schema is src/guide/schema/locatekeys.json.
     #[arg(long)]
     json: bool,
 

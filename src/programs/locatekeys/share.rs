@@ -18,11 +18,15 @@ const NAMED: usize = 5;
 
 #[derive(Args)]
 pub struct Selection {
-    /// Print only the keys that a node on this host owns, and omit the owner column
+    /// Print only the keys that a node on this host owns
+    ///
+    /// The owner column is omitted.
     #[arg(long, group = "whose")]
     mine: bool,
 
-    /// Print only the keys that the given node owns, and omit the owner column
+    /// Print only the keys that the given node owns
+    ///
+    /// The owner column is omitted.
     #[arg(long, value_name = "HOST:PORT", group = "whose")]
     of: Option<Location>,
 
@@ -40,7 +44,7 @@ pub struct Selection {
     #[arg(long = "tag", value_name = "NAME[=VALUE]")]
     tags: Vec<String>,
 
-    /// Divide the keys evenly, by rendezvous hashing instead of the ring
+    /// Divide the keys evenly, by rendezvous hashing
     ///
     /// A node that was started with `--tag weight=2` gets twice as many keys as a node of the default weight
     /// 1, and a node of weight 0 gets none. The owners differ from those on the ring, so use this option on

@@ -37,7 +37,7 @@ pub struct Options {
     #[arg(long, value_name = "SECONDS", default_value_t = 5)]
     seconds: u64,
 
-    /// Measure a fixed number of operations instead of a fixed duration
+    /// Measure N operations instead of a fixed duration
     #[arg(long, value_name = "N", conflicts_with = "seconds")]
     operations: Option<u64>,
 
@@ -45,7 +45,9 @@ pub struct Options {
     #[arg(long, value_name = "SECONDS", default_value_t = 1)]
     pub warm_up: u64,
 
-    /// Measure the servers in turn, N times each, and print the medians
+    /// Print the medians of N rounds
+    ///
+    /// Each round measures the servers in turn.
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = from_1_to::<1000>)]
     pub rounds: usize,
 
@@ -53,14 +55,14 @@ pub struct Options {
     #[arg(long, value_enum, default_value_t = Routing::Proxy)]
     pub routing: Routing,
 
-    /// Use the legacy methods `get` and `put`, which do not acknowledge writes
+    /// Use the legacy methods `get` and `put`
     ///
-    /// A legacy node (the Python program of 2009) serves one connection at a time, so use --connections 1
-    /// when you measure one.
+    /// They do not acknowledge writes. A legacy node (the Python program of 2009) serves one connection at a time,
+    /// so use --connections 1 when you measure one.
     #[arg(long, conflicts_with_all = ["batch", "routing"])]
     pub legacy: bool,
 
-    /// Measure how long a change takes to reach a watcher, instead of reads and writes
+    /// Measure only how soon a change reaches a watcher
     ///
     /// Each connection writes a key of its own, which another thread watches. The time runs from the start of
     /// a write until the write is acknowledged and the watcher has the value. Use --connections 1 for the
@@ -74,35 +76,42 @@ pub struct Options {
     #[arg(long)]
     pub load_only: bool,
 
-    /// Also measure the store while N additional connections to it are open but idle
+    /// Also measure the store with N idle connections
     #[arg(long, value_name = "N", conflicts_with = "routing")]
     pub idle_connections: Option<usize>,
 
-    /// Also measure a bare echo server, to show the best result that is possible on this host
+    /// Also measure a bare echo server
     ///
-    /// The echo server exchanges messages of the same size as a read from the store.
+    /// That shows the best result that is possible on this host. The echo server exchanges messages of the same
+    /// size as a read from the store.
     #[arg(long)]
     pub baseline: bool,
 
-    /// Also measure this Redis server (the benchmark writes its keys there)
+    /// Also measure, and write to, this Redis server
     ///
     /// To spread the connections over the Redis ports of a store, separate them with commas.
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
     pub redis: Vec<Location>,
 
-    /// Number of Redis replicas that each write waits for (0 means no waiting)
+    /// Number of Redis replicas that a write waits for
+    ///
+    /// With 0, writes do not wait.
     #[arg(long, value_name = "N", default_value_t = 2, requires = "redis")]
     redis_wait: usize,
 
-    /// Also measure this memcached server (the benchmark writes its keys there)
+    /// Also measure, and write to, this memcached server
     #[arg(long, value_name = "HOST:PORT")]
     pub memcached: Option<Location>,
 
-    /// Also measure this etcd member, using linearizable reads (the benchmark writes its keys there)
+    /// Also measure, and write to, this etcd member
+    ///
+    /// The reads are linearizable.
     #[arg(long, value_name = "HOST:PORT", conflicts_with = "batch")]
     pub etcd: Option<Location>,
 
-    /// Print the results as one JSON object at the end (schema: src/guide/schema/storebench.json)
+    /// Print the results as one JSON object at the end
+    ///
+    /// The schema is src/guide/schema/storebench.json.
     #[arg(long)]
     pub json: bool,
 

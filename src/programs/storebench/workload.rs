@@ -11,7 +11,7 @@ use crate::programs::cli::size_in;
 /// The calls that the benchmark makes. Every server gets the same workload.
 #[derive(Args)]
 pub struct Workload {
-    /// Number of workers, each with its own connection and thread
+    /// Number of connections, each with its own thread
     #[arg(long, value_name = "N", default_value_t = 50, value_parser = from_1_to::<10_000>)]
     pub connections: usize,
 
@@ -19,23 +19,25 @@ pub struct Workload {
     #[arg(long, value_name = "N", default_value_t = 10_000, value_parser = from_1_to::<MAX_KEYS>)]
     pub keys: usize,
 
-    /// Use only keys whose primary is not the peer, so that the peer has to forward the writes
+    /// Use only keys whose primary is not the peer
+    ///
+    /// The peer then has to forward the writes.
     #[arg(long)]
     pub forwarded_only: bool,
 
-    /// Choose keys by Zipf's law, so that a few keys get most calls
+    /// Send most calls to a few keys, by Zipf's law
     #[arg(long)]
     pub zipf: bool,
 
-    /// Size of each value, in bytes or with a unit as in 4kb
+    /// Size of each value, such as 100 or 4kb
     #[arg(long, value_name = "SIZE", default_value_t = 100, value_parser = size_in(0..=1 << 30))]
     pub value_size: usize,
 
-    /// Fraction of calls that are reads, from 0 (only writes) to 1 (only reads)
+    /// Fraction of calls that are reads, from 0 to 1
     #[arg(long, value_name = "FRACTION", default_value_t = 1.0)]
     pub read_ratio: f64,
 
-    /// Increment counters instead of reading and writing values
+    /// Measure increments instead of reads and writes
     ///
     /// With --keys 1, all workers share one counter. Redis gets INCR, followed by WAIT.
     #[arg(long, conflicts_with_all = ["read_ratio", "value_size", "batch", "legacy", "memcached", "etcd", "baseline"])]

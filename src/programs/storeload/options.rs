@@ -14,6 +14,12 @@ use crate::programs::cli::{self, ClientOptions};
 /// The heading of the options that describe the file.
 const FILE: &str = "File";
 
+const EXAMPLES: &[&str] = &[
+    "storeload backup.tsv",
+    "storeload --columns id,email users.csv",
+    "storeload redis://localhost:6379",
+];
+
 /// Import key-value pairs from a file, stdin or a Redis server, and wait until they are stored
 ///
 /// The command reads the output of `storedump`, plain TSV, CSV and JSON Lines. The input may be gzipped,
@@ -27,22 +33,27 @@ const FILE: &str = "File";
 /// A URL copies a running Redis server: all databases, or the one in the URL. Keys keep their database and their
 /// expiry. Each key that cannot be copied is named on stdout. The others are stored, and the exit status is 2.
 #[derive(Parser)]
-#[command(name = "storeload", version, disable_help_flag = true, after_help = cli::LOAD_STATUSES)]
+#[command(name = "storeload", version, disable_help_flag = true)]
+#[command(after_help = cli::after_help(EXAMPLES, cli::LOAD_STATUSES))]
 pub(super) struct Options {
     /// File to read, `-` for stdin, or the URL of a Redis server [default: stdin]
     ///
     /// A URL looks like `redis://HOST` or `redis://USER:PASSWORD@HOST:PORT/DATABASE`. Use `rediss://` for TLS.
     pub file: Option<PathBuf>,
 
-    /// Only print the detected format and any lines or keys that cannot be loaded, without connecting to a node
+    /// Only check the input, without connecting to a node
+    ///
+    /// The command prints the detected format, and any lines or keys that cannot be loaded.
     #[arg(long, conflicts_with = "skip_bad")]
     pub check: bool,
 
-    /// Skip invalid lines, or Redis keys that cannot be copied, and report how many there were
+    /// Skip and count the lines or keys that cannot load
     #[arg(long)]
     pub skip_bad: bool,
 
-    /// If a pair in the file has already expired, delete that key from the store instead of skipping the pair
+    /// Delete the keys whose pairs in the file have expired
+    ///
+    /// Without this option, such pairs are skipped.
     #[arg(long)]
     pub delete_expired: bool,
 
@@ -58,13 +69,13 @@ pub(super) struct Options {
     #[arg(long, value_name = "KEY,VALUE", value_delimiter = ',', help_heading = FILE)]
     columns: Vec<String>,
 
-    /// Combine all columns except the key into a JSON object, and store that as the value
+    /// Store all columns but the key as a JSON object
     ///
     /// With this option, --columns names only the key column.
     #[arg(long, help_heading = FILE)]
     rest_as_json: bool,
 
-    /// Unit of the field `expires_at`, which counts from 1970
+    /// Unit of `expires_at`, which counts from 1970
     ///
     /// With this option, a row with a time in the past has expired, and a row with 0 or less never expires.
     /// Without it, a row whose time is in doubt is stored without that time, with a warning.
@@ -83,19 +94,21 @@ pub(super) struct Options {
     #[arg(long, value_name = "N", help_heading = FILE)]
     skip_lines: Option<u64>,
 
-    /// Character that separates fields, or the word `tab` [default: detected automatically]
+    /// Character between fields, or the word `tab` [default: detected]
     #[arg(long, value_name = "CHARACTER", value_parser = separator, help_heading = FILE)]
     separator: Option<u8>,
 
-    /// Remove leading and trailing spaces from unquoted fields
+    /// Remove the spaces around unquoted fields
     #[arg(long, help_heading = FILE)]
     trim: bool,
 
-    /// Accept rows with differing numbers of fields, as long as each row has a key and a value
+    /// Accept rows with differing numbers of fields
+    ///
+    /// Each row still needs a key and a value.
     #[arg(long, help_heading = FILE)]
     ragged: bool,
 
-    /// Text encoding of the input, such as windows-1252 or shift_jis [default: UTF-8 or UTF-16]
+    /// Text encoding, such as windows-1252 or shift_jis [default: UTF-8 or UTF-16]
     #[arg(long, value_name = "NAME", value_parser = encoding, help_heading = FILE)]
     encoding: Option<&'static Encoding>,
 

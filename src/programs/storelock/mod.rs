@@ -63,18 +63,20 @@ const AFTER_HELP: &str = concat!(
 #[derive(Parser)]
 #[command(name = "storelock", version, disable_help_flag = true, after_help = AFTER_HELP)]
 #[command(mut_arg("timeout", |timeout| timeout.help(
-    "Give up and exit with status 4 if the command has not started after this many seconds [default: no limit]"
+    "Give up unless the command starts in time [default: no limit]"
 )))]
 struct Options {
-    /// Exit with status 5 instead of waiting if somebody else holds the lock
+    /// Exit with status 5 if the lock is busy
     #[arg(short, long, conflicts_with = "wait")]
     no_wait: bool,
 
-    /// Exit with status 5 if somebody else still holds the lock after this time, for example 10s or 5m
+    /// Wait at most this long, such as 10s or 5m
+    ///
+    /// The command exits with status 5 if somebody else still holds the lock then.
     #[arg(short, long, value_name = "TIME", value_parser = cli::duration)]
     wait: Option<Duration>,
 
-    /// Exit with this status instead of 5 if somebody else holds the lock
+    /// Exit status for a busy lock, instead of 5
     ///
     /// With 0, nothing is printed about the holder or the cluster's --on-split mode, unless stderr is a terminal.
     #[arg(
@@ -86,10 +88,11 @@ struct Options {
     )]
     conflict_exit_code: u8,
 
-    /// Time after which the lock becomes free if this host dies, from 1s to 1d
+    /// Free the lock this long after a crash
     ///
-    /// With a shorter time, a shorter outage of the cluster stops the command. The command has a sixth of this
-    /// time between SIGTERM and SIGKILL.
+    /// The lock becomes free after this time if this host dies. The time is from 1s to 1d. With a shorter time, a
+    /// shorter outage of the cluster stops the command. The command has a sixth of this time between SIGTERM and
+    /// SIGKILL.
     #[arg(long, value_name = "TIME", default_value = "30s", value_parser = cli::lock_ttl)]
     ttl: Duration,
 

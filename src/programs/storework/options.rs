@@ -8,14 +8,13 @@ use clap::{ArgGroup, Parser};
 
 use crate::programs::cli::{self, ClientOptions};
 
-const USAGE: &str =
-    "storework [OPTIONS] <JOB> -- <COMMAND>...  (reads one name per line from stdin)
+const USAGE: &str = "storework [OPTIONS] <JOB> -- <COMMAND>...  (reads names from stdin)
        storework [OPTIONS] --status|--retry-failed|--forget <JOB>
        storework [OPTIONS] --list";
 
 const AFTER_HELP: &str = concat!(
     "Examples:\n  \
-    find /data -name '*.gz' | storework -j 4 nightly -- gzip -t    # on each machine\n  \
+    find /data -name '*.gz' | storework -j 4 nightly -- gzip -t\n  \
     storework --status nightly\n\n\
     Signals: SIGINT (Ctrl-C), SIGTERM and SIGHUP stop the running tasks and give them back to the job.\n\n",
     cli::client_statuses!(
@@ -42,7 +41,7 @@ pub struct Options {
     #[arg(short, long, short_alias = 'P', value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024))]
     pub jobs: Option<u16>,
 
-    /// Read names that end with a zero byte, as from `find -print0`
+    /// Names end with a zero byte, as from `find -print0`
     #[arg(short = '0', long)]
     pub null: bool,
 
@@ -57,11 +56,11 @@ pub struct Options {
     #[arg(long, value_name = "N", default_value = "0")]
     pub retries: u32,
 
-    /// Stop and fail a task that runs for longer, for example 90s or 2h
+    /// Fail a task that takes longer, such as 90s or 2h
     #[arg(long, value_name = "TIME", value_parser = time_limit)]
     pub time_limit: Option<Duration>,
 
-    /// Let others take over this long after this worker dies
+    /// Let others take over this long after a crash
     ///
     /// The time is from 1s to 1d. With a shorter time, a shorter outage of the cluster stops the running tasks. A task
     /// that is stopped has a sixth of this time between SIGTERM and SIGKILL.
@@ -77,14 +76,16 @@ pub struct Options {
     pub status: bool,
 
     /// Print the status as JSON
+    ///
+    /// The schema is src/guide/schema/storework.json.
     #[arg(long, requires = "status", conflicts_with_all = ["command", "retry_failed", "forget", "list"], help_heading = "Jobs")]
     pub json: bool,
 
-    /// Make the job's failed tasks wait again; with a command, also run them
+    /// Queue the failed tasks again; with a command, run them
     #[arg(long, help_heading = "Jobs")]
     pub retry_failed: bool,
 
-    /// Delete the job from the store, so that all its names can run again
+    /// Delete the job, so that all its names can run again
     #[arg(long, group = "control", help_heading = "Jobs")]
     pub forget: bool,
 
@@ -96,7 +97,7 @@ pub struct Options {
     #[arg(required_unless_present = "list")]
     pub job: Option<String>,
 
-    /// Command to run; the name replaces {}, or else is the last argument
+    /// Command to run; the name replaces {}, or else comes last
     ///
     /// {.} is the name without its extension, {/} its last component, {//} its directory, and {/.} the last component
     /// without its extension. No shell is involved. If you need a shell, write: sh -c 'gzip -t "$1"' sh {}

@@ -17,11 +17,13 @@ const PASSWORD_VARIABLE: &str = "REDISCLI_AUTH";
 
 #[derive(Args)]
 pub(in crate::programs::storeload) struct Login {
-    /// User at the Redis server, unless the URL names one
+    /// Redis user, unless the URL names one
     #[arg(long, value_name = "NAME", env = "THRIFTY_SOURCE_USER")]
     source_user: Option<String>,
 
-    /// File with the Redis password, unless the URL has one [default: the variable REDISCLI_AUTH]
+    /// File with the Redis password [default: $REDISCLI_AUTH]
+    ///
+    /// A password in the URL takes precedence.
     #[arg(long, value_name = "FILE")]
     source_password_file: Option<PathBuf>,
 

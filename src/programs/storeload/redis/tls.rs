@@ -21,15 +21,17 @@ pub(super) struct SourceTls {
     #[arg(long, value_name = "FILE")]
     source_ca: Option<PathBuf>,
 
-    /// Accept any certificate from --source-ca, even if it does not name the host in the URL
+    /// Accept any certificate from --source-ca
+    ///
+    /// The certificate need not name the host in the URL.
     #[arg(long, requires = "source_ca")]
     source_any_name: bool,
 
-    /// PEM file with a client certificate for a rediss:// server
+    /// Client certificate (PEM) for rediss://
     #[arg(long, value_name = "FILE", requires = "source_key")]
     source_cert: Option<PathBuf>,
 
-    /// PEM file with the private key of --source-cert
+    /// Private key (PEM) of --source-cert
     #[arg(long, value_name = "FILE", requires = "source_cert")]
     source_key: Option<PathBuf>,
 }
