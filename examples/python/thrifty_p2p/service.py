@@ -50,6 +50,7 @@ from .rendezvous import Rendezvous
 from .ring import Ring
 from .server import STOP_CHECK, Server, log
 from .share import Share, follow
+from .store import Store
 from .tls import VARIABLES
 
 PORTS = range(FIRST_PORT, FIRST_PORT + 40)  # the ports to try if no port is given
@@ -110,6 +111,7 @@ class Node:
         port: int | None = None,
         advertise: str | None = None,
         bootstrap: bool = False,
+        search: bool = False,
         processor: type = Locator.Processor,
     ) -> N:
         """Starts a node in background threads, and joins the cluster of the first peer that responds.
@@ -118,10 +120,11 @@ class Node:
         service on this host. If no peer responds, this method raises `Unavailable`, with two exceptions. The
         node starts a new cluster instead if no peers were named, or if it is one of the named peers itself.
 
-        With `bootstrap=True`, the node starts a new cluster without contacting any peer. `advertise` is the
-        node's address, and defaults to the local address that this host uses to reach the peers.
+        With `bootstrap=True`, the node starts a new cluster without contacting any peer. With `search=True`,
+        it ignores the named peers and looks on this host. `advertise` is the node's address, and defaults to
+        the local address that this host uses to reach the peers.
         """
-        named = [] if bootstrap else all_peers(given_peers(peers))
+        named = [] if bootstrap or search else all_peers(given_peers(peers))
         server = Server(advertise or own_address(named), PORTS if port is None else [port])
         if any(map(os.environ.get, VARIABLES)):
             log.warning("a Python node ignores THRIFTY_TLS_*: anyone can call %s without TLS", server.name)
@@ -249,7 +252,7 @@ class Node:
                 if self._members_at(node):
                     return [peer]
                 searching.append(peer)
-        log.info("found no %s cluster on this host, so a new one is starting", self.service_type())
+        log.info("found no %s cluster on this host", self.service_type())
         return searching
 
     def _join_any(self, peers: list[str], must_join: bool) -> None:
@@ -392,6 +395,7 @@ def serve(handler: type[Node], processor: type, options: argparse.Namespace) -> 
                 port=options.port,
                 advertise=options.advertise,
                 bootstrap=bootstrap,
+                search=not options.host and not bootstrap and _variable_names_store(),
                 processor=processor,
             ) as node,
         ):
@@ -401,6 +405,18 @@ def serve(handler: type[Node], processor: type, options: argparse.Namespace) -> 
     except (Error, ValueError) as e:
         sys.exit(str(e))
     log.info("done.")
+
+
+def _variable_names_store() -> bool:
+    """Returns true if THRIFTY_PEER leads to a store, which a service may use but cannot join."""
+    if not os.environ.get("THRIFTY_PEER"):
+        return False
+    try:
+        Store(timeout=TIMEOUT).close()
+    except Error:
+        return False
+    log.warning("THRIFTY_PEER names a store, so this node looks for peers on this host; name others with -h")
+    return True
 
 
 def options(description: str = "Runs a location node.") -> argparse.Namespace:

@@ -99,6 +99,12 @@ class ServiceTest(Case):
                 log = self.serve("-m", "thrifty_p2p", *arguments, peer=peer)
                 self.assertEqual(re.findall("added (.*)", log.read_text()), joined)
 
+    def test_a_variable_that_names_a_store_is_left_to_the_clients(self) -> None:
+        local, store = self.start().name, self.node("--bootstrap")
+        log = self.serve("-m", "thrifty_p2p", peer=store).read_text()
+        self.assertIn("THRIFTY_PEER names a store", log)
+        self.assertIn(f"added {local}", log)
+
     def test_nodes_that_start_together_join_each_other_and_a_node_at_a_higher_port(self) -> None:
         all_listen = Barrier(3, timeout=SOON)
 
