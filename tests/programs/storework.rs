@@ -15,7 +15,7 @@ fn with_task(script: &str) -> Shell {
 #[test]
 fn workers_with_overlapping_lists_complete_each_name_once() {
     let shell = Shell::new();
-    let lines = "for first in 1 1 41; do seq $first $((first + 59)) | storework -j 3 job -- echo >>output & done; wait
+    let lines = "for first in 1 1 41; do seq $first $((first + 59)) | storework -j 3 job -- echo & done >output; wait
         seq 100 >all; sort -n output | cmp - all; storework --status job";
     assert_eq!(
         shell.run(0, lines).0,
@@ -24,7 +24,10 @@ fn workers_with_overlapping_lists_complete_each_name_once() {
     shell.says(0, "storework -a all job -- false", "nothing to do");
     assert_eq!(
         shell.run(0, "seq 101 | storework job -- echo"),
-        ("101\n".into(), String::new())
+        (
+            "101\n".into(),
+            "skipped 100 of 101 tasks, which job had finished before\n".into()
+        )
     );
 }
 
@@ -66,27 +69,27 @@ fn the_output_of_a_task_is_whole_and_stays_together() {
 #[test]
 fn failures_are_retried_named_and_kept_until_somebody_asks() {
     let shell = with_task(
-        "echo $1 | tee -a runs; [ $1 != 2 -o -e repaired ] || { echo 'bad block' >&2; exit 3; }",
+        "echo $1 | tee -a runs; [ $1 != 3 -o -e repaired ] || { echo 'bad block' >&2; exit 3; }",
     );
     let work = "seq 3 | storework -j 1 --retries 2 job -- sh task";
     let (output, errors) = shell.run(1, work);
-    assert_eq!(output, "1\n3\n2\n");
+    assert_eq!(output, "1\n2\n3\n");
     for text in [
         errors,
         shell.run(1, work).1,
         shell.run(0, "storework --status job").0,
     ] {
         assert!(
-            text.contains("failed 2 (3 attempts, on ")
+            text.contains("failed 3 (3 attempts, on ")
                 && text.contains("): exit status 3: bad block\n"),
             "{text}"
         );
     }
-    assert_eq!(shell.run(0, "cat runs").0, "1\n2\n3\n2\n2\n");
+    assert_eq!(shell.run(0, "cat runs").0, "1\n2\n3\n3\n3\n");
     shell.run(0, "touch repaired");
     assert_eq!(
         shell.run(0, &work.replace("job", "--retry-failed job")).0,
-        "2\n"
+        "3\n"
     );
 }
 
@@ -182,10 +185,11 @@ fn an_interrupted_task_is_given_back_at_once_whatever_its_status() {
     for (stop, status) in [
         ("kill -INT $!", 0),
         ("kill $!", 1),
-        ("kill $! $(cat ids)", 0),
+        ("kill $! $(cat ids) || true", 0),
     ] {
         let shell = with_task(&format!(
-            "[ $1 = 2 ] || exit 0; trap 'kill $!; touch cleaned; exit {status}' TERM; sleep 100 & echo $PPID $$ >ids; wait"
+            "[ $1 = 2 ] || exit 0; trap ': >cleaned; exit {status}' TERM
+            sh -c \"echo $PPID $$ >ids; exec sleep 100\" & wait"
         ));
         let lines = format!(
             "seq 3 | storework -j 1 --ttl 1h job -- sh task & await ids; {stop}; wait $! || echo $?
@@ -227,4 +231,20 @@ fn a_worker_stops_its_task_and_gives_up_if_the_store_stays_away() {
             .1
             .contains("could not renew its claims")
     );
+}
+
+#[test]
+fn a_stalled_reader_does_not_keep_a_task_from_being_given_back() {
+    let lines = "mkfifo pipe; exec 3<>pipe; echo 99999 | storework --ttl 1h job -- seq >pipe &
+        head -n 1 <&3; kill $!; wait $! || storework --forget job";
+    assert_eq!(Shell::new().run(0, lines).0, "1\nforgot 1 task\n");
+}
+
+#[test]
+fn a_task_that_finishes_while_its_worker_is_stopped_does_not_run_again() {
+    long_test!();
+    let shell = with_task("echo run >>runs; until [ -e go ]; do sleep 0.02; done; echo output");
+    let lines = "echo a | storework --ttl 6s job -- sh task & await runs; kill -STOP $!; touch go
+        poll sh -c 'sleep 0.2; storework --status job | grep -q \"1 waiting\"'; kill -CONT $!; wait $!; cat runs";
+    assert_eq!(shell.script(0, lines).0, "output\nrun\n");
 }

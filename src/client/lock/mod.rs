@@ -86,12 +86,12 @@ impl RingClient {
         timeout: Duration,
     ) -> Result<Option<Lock>, Error> {
         let claim = Claim::new(self, name, ttl, process::id())?;
-        self.warn_about_partitions(name);
+        self.warn_about_partitions(name, Lock::PARTITION_RISK);
         Lock::take(claim, timeout)
     }
 
     /// Logs a warning if the cluster serves on both sides of a partition. Does nothing once a node has answered.
-    pub(crate) fn warn_about_partitions(&self, name: &[u8]) {
+    pub(crate) fn warn_about_partitions(&self, name: &[u8], risk: &str) {
         if self.knows_split_mode.load(Relaxed) {
             return;
         }
@@ -108,8 +108,7 @@ impl RingClient {
             && !stops
         {
             warn!(
-                "a network partition can give a lock two holders, because this cluster does not run with \
-                 --on-split stop"
+                "a network partition can {risk}, because this cluster does not run with --on-split stop"
             );
         }
     }
@@ -118,6 +117,8 @@ impl RingClient {
 impl Lock {
     /// A time to live with which a lock outlasts the failure of a node.
     pub const DEFAULT_TTL: Duration = Duration::from_secs(30);
+
+    pub(crate) const PARTITION_RISK: &str = "give a lock two holders";
 
     /// Takes the lock of `claim` and starts to renew it. Returns `None` if it is still busy after `timeout`.
     pub(crate) fn take(claim: Arc<Claim>, timeout: Duration) -> Result<Option<Lock>, Error> {

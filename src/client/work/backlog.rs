@@ -16,6 +16,9 @@ use crate::hashing::rendezvous::{Rendezvous, Weight};
 const MAX_BYTES: u64 = 4 << 30;
 const BYTES_PER_NAME: u64 = 200;
 
+/// After a success, this many failures in a row make a worker suspect that its machine is broken.
+const TOLERATED_FAILURES: u32 = 3;
+
 /// The position of a task in the worker's list.
 pub(super) type Index = usize;
 
@@ -84,6 +87,8 @@ pub(super) struct Backlog {
     workers: BTreeSet<String>,
     shares: Rendezvous<String>,
     seed: u64,
+    /// The number of further failures after which this worker leaves the retries to its peers.
+    tolerance: u32,
 }
 
 impl Backlog {
@@ -103,6 +108,7 @@ impl Backlog {
             workers: BTreeSet::new(),
             shares: Rendezvous::weighted([]),
             seed,
+            tolerance: 1,
         }
     }
 
@@ -148,7 +154,7 @@ impl Backlog {
 
     /// Hands out the task that this worker should try to claim next.
     pub fn take(&mut self) -> Option<(Index, Entry)> {
-        loop {
+        while self.has_task() {
             let (priority, index) = self.queue.pop_first()?;
             let entry = &mut self.entries[index];
             if priority != Priority::Shared || self.shares.owner(&entry.name) == Some(&self.session)
@@ -160,18 +166,40 @@ impl Backlog {
             entry.place = Place::Queued(foreign);
             self.queue.insert((foreign, index));
         }
+        None
     }
 
-    /// Takes note of a task's record, unless a thread has taken the task or the task is known to be done.
-    pub fn observe(&mut self, index: Index, seen: Observation) {
+    /// Returns true if a task is waiting that this worker should try. A machine on which every task fails is also the
+    /// fastest, so it would use up all retries of the job. It therefore takes no retries while a peer is at work.
+    pub fn has_task(&self) -> bool {
+        match self.queue.first() {
+            Some((Priority::Retry, _)) => {
+                self.tolerance > 0 || self.workers.iter().all(|id| *id == self.session)
+            }
+            first => first.is_some(),
+        }
+    }
+
+    pub fn note_success(&mut self) {
+        self.tolerance = TOLERATED_FAILURES;
+    }
+
+    pub fn note_failure(&mut self) {
+        self.tolerance = self.tolerance.saturating_sub(1);
+    }
+
+    /// Takes note of a task's record, unless a thread has taken the task or the task is known to be done. Returns
+    /// false if the record has changed nothing for those reasons, or because it was known.
+    pub fn observe(&mut self, index: Index, seen: Observation) -> bool {
         match self.entries[index].place {
-            Place::Taken | Place::Done => return,
-            Place::Queued(_) if seen.version == self.entries[index].version => return,
+            Place::Taken | Place::Done => return false,
+            Place::Queued(_) if seen.version == self.entries[index].version => return false,
             Place::Queued(priority) => _ = self.queue.remove(&(priority, index)),
             Place::RunningElsewhere => _ = self.elsewhere.remove(&index),
             Place::Failed => _ = self.failed.remove(&index),
         }
         self.put_back(index, seen);
+        true
     }
 
     /// Files a task that was taken according to its record.
@@ -203,7 +231,7 @@ impl Backlog {
         }
     }
 
-    fn note_worker(&mut self, id: &str, is_alive: bool) {
+    pub fn note_worker(&mut self, id: &str, is_alive: bool) {
         let has_changed = if is_alive {
             self.workers.insert(id.into())
         } else {
@@ -248,17 +276,27 @@ impl Backlog {
         self.entries[index].name.clone()
     }
 
-    pub fn has_queued(&self) -> bool {
-        !self.queue.is_empty()
+    /// Returns the sessions of other workers that were alive when they were last seen.
+    pub fn peers(&self) -> BTreeSet<String> {
+        self.workers
+            .iter()
+            .filter(|id| **id != self.session)
+            .cloned()
+            .collect()
+    }
+
+    /// Returns true if this worker is leaving all waiting tasks to its peers.
+    pub fn is_yielding(&self) -> bool {
+        !self.queue.is_empty() && !self.has_task()
     }
 
     /// Returns true if this worker neither runs a task nor has a task that it could start.
     pub fn is_idle(&self) -> bool {
-        self.queue.is_empty() && self.progress().running == 0
+        !self.has_task() && self.progress().running == 0
     }
 
     pub fn is_finished(&self) -> bool {
-        self.is_closed && self.is_idle() && self.elsewhere.is_empty()
+        self.is_closed && self.progress().finished == self.entries.len()
     }
 
     pub fn progress(&self) -> Progress {

@@ -160,13 +160,27 @@ impl Job {
         Session::open(&self.store, &self.worker_prefix, ttl, stop)
     }
 
-    /// Records that a worker has listed these tasks, and returns their states.
-    pub(super) fn register(&self, names: &[Arc<[u8]>]) -> Result<Vec<Observation>, Error> {
+    pub(super) fn warn_about_partitions(&self) {
+        self.store
+            .warn_about_partitions(&self.task_prefix, "make both sides run the same tasks");
+    }
+
+    /// Records that a worker has listed these tasks, and returns their states. Failed tasks wait again if `resets_failed`
+    /// is true.
+    pub(super) fn register(
+        &self,
+        names: &[Arc<[u8]>],
+        resets_failed: bool,
+    ) -> Result<Vec<Observation>, Error> {
         let mut seen = self.read(names)?;
         let mut open = Vec::from_iter(0..names.len());
         // A worker that loses the race to create a record marks it as shared in the second round.
         for _ in 0..2 {
-            open.retain(|at| seen[*at].record.state == State::Listed);
+            open.retain(|at| match seen[*at].record.state {
+                State::Listed => true,
+                State::Failed => resets_failed,
+                State::Shared | State::Running | State::Done => false,
+            });
             let record = |version| {
                 Record::new(if version == 0 {
                     State::Listed
@@ -229,7 +243,7 @@ impl Job {
     }
 
     /// Returns those of the `sessions` that have their locks.
-    fn with_locks(&self, sessions: BTreeSet<String>) -> Result<BTreeSet<String>, Error> {
+    pub(super) fn with_locks(&self, sessions: BTreeSet<String>) -> Result<BTreeSet<String>, Error> {
         let keys = Vec::from_iter(
             sessions
                 .iter()

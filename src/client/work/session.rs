@@ -13,6 +13,9 @@ use crate::sys::{self, process, random_bits};
 /// A task is told to stop when only this part of the time to live is left.
 const GRACE_DIVISOR: u32 = 6;
 
+/// The longest time that a task gets to stop, which a user waits for after Ctrl-C.
+const MAX_GRACE: Duration = Duration::from_secs(5);
+
 /// The time in which a worker may run the tasks that it claims. Dropping the session gives its claims back.
 pub struct Session {
     /// `HOST:PROCESS:RANDOM`.
@@ -47,7 +50,7 @@ impl Session {
 
     /// Returns how long a task may take to stop, in a session with this time to live.
     pub fn grace(ttl: Duration) -> Duration {
-        ttl / GRACE_DIVISOR
+        MAX_GRACE.min(ttl / GRACE_DIVISOR)
     }
 
     /// Returns for how long no other worker can take over this session's tasks.
@@ -62,7 +65,7 @@ impl Session {
         }
         if self.time_left() <= self.grace && !self.has_ended.swap(true, SeqCst) {
             warn!(
-                "this worker could not renew its claims, so it stops its tasks; they will run again"
+                "this worker could not renew its claims, so its unfinished tasks are stopped and will run again"
             );
         }
         self.has_ended.load(SeqCst)

@@ -21,8 +21,9 @@ use crate::client::Conditional;
 use crate::client::refusals::is_final;
 use crate::sys::{Condvar, Instant, Mutex, random_bits, thread};
 
-/// How many further records are read after a claim has failed, because they are probably outdated too.
-const READ_AHEAD: usize = 128;
+/// The fewest and the most records that are read at a time after a claim has failed.
+const MIN_READ_AHEAD: usize = 64;
+const MAX_READ_AHEAD: usize = 16_384;
 
 /// How many waiting tasks a worker that follows the progress of others reads at a time.
 const SURVEY: usize = 2_000;
@@ -34,9 +35,12 @@ const POLL_PAUSE_PER_TASK: Duration = Duration::from_micros(250);
 /// The pause before a call that has failed is repeated.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
-/// An idle worker replaces a session of this age. If the store has lost a result, as it can with `--sync interval`,
-/// the claim is back, and two workers could otherwise wait for each other's claims forever.
+/// An idle worker replaces a session of this age, so that no workers wait for each other forever. They could if the
+/// store has lost their results and shows their old claims again, which is possible with `--sync interval`.
 const MAX_IDLE_SESSION: Duration = Duration::from_secs(60);
+
+/// The same for a worker that leaves the retries to its peers. If the tasks fail everywhere, its peers do that too.
+const MAX_YIELDING_SESSION: Duration = Duration::from_secs(2);
 
 /// The options of a worker.
 #[derive(Debug, Clone, Copy)]
@@ -45,6 +49,8 @@ pub struct Settings {
     pub ttl: Duration,
     /// How often a task that has failed is run again.
     pub retries: u32,
+    /// True if the tasks that have failed before this worker lists them should run again.
+    pub resets_failed: bool,
     /// How long a call is repeated before the worker gives up.
     pub max_outage: Duration,
     /// True if [`Worker::progress`] should keep up with the work of others, which costs reads.
@@ -80,6 +86,13 @@ pub trait Slot: Send {
     /// # Errors
     /// An error says that this machine cannot run tasks. The worker then gives its tasks back and ends.
     fn run(&mut self, task: &Task<'_>) -> Result<Outcome, Error>;
+
+    /// Passes on the output of the task that has just ended. The result is recorded only afterwards, so a crash can
+    /// repeat output, but cannot lose it.
+    ///
+    /// # Errors
+    /// An error has the same effect as in [`run`](Slot::run).
+    fn publish(&mut self) -> Result<(), Error>;
 }
 
 /// Works on the tasks of one list, together with the other workers of the job.
@@ -95,7 +108,10 @@ pub struct Worker {
     stop: Shutdown,
     /// The error that has stopped the worker.
     error: Mutex<Option<Error>>,
+    /// Held by the slot that reads ahead, because other slots would read the same records.
+    reading_ahead: Mutex<()>,
     is_outage_reported: AtomicBool,
+    is_loss_reported: AtomicBool,
 }
 
 impl Worker {
@@ -109,7 +125,9 @@ impl Worker {
             may_end: Condvar::new(),
             stop: Shutdown::new(),
             error: Mutex::new(None),
+            reading_ahead: Mutex::new(()),
             is_outage_reported: AtomicBool::new(false),
+            is_loss_reported: AtomicBool::new(false),
         }
     }
 
@@ -122,7 +140,7 @@ impl Worker {
             return Ok(());
         }
         let names = self.backlog.lock().deduplicate(names)?;
-        let seen = self.retrying(|| self.job.register(&names))?;
+        let seen = self.retrying(|| self.job.register(&names, self.settings.resets_failed))?;
         let mut backlog = self.backlog.lock();
         for (name, seen) in names.into_iter().zip(seen) {
             backlog.append(name, seen);
@@ -191,7 +209,7 @@ impl Worker {
             if let Err(error) = self.watch_others(session) {
                 self.fail(error);
             }
-            // With the lock, no thread can be between its look at the session and its wait.
+            // Taking the lock ensures that no slot misses this notification.
             drop(self.backlog.lock());
             self.has_work.notify_all();
             for thread in threads {
@@ -200,35 +218,61 @@ impl Worker {
         });
     }
 
-    /// Polls the tasks of other workers until the session ends. Stops the worker when its list is finished.
+    /// Polls the other workers and their tasks until the session ends. Stops the worker when its list is finished.
     fn watch_others(&self, session: &Session) -> Result<(), Error> {
         let (began, mut surveyed) = (Instant::now(), 0);
         while !session.has_ended() {
-            let mut watched = self.backlog.lock().running_elsewhere();
-            if self.settings.follows_progress {
-                let queued = self.backlog.lock().queued_from(surveyed, SURVEY);
+            let backlog = self.backlog.lock();
+            let mut watched = backlog.running_elsewhere();
+            if self.settings.follows_progress || backlog.is_yielding() {
+                let queued = backlog.queued_from(surveyed, SURVEY);
                 surveyed = queued.get(SURVEY - 1).map_or(0, |last| last + 1);
                 watched.extend(queued);
             }
+            drop(backlog);
             self.refresh(&watched)?;
+            self.refresh_peers()?;
+
             let mut backlog = self.backlog.lock();
-            if backlog.is_finished() {
-                // Somebody may have asked for the failed tasks to be retried.
-                let failed = Vec::from_iter(backlog.failed().keys().copied());
-                drop(backlog);
-                self.refresh(&failed)?;
-                if self.backlog.lock().is_finished() {
-                    self.stop();
-                }
-            } else if backlog.is_idle() && began.elapsed() > MAX_IDLE_SESSION {
-                session.end();
+            let max_age = if backlog.is_yielding() {
+                MAX_YIELDING_SESSION
             } else {
+                MAX_IDLE_SESSION
+            };
+            let is_outdated = backlog.is_idle() && began.elapsed() > max_age;
+            if !backlog.is_finished() && !is_outdated {
                 self.may_end.wait_for(
                     &mut backlog,
                     POLL_PAUSE + POLL_PAUSE_PER_TASK * watched.len() as u32,
                 );
+                continue;
+            }
+            // Somebody may have asked for the failed tasks to be retried.
+            let failed = Vec::from_iter(backlog.failed().keys().copied());
+            drop(backlog);
+            self.refresh(&failed)?;
+            let backlog = self.backlog.lock();
+            if backlog.is_finished() {
+                self.stop();
+            } else if backlog.is_idle() {
+                session.end();
             }
         }
+        Ok(())
+    }
+
+    /// Forgets the peers whose sessions have ended.
+    fn refresh_peers(&self) -> Result<(), Error> {
+        let peers = self.backlog.lock().peers();
+        if peers.is_empty() {
+            return Ok(());
+        }
+        let alive = self.retrying(|| self.job.with_locks(peers.clone()))?;
+        for id in peers.difference(&alive) {
+            self.backlog.lock().note_worker(id, false);
+            self.has_work.notify_all();
+        }
+        self.job.warn_about_partitions();
         Ok(())
     }
 
@@ -238,7 +282,7 @@ impl Worker {
         while !session.has_ended() {
             let Some((index, entry)) = backlog.take() else {
                 self.has_work.wait_while(&mut backlog, |backlog| {
-                    !backlog.has_queued() && !session.has_ended()
+                    !backlog.has_task() && !session.has_ended()
                 });
                 continue;
             };
@@ -249,6 +293,10 @@ impl Worker {
             };
             backlog = self.backlog.lock();
             backlog.put_back(index, seen);
+            // A success may have ended the wait of the other slots for retries.
+            if backlog.has_task() {
+                self.has_work.notify_all();
+            }
             if backlog.is_finished() {
                 self.may_end.notify_all();
             }
@@ -270,8 +318,7 @@ impl Worker {
         };
         let claimed = self.retrying(|| self.job.write(name, &record, entry.version))?;
         let Conditional::Written(version) = claimed else {
-            let upcoming = self.backlog.lock().upcoming(READ_AHEAD);
-            self.refresh(&upcoming)?;
+            self.read_ahead(session)?;
             return self.read(name);
         };
         let task = Task {
@@ -294,8 +341,12 @@ impl Worker {
                     is_worker_alive: true,
                 });
             }
-            Outcome::Done => record.state = State::Done,
+            Outcome::Done => {
+                self.backlog.lock().note_success();
+                record.state = State::Done;
+            }
             Outcome::Failed(reason) => {
+                self.backlog.lock().note_failure();
                 record.state = if task.is_last_attempt {
                     State::Failed
                 } else {
@@ -304,6 +355,14 @@ impl Worker {
                 (record.failures, record.reason) = (record.failures.saturating_add(1), reason);
             }
         }
+        // A task may finish while its worker is suspended. The result counts unless the task has been taken over.
+        if session.time_left().is_zero() {
+            let seen = self.read(name)?;
+            if !seen.record.is_claim_of(&session.id) {
+                return Ok(seen);
+            }
+        }
+        slot.publish()?;
         self.replace_claim(name, version, record)
     }
 
@@ -333,27 +392,49 @@ impl Worker {
         }
     }
 
-    fn read(&self, name: &Arc<[u8]>) -> Result<Observation, Error> {
-        Ok(self
-            .retrying(|| self.job.read(slice::from_ref(name)))?
-            .swap_remove(0))
+    /// Reads the upcoming tasks until most of them are up to date. A worker that joins can outdate the whole list.
+    fn read_ahead(&self, session: &Session) -> Result<(), Error> {
+        let _alone = self.reading_ahead.lock();
+        let mut count = MIN_READ_AHEAD;
+        while !session.has_ended() {
+            let upcoming = self.backlog.lock().upcoming(count);
+            if self.refresh(&upcoming)? <= count / 2 {
+                break;
+            }
+            count = MAX_READ_AHEAD.min(2 * count);
+        }
+        Ok(())
     }
 
-    /// Reads the records of these tasks into the backlog.
-    fn refresh(&self, tasks: &[Index]) -> Result<(), Error> {
+    fn read(&self, name: &Arc<[u8]>) -> Result<Observation, Error> {
+        let seen = self
+            .retrying(|| self.job.read(slice::from_ref(name)))?
+            .swap_remove(0);
+        if seen.version == 0 && !self.is_loss_reported.swap(true, Relaxed) {
+            warn!(
+                "records of this job are gone from the store, so finished tasks may run again and --status may miss some"
+            );
+        }
+        Ok(seen)
+    }
+
+    /// Reads the records of these tasks into the backlog, and returns how many of them it has filed anew.
+    fn refresh(&self, tasks: &[Index]) -> Result<usize, Error> {
         if tasks.is_empty() {
-            return Ok(());
+            return Ok(0);
         }
         let backlog = self.backlog.lock();
         let names = Vec::from_iter(tasks.iter().map(|index| backlog.name(*index)));
         drop(backlog);
         let seen = self.retrying(|| self.job.read(&names))?;
-        let mut backlog = self.backlog.lock();
+        let (mut backlog, mut count) = (self.backlog.lock(), 0);
         for (index, seen) in tasks.iter().zip(seen) {
-            backlog.observe(*index, seen);
+            count += usize::from(backlog.observe(*index, seen));
         }
-        self.has_work.notify_all();
-        Ok(())
+        if backlog.has_task() {
+            self.has_work.notify_all();
+        }
+        Ok(count)
     }
 
     /// Repeats a call while the store is unavailable. That is safe, because all writes are conditional.
@@ -361,18 +442,21 @@ impl Worker {
         let (began, limit) = (Instant::now(), self.settings.max_outage);
         let mut result = call();
         while let Err(error) = &result {
-            if is_final(error)
-                || began.elapsed() >= limit
-                || self.stop.wait_for(jittered(RETRY_PAUSE))
-            {
+            if is_final(error) || self.stop.wait_for(jittered(RETRY_PAUSE)) {
+                break;
+            }
+            if began.elapsed() >= limit {
+                warn!(
+                    "giving up on the store (--max-outage); run the same command again to resume the job"
+                );
                 break;
             }
             if !self.is_outage_reported.swap(true, Relaxed) {
                 warn!("waiting up to {limit:?} for the store: {error}");
             }
             result = call();
-            if result.is_ok() {
-                self.is_outage_reported.store(false, Relaxed);
+            if result.is_ok() && self.is_outage_reported.swap(false, Relaxed) {
+                warn!("the store is available again");
             }
         }
         result

@@ -98,6 +98,10 @@ fn tip(error: &clap::Error, command: Command, arguments: &[OsString]) -> Option<
 fn tip_for_unexpected(word: &str, command: &Command) -> Option<&'static str> {
     match (word, command.get_positionals().last()) {
         ("-p" | "--port", _) => Some("the port is a part of the peer, as in -h localhost:9901"),
+
+        (_, Some(last)) if last.is_last_set() && word.starts_with('-') => {
+            Some("the command and its own options go after --")
+        }
         _ if word.starts_with('-') => None,
         (_, None) => Some("to name a peer, put -h before its address"),
         (_, Some(last)) if last.is_last_set() => Some("put -- before the command"),

@@ -1,11 +1,15 @@
 //! `Display`: prints the output of one task at a time, above a progress bar if stderr is a terminal.
 
 use std::fs::File;
-use std::io::{self, IsTerminal, Seek, Write};
+use std::io::{self, IsTerminal};
+use std::os::fd::AsFd;
 use std::os::unix::fs::FileExt;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use indicatif::{HumanDuration, ProgressBar, ProgressStyle};
+use nix::poll::{PollFd, PollFlags, poll};
+use nix::unistd::{getpgrp, tcgetpgrp, write};
 
 use crate::base::error::Error;
 use crate::base::plural::counted;
@@ -18,8 +22,15 @@ pub const MAX_NAMED: usize = 100;
 
 const BAR: &str = "[{bar:20}] {pos}/{len}{wide_msg}";
 
+/// A pipe that is ready for writing takes this many bytes without blocking.
+const CHUNK: usize = 4096;
+
+/// How long the reader of the output may pause after an interruption.
+const STALL_MILLIS: u16 = 100;
+
 pub struct Display {
     bar: ProgressBar,
+    is_interrupted: AtomicBool,
 }
 
 impl Display {
@@ -27,7 +38,10 @@ impl Display {
         let style = ProgressStyle::with_template(BAR).expect("the template is valid");
         let bar = ProgressBar::no_length().with_style(style.progress_chars("##-"));
         cli::log_above(&bar);
-        Display { bar }
+        Display {
+            bar,
+            is_interrupted: AtomicBool::new(false),
+        }
     }
 
     pub fn has_bar(&self) -> bool {
@@ -35,10 +49,19 @@ impl Display {
     }
 
     pub fn show(&self, progress: Progress) {
+        // In the background, the bar would overwrite the shell's prompt.
+        if tcgetpgrp(io::stderr()).is_ok_and(|foreground| foreground != getpgrp()) {
+            return;
+        }
         self.bar.set_length(progress.listed as u64);
         self.bar.set_position(progress.finished as u64);
         self.bar
             .set_message(describe_progress(progress, self.bar.elapsed()));
+    }
+
+    /// Makes [`print`](Display::print) fail instead of waiting for a reader.
+    pub fn interrupt(&self) {
+        self.is_interrupted.store(true, Relaxed);
     }
 
     /// Removes the bar.
@@ -61,14 +84,27 @@ impl Display {
         })
     }
 
-    fn copy(&self, mut file: &File, mut stream: impl Write + IsTerminal) -> io::Result<()> {
-        file.rewind()?;
-        io::copy(&mut file, &mut stream)?;
+    /// Avoids `io::copy`, with which workers that share an output file would overwrite each other's lines.
+    fn copy(&self, file: &File, stream: impl AsFd + IsTerminal) -> io::Result<()> {
+        let (mut chunk, mut offset) = ([0; CHUNK], 0);
+        while let length @ 1.. = file.read_at(&mut chunk, offset)? {
+            // A reader that has stalled must not keep an interrupted worker from giving its tasks back.
+            while poll(
+                &mut [PollFd::new(stream.as_fd(), PollFlags::POLLOUT)],
+                STALL_MILLIS,
+            ) != Ok(1)
+            {
+                if self.is_interrupted.load(Relaxed) {
+                    return Err(io::ErrorKind::TimedOut.into());
+                }
+            }
+            offset += write(&stream, &chunk[..length])? as u64;
+        }
         // The bar would overwrite an unfinished line.
         if stream.is_terminal() && !matches!(tail(file, 1)?[..], [] | [b'\n']) {
-            writeln!(stream)?;
+            write(&stream, b"\n")?;
         }
-        stream.flush()
+        Ok(())
     }
 }
 

@@ -18,7 +18,7 @@ const AFTER_HELP: &str = concat!(
     storework --status nightly\n\n\
     Signals: SIGINT (Ctrl-C), SIGTERM and SIGHUP stop the running tasks and give them back to the job.\n\n",
     cli::client_statuses!(
-        "0 on success; 1 if a task on this machine's list has failed, or if there is no such job",
+        "0 on success; 1 if a task on this machine's list has failed, or if there is no job to show or retry",
         "; 5 if --forget finds workers",
         "; 126 if the command cannot be run; 127 if it was not found; 130 after a signal"
     )
@@ -63,7 +63,7 @@ pub struct Options {
     /// Let others take over this long after a crash
     ///
     /// The time is from 1s to 1d. With a shorter time, a shorter outage of the cluster stops the running tasks. A task
-    /// that is stopped has a sixth of this time between SIGTERM and SIGKILL.
+    /// that is stopped has a sixth of this time, and at most 5s, between SIGTERM and SIGKILL.
     #[arg(long, value_name = "TIME", default_value = "30s", value_parser = cli::lock_ttl)]
     pub ttl: Duration,
 
@@ -82,6 +82,8 @@ pub struct Options {
     pub json: bool,
 
     /// Queue the failed tasks again; with a command, run them
+    ///
+    /// With a command, this applies only to the names on this machine's list.
     #[arg(long, help_heading = "Jobs")]
     pub retry_failed: bool,
 
@@ -102,8 +104,9 @@ pub struct Options {
     /// {.} is the name without its extension, {/} its last component, {//} its directory, and {/.} the last component
     /// without its extension. No shell is involved. If you need a shell, write: sh -c 'gzip -t "$1"' sh {}
     ///
-    /// The command has no input and no terminal. Its output is printed when it has ended. The variable
-    /// THRIFTY_TASK_TOKEN gives it a fencing token, which grows with each attempt at the same name.
+    /// The command has no input and no terminal. A task lasts until its command has exited and all its processes have
+    /// closed stdout and stderr, and its output is printed then. The variable THRIFTY_TASK_TOKEN gives it a fencing
+    /// token, which grows with each attempt at the same name.
     #[arg(last = true, required_unless_present_any = ["control", "retry_failed"])]
     pub command: Vec<OsString>,
 

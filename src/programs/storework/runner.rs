@@ -175,7 +175,7 @@ impl Runner {
                 _ => (),
             }
         };
-        // A service manager signals all processes at once. Whatever status the task has then, it was cut short.
+        // systemd signals all processes of a service, parents first. Whatever its status, such a task was cut short.
         if !signals::take_pending().is_empty() {
             let until = clock() + SIGNAL_TIME;
             while clock() < until {

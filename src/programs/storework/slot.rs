@@ -33,11 +33,13 @@ const SEND_TIMEOUT: Duration = Duration::from_secs(10);
 /// How many bytes from the end of a task's stderr are searched for the line that explains a failure.
 const EXPLANATION_BYTES: u64 = 300;
 
+const NO_SHELL: &str = "; no shell splits the command, so leave out its quotes, or use sh -c";
+
 pub struct ProcessSlot<'a> {
     options: &'a Options,
     template: &'a Template,
     display: &'a Display,
-    /// The idle runner. A slot starts a runner only when it has a task.
+    /// The runner of the latest task. A slot starts a runner only when it has a task.
     runner: Option<RunnerProcess>,
     /// Why the program could not be executed, if that has ended the worker.
     pub start_error: Option<Errno>,
@@ -58,30 +60,24 @@ impl<'a> ProcessSlot<'a> {
         }
     }
 
-    /// Returns why a task has failed, or `None` if it has not. Fails if the fault lies with this machine, which
-    /// would otherwise fail all tasks of the job within moments.
-    fn failure(&mut self, ending: Ending) -> Result<Option<String>, Error> {
-        Ok(Some(match ending {
-            Ending::Exited(Exit::Status(0)) | Ending::Stopped => return Ok(None),
+    /// Fails if the fault lies with this machine, which would otherwise fail all tasks of the job within moments.
+    fn outcome(&mut self, ending: Ending) -> Result<Outcome, Error> {
+        Ok(Outcome::Failed(match ending {
+            Ending::Exited(Exit::Status(0)) => return Ok(Outcome::Done),
+            Ending::Stopped => return Ok(Outcome::Stopped),
             Ending::Exited(Exit::Status(status)) => format!("exit status {status}"),
             Ending::Exited(Exit::Killed(signal)) => format!("killed by signal {signal}"),
             Ending::TimedOut => "timed out (--time-limit)".into(),
-            Ending::NotStarted(error)
-                if self.template.has_fixed_program() && error != Errno::E2BIG =>
-            {
-                self.start_error = Some(error);
-                let program = self.options.command[0].to_string_lossy();
-                let advice = if program.contains(' ') {
-                    "; no shell splits the command, so leave out its quotes"
-                } else {
-                    ""
-                };
-                return Err(Error::Usage(format!(
-                    "cannot run {program}: {}{advice}",
-                    error.desc()
-                )));
+            Ending::NotStarted(error) => {
+                let (program, why) = (self.options.command[0].to_string_lossy(), error.desc());
+                let is_command_line = program.contains(' ') && error == Errno::ENOENT;
+                if is_command_line || self.template.has_fixed_program() && error != Errno::E2BIG {
+                    self.start_error = Some(error);
+                    let advice = if is_command_line { NO_SHELL } else { "" };
+                    return Err(Error::Usage(format!("cannot run {program}: {why}{advice}")));
+                }
+                format!("cannot run the command: {why}")
             }
-            Ending::NotStarted(error) => format!("cannot run the command: {}", error.desc()),
             Ending::RunnerFailed(error) => return Err(host_error(error.into())),
         }))
     }
@@ -89,15 +85,17 @@ impl<'a> ProcessSlot<'a> {
 
 impl Slot for ProcessSlot<'_> {
     fn run(&mut self, task: &Task<'_>) -> Result<Outcome, Error> {
+        let previous = self.runner.take();
         let words = match self.template.expand(task.name) {
             Ok(words) => words,
             Err(reason) => return Ok(Outcome::Failed(reason)),
         };
         debug!("running {words:?}");
-        let mut runner = match self.runner.take().filter(RunnerProcess::is_alive) {
-            Some(runner) => runner,
-            None => RunnerProcess::start().map_err(host_error)?,
+        let mut runner = match previous {
+            Some(runner) if runner.is_usable() => runner,
+            _ => RunnerProcess::start().map_err(host_error)?,
         };
+        runner.clear_output().map_err(host_error)?;
         let launch = Launch {
             words,
             token: task.token,
@@ -105,26 +103,24 @@ impl Slot for ProcessSlot<'_> {
             grace: Session::grace(self.options.ttl),
         };
         let report = runner.run(launch, task.session);
-        // Another worker may print the output of a task whose claim has expired.
-        if report.ending == Ending::Stopped || task.session.time_left().is_zero() {
-            return Ok(Outcome::Stopped);
-        }
-        let outcome = match self.failure(report.ending)? {
-            None => Outcome::Done,
-            Some(reason) => {
-                if !task.is_last_attempt {
-                    warn!("will retry {}: {reason}", escaped(task.name));
-                    runner.stdout.set_len(0).map_err(host_error)?;
-                }
-                Outcome::Failed(reason + &runner.explanation())
+        runner.has_retired = report.is_last;
+        let mut outcome = self.outcome(report.ending)?;
+        if let Outcome::Failed(reason) = &mut outcome {
+            if !task.is_last_attempt {
+                warn!("the task {} will run again: {reason}", escaped(task.name));
+                runner.stdout.set_len(0).map_err(host_error)?;
             }
-        };
-        // The result is recorded only afterwards, so a crash can repeat the output, but cannot lose it.
-        self.display.print(&runner.stdout, &runner.stderr)?;
-        if !report.is_last && runner.clear_output().is_ok() {
-            self.runner = Some(runner);
+            *reason += &runner.explanation();
         }
+        self.runner = Some(runner);
         Ok(outcome)
+    }
+
+    fn publish(&mut self) -> Result<(), Error> {
+        match &self.runner {
+            Some(runner) => self.display.print(&runner.stdout, &runner.stderr),
+            None => Ok(()),
+        }
     }
 }
 
@@ -134,6 +130,7 @@ struct RunnerProcess {
     socket: UnixStream,
     stdout: File,
     stderr: File,
+    has_retired: bool,
 }
 
 impl RunnerProcess {
@@ -158,12 +155,13 @@ impl RunnerProcess {
             socket,
             stdout,
             stderr,
+            has_retired: false,
         })
     }
 
     /// An idle runner sends nothing, so its socket is readable only if it has died.
-    fn is_alive(&self) -> bool {
-        wait_readable([self.socket.as_fd()], Duration::ZERO) == [false]
+    fn is_usable(&self) -> bool {
+        !self.has_retired && wait_readable([self.socket.as_fd()], Duration::ZERO) == [false]
     }
 
     /// Runs a task to its end. If the runner dies, the task is killed too.

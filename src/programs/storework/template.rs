@@ -4,6 +4,8 @@ use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::Path;
 
+use log::warn;
+
 /// Returns a part of a name.
 type Part = fn(&[u8]) -> &[u8];
 
@@ -15,6 +17,10 @@ const PLACEHOLDERS: [(&str, Part); 5] = [
     ("{/.}", |name| without_extension(last_component(name))),
 ];
 
+const OF_GNU_PARALLEL: [&str; 3] = [":::", "{#}", "{%}"];
+
+const WITH_SHELL: &str = "sh -c 'COMMAND \"$1\"' sh {}";
+
 const SHELLS: [&str; 8] = ["sh", "ash", "bash", "dash", "fish", "ksh", "mksh", "zsh"];
 
 pub struct Template {
@@ -24,16 +30,42 @@ pub struct Template {
 }
 
 impl Template {
-    pub fn new(command: &[OsString]) -> Template {
+    /// Fails if the command would succeed without ever seeing its name.
+    pub fn new(command: &[OsString]) -> Result<Template, String> {
+        for unknown in OF_GNU_PARALLEL {
+            if command
+                .iter()
+                .any(|word| word.to_string_lossy().contains(unknown))
+            {
+                warn!(
+                    "{unknown} has no meaning for storework, and is passed to the command as it is"
+                );
+            }
+        }
         let mut words = command.to_vec();
         if !words.iter().any(|word| has_placeholder(word)) {
             words.push("{}".into());
         }
-        let is_pasted_into_script = script(&words).is_some_and(|script| has_placeholder(script));
-        Template {
+        let (mut is_pasted_into_script, mut misses_name) = (false, false);
+        if let Some([script, arguments @ ..]) = script_and_arguments(&words) {
+            let uses = |variable| {
+                script
+                    .to_string_lossy()
+                    .replace("${", "$")
+                    .contains(variable)
+            };
+            is_pasted_into_script = has_placeholder(script);
+            misses_name = arguments == ["{}"] && (uses("$1") || uses("$@")) && !uses("$0");
+        }
+        if misses_name {
+            return Err(format!(
+                "a shell takes the first word after its script as $0, so write: {WITH_SHELL}"
+            ));
+        }
+        Ok(Template {
             words,
             is_pasted_into_script,
-        }
+        })
     }
 
     /// Returns true if all tasks run the same program.
@@ -47,7 +79,9 @@ impl Template {
             byte.is_ascii_alphanumeric() || !byte.is_ascii() || b"+,-./:=@_".contains(byte)
         };
         if self.is_pasted_into_script && !name.iter().all(is_plain) {
-            return Err("a shell would interpret this name; pass it as an argument: sh -c 'COMMAND \"$1\"' sh {}".into());
+            return Err(format!(
+                "a shell would interpret this name; pass it as an argument: {WITH_SHELL}"
+            ));
         }
         Ok(self
             .words
@@ -81,12 +115,13 @@ fn replace(mut word: &[u8], name: &[u8]) -> OsString {
     OsString::from_vec(replaced)
 }
 
-/// Returns the script of a command such as `nice bash -ec SCRIPT`.
-fn script(words: &[OsString]) -> Option<&OsString> {
+/// Returns the script of a command such as `nice bash -ec SCRIPT`, and the words that follow it.
+fn script_and_arguments(words: &[OsString]) -> Option<&[OsString]> {
     let mut words = words.iter();
     words.find(|word| SHELLS.iter().any(|shell| Path::new(word).ends_with(shell)))?;
     words.find(|word| matches!(word.as_bytes(), [b'-', flags @ ..] if flags.contains(&b'c') && flags[0] != b'-'))?;
-    words.find(|word| !word.as_bytes().starts_with(b"-"))
+    let rest = words.as_slice();
+    Some(&rest[words.position(|word| !word.as_bytes().starts_with(b"-"))?..])
 }
 
 fn last_component(name: &[u8]) -> &[u8] {
@@ -113,7 +148,8 @@ mod tests {
 
     /// Expands a command whose words are separated by `|`.
     fn expand(command: &str, name: &str) -> Option<String> {
-        let template = Template::new(&Vec::from_iter(command.split('|').map(OsString::from)));
+        let template =
+            Template::new(&Vec::from_iter(command.split('|').map(OsString::from))).ok()?;
         let words = template.expand(name.as_bytes()).ok()?;
         words.join(OsStr::new("|")).into_string().ok()
     }
@@ -130,6 +166,13 @@ mod tests {
         ] {
             assert_eq!(expand("{.}|{/}|{//}|{/.}", name).unwrap(), parts);
         }
+    }
+
+    #[test]
+    fn a_script_that_would_not_get_its_name_is_refused() {
+        assert_eq!(expand("sh|-c|gzip $1", "a"), None);
+        assert_eq!(expand("sh|-c|gzip ${1}|{}", "a"), None);
+        assert_eq!(expand("sh|-c|gzip $0", "a").unwrap(), "sh|-c|gzip $0|a");
     }
 
     #[test]

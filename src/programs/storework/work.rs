@@ -21,22 +21,25 @@ use crate::programs::cli;
 use crate::sys;
 
 /// The most names that are registered at a time.
-const BATCH: usize = 2_000;
+const BATCH: usize = 5_000;
 
-/// How long names are collected for a batch that is not full. Ctrl-C can cut the last name of a pipeline short, and
-/// in this time the same signal stops the worker.
+/// The pause before a batch is registered. Ctrl-C can cut the last name of a pipeline short, and in this time the same
+/// signal stops the worker.
 const LINGER: Duration = Duration::from_millis(10);
 
 /// How long an interrupted worker may take to give its tasks back, after they have stopped.
 const RELEASE_TIME: Duration = Duration::from_secs(2);
 
+/// An interrupted worker says what it is waiting for after this time.
+const QUIET_TIME: Duration = Duration::from_millis(500);
+
 const REDRAW_PAUSE: Duration = Duration::from_millis(100);
 
 pub fn run(job: Job, name: &str, options: &Options) -> Result<ExitCode, Error> {
-    if options.retry_failed {
-        job.retry_failed()?;
-    }
-    let (template, display) = (Template::new(&options.command), Arc::new(Display::new()));
+    let (template, display) = (
+        Template::new(&options.command).map_err(Error::Usage)?,
+        Arc::new(Display::new()),
+    );
     let is_typed = options.arg_file.is_none() && io::stdin().is_terminal();
     if is_typed {
         warn!("reading names from the terminal, one per line; press Ctrl-D to finish");
@@ -45,11 +48,17 @@ pub fn run(job: Job, name: &str, options: &Options) -> Result<ExitCode, Error> {
     let settings = Settings {
         ttl: options.ttl,
         retries: options.retries,
+        resets_failed: options.retry_failed,
         max_outage: options.max_outage,
         follows_progress,
     };
     let (worker, has_ended) = (Arc::new(Worker::new(job, settings)), Shutdown::new());
-    let interruptible = stop_if_interrupted(worker.clone(), has_ended.clone(), options.ttl);
+    let interruptible = stop_if_interrupted(
+        worker.clone(),
+        display.clone(),
+        has_ended.clone(),
+        options.ttl,
+    );
     read_list(worker.clone(), options)?;
     if follows_progress {
         let (worker, display, has_ended) = (worker.clone(), display.clone(), has_ended.clone());
@@ -88,13 +97,19 @@ pub fn run(job: Job, name: &str, options: &Options) -> Result<ExitCode, Error> {
 /// Has a signal or `--timeout` stop the worker before it ends the process.
 fn stop_if_interrupted(
     worker: Arc<Worker>,
+    display: Arc<Display>,
     has_ended: Shutdown,
     ttl: Duration,
 ) -> cli::Interruptible {
     cli::keeps_waiting("--timeout ends the whole worker, and --time-limit ends a single task");
     cli::say_if_interrupted(move || {
         worker.stop();
-        has_ended.wait_for(Session::grace(ttl) + RELEASE_TIME);
+        display.interrupt();
+        if !has_ended.wait_for(QUIET_TIME) {
+            let limit = Session::grace(ttl) + RELEASE_TIME;
+            warn!("stopping the tasks and giving them back, which takes at most {limit:.0?}");
+            has_ended.wait_for(limit);
+        }
         "run the same command again to resume the job".into()
     })
 }
@@ -127,9 +142,7 @@ fn add_batches(worker: &Worker, names: &mpsc::Receiver<Vec<u8>>) -> Result<(), E
     for first in names {
         let mut batch = vec![first];
         batch.extend(names.try_iter().take(BATCH - 1));
-        if batch.len() < BATCH {
-            thread::sleep(LINGER);
-        }
+        thread::sleep(LINGER);
         worker.add(batch)?;
     }
     Ok(())
@@ -139,14 +152,21 @@ fn add_batches(worker: &Worker, names: &mpsc::Receiver<Vec<u8>>) -> Result<(), E
 fn summarize(worker: &Worker, job: &str) -> ExitCode {
     let (progress, failures) = (worker.progress(), worker.failures());
     let tasks = counted(progress.listed, "task");
+    if progress.listed == 0 {
+        warn!("the list has no names");
+    } else if progress.finished_earlier == progress.listed {
+        warn!(
+            "nothing to do: {job} has finished the {tasks} before; to start over, use --forget or another job name"
+        );
+    } else if progress.finished_earlier > 0 {
+        warn!(
+            "skipped {} of {tasks}, which {job} had finished before",
+            progress.finished_earlier
+        );
+    } else if failures.is_empty() && io::stderr().is_terminal() {
+        warn!("{job}: {tasks} done");
+    }
     if failures.is_empty() {
-        if progress.listed > 0 && progress.finished_earlier == progress.listed {
-            warn!(
-                "nothing to do: {job} has completed the {tasks} before; to start over, use --forget or another job name"
-            );
-        } else if io::stderr().is_terminal() {
-            warn!("{job}: {tasks} done");
-        }
         return ExitCode::SUCCESS;
     }
     for (name, record) in failures.iter().take(MAX_NAMED) {

@@ -14,6 +14,8 @@ use crate::kernel::{self, Host, Link, ProcessId, any, below, eventually, ms, now
 use crate::run::simulate;
 
 const NODES: [Host; 3] = [1, 2, 3];
+/// The hosts on which every task fails at once.
+const BROKEN: [Host; 2] = [108, 109];
 const MODES: [&str; 2] = ["--on-split stop", "--on-split continue"];
 const SLOTS: usize = 2;
 const SHORT_TTL: Duration = ms(3_000);
@@ -53,6 +55,9 @@ impl Slot for Workers {
         };
         let index = self.runs.lock().len();
         self.runs.lock().push(run);
+        if BROKEN.contains(&run.host) {
+            return Ok(Outcome::Failed("broken".into()));
+        }
         while now() < from + self.task_time {
             if task.session.has_ended() {
                 return Ok(Outcome::Stopped);
@@ -62,6 +67,10 @@ impl Slot for Workers {
         }
         self.runs.lock()[index].is_complete = true;
         Ok(Outcome::Done)
+    }
+
+    fn publish(&mut self) -> Result<(), Error> {
+        Ok(())
     }
 }
 
@@ -81,7 +90,8 @@ impl Workers {
     fn start(&self, host: Host, list: Range<usize>) -> ProcessId {
         let settings = Settings {
             ttl: self.ttl,
-            retries: 0,
+            retries: 2,
+            resets_failed: false,
             max_outage: ms(300_000),
             follows_progress: any(&[false, true]),
         };
@@ -93,6 +103,9 @@ impl Workers {
                 .unwrap();
             worker.close();
             worker.run(&mut slots).unwrap();
+            if BROKEN.contains(&host) {
+                return;
+            }
             for name in list {
                 assert!(
                     slots[0].count(|run| run.name == name && run.is_complete) > 0,
@@ -299,5 +312,33 @@ fn a_result_that_the_store_has_lost_does_not_block_the_job() {
         assert!(eventually(ms(10_000), || job(1).status().unwrap().done == 1));
         store.put(FIRST_TASK, &claim).unwrap();
         wait_for_exits(&[workers.start(102, 0..1)]);
+    });
+}
+
+#[test]
+fn broken_machines_leave_the_retries_to_a_healthy_one() {
+    simulate(2, || {
+        let _cluster = Cluster::of(3, any(&MODES));
+        let workers = Workers::new(LONG_TTL, ms(1_000));
+        let healthy = workers.start_busy(101, 0..20);
+        wait_for_exits(&BROKEN.map(|host| workers.start(host, 0..20)));
+        wait_for_exits(&[healthy]);
+        assert_eq!(job(1).status().unwrap().done, 20);
+    });
+}
+
+#[test]
+fn tasks_that_fail_everywhere_get_all_their_attempts() {
+    simulate(2, || {
+        let _cluster = Cluster::of(3, any(&MODES));
+        let workers = Workers::new(LONG_TTL, ms(1_000));
+        wait_for_exits(&BROKEN.map(|host| workers.start(host, 0..20)));
+        assert_eq!(
+            (
+                workers.check_exclusion(),
+                job(1).status().unwrap().failed.len()
+            ),
+            (60, 20)
+        );
     });
 }
