@@ -74,7 +74,7 @@ fn the_first_steps_print_what_the_guide_shows() {
 
 #[test]
 fn the_commands_that_spread_work_print_what_the_guide_shows() {
-    run_page("src/guide/work.md", 8, typed_slowly);
+    run_page("src/guide/work.md", 20, typed_slowly);
 }
 
 #[test]
