@@ -12,6 +12,7 @@ import subprocess
 import tempfile
 import time
 import uuid
+from collections import Counter
 from collections.abc import Sequence
 from contextlib import ExitStack
 from statistics import median
@@ -44,15 +45,20 @@ def new_job(storework: list[str], slots: int, program: str) -> list[str]:
 
 
 def balance(storework: list[str], rounds: int) -> None:
-    """Compares the time of a job with its work divided by all slots. Tasks sleep for 0.05 to 2 seconds."""
+    """Compares a job of tasks that sleep for 0.05 to 2 seconds with a time that no schedule can beat.
+
+    That ideal divides the work evenly, except that nobody can help with a name that is on only one list.
+    """
     draw = random.Random(1)
     tasks = [0.05 * 40 ** draw.random() for _ in range(600)]
-    ideal = sum(tasks) / (WORKERS * SLOTS)
     for title, lists in {
         "equal lists": [tasks] * WORKERS,
         "each name on two lists": [tasks[:400], tasks[200:], tasks[:200] + tasks[400:]],
-        "one whole list and two thirds": [tasks, tasks[:200], tasks[200:400]],
+        "a whole list, and a third on each other list": [tasks, tasks[:200], tasks[200:400]],
     }.items():
+        copies = Counter(task for names in lists for task in names)
+        alone = max(sum(task for task in names if copies[task] == 1) for names in lists)
+        ideal = max(sum(tasks) / WORKERS, alone) / SLOTS
         times = [run(new_job(storework, SLOTS, "sleep"), lists)[0] for _ in range(rounds)]
         print(f"{title}: {median(times) / ideal:.3f} of the ideal {ideal:.1f} s", flush=True)
 

@@ -1,8 +1,7 @@
 //! `Backlog`: what one worker knows about the tasks on its list, and which task it tries next. It makes no calls.
 //!
 //! This knowledge may be out of date. A claim is conditional on the version that was seen last, so an outdated entry
-//! only costs a failed write. Workers likewise need not agree on their shares. A worker learns of another worker by
-//! finding its id in a record, so it shares only with those whose lists overlap with its own.
+//! only costs a failed write. A worker learns of its *peers* by finding their ids in the records of its own tasks.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
@@ -10,7 +9,6 @@ use std::sync::Arc;
 use super::record::{Observation, Record, State};
 use crate::base::error::Error;
 use crate::base::rng::mix;
-use crate::hashing::rendezvous::{Rendezvous, Weight};
 
 /// The most memory that a list may take, and what each name counts for in addition to its length.
 const MAX_BYTES: u64 = 4 << 30;
@@ -25,10 +23,10 @@ pub(super) type Index = usize;
 /// The groups of waiting tasks, in the order in which a worker runs them.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Priority {
-    /// Nobody else can run these tasks.
-    Exclusive,
-    /// The owner of such a task is computed when its turn comes, so that workers that join later get a share.
-    Shared,
+    /// The tasks that nobody else has listed, and those that were interrupted.
+    Urgent,
+    /// This worker's share of the other tasks.
+    Own,
     /// The shares of other workers. They are in a random order, or all helpers would compete for the same task.
     Foreign(u64),
     /// Retries come last, which gives the cause of a failure time to pass.
@@ -63,6 +61,8 @@ pub struct Progress {
     pub finished: usize,
     /// The tasks that had finished before this worker listed them.
     pub finished_earlier: usize,
+    /// Those of them whose workers had gone by then.
+    pub from_earlier_runs: usize,
     /// The tasks that have failed.
     pub failed: usize,
     /// The tasks that this worker is running.
@@ -80,12 +80,12 @@ pub(super) struct Backlog {
     elsewhere: BTreeSet<Index>,
     failed: BTreeMap<Index, Record>,
     done: usize,
+    from_earlier_runs: usize,
     finished_earlier: usize,
-    /// The id of this worker's session.
-    session: String,
-    /// The sessions among which `shares` divides the tasks.
-    workers: BTreeSet<String>,
-    shares: Rendezvous<String>,
+    /// The id of this worker's session. It is empty until the first session has begun.
+    pub session: String,
+    /// The sessions of other workers that were alive when they were last seen.
+    pub peers: BTreeSet<String>,
     seed: u64,
     /// The number of further failures after which this worker leaves the retries to its peers.
     tolerance: u32,
@@ -103,19 +103,13 @@ impl Backlog {
             elsewhere: BTreeSet::new(),
             failed: BTreeMap::new(),
             done: 0,
+            from_earlier_runs: 0,
             finished_earlier: 0,
             session: String::new(),
-            workers: BTreeSet::new(),
-            shares: Rendezvous::weighted([]),
+            peers: BTreeSet::new(),
             seed,
             tolerance: 1,
         }
-    }
-
-    pub fn begin_session(&mut self, id: &str) {
-        self.workers.remove(&self.session);
-        self.session = id.into();
-        self.note_worker(id, true);
     }
 
     /// Returns the names that were not listed before. Fails if the list has become too large.
@@ -138,6 +132,7 @@ impl Backlog {
     pub fn append(&mut self, name: Arc<[u8]>, seen: Observation) {
         if matches!(seen.record.state, State::Done | State::Failed) {
             self.finished_earlier += 1;
+            self.from_earlier_runs += usize::from(!seen.is_worker_alive);
         }
         self.entries.push(Entry {
             name,
@@ -154,28 +149,19 @@ impl Backlog {
 
     /// Hands out the task that this worker should try to claim next.
     pub fn take(&mut self) -> Option<(Index, Entry)> {
-        while self.has_task() {
-            let (priority, index) = self.queue.pop_first()?;
-            let entry = &mut self.entries[index];
-            if priority != Priority::Shared || self.shares.owner(&entry.name) == Some(&self.session)
-            {
-                entry.place = Place::Taken;
-                return Some((index, entry.clone()));
-            }
-            let foreign = Priority::Foreign(mix(self.seed ^ index as u64));
-            entry.place = Place::Queued(foreign);
-            self.queue.insert((foreign, index));
+        if !self.has_task() {
+            return None;
         }
-        None
+        let (_, index) = self.queue.pop_first()?;
+        self.entries[index].place = Place::Taken;
+        Some((index, self.entries[index].clone()))
     }
 
     /// Returns true if a task is waiting that this worker should try. A machine on which every task fails is also the
     /// fastest, so it would use up all retries of the job. It therefore takes no retries while a peer is at work.
     pub fn has_task(&self) -> bool {
         match self.queue.first() {
-            Some((Priority::Retry, _)) => {
-                self.tolerance > 0 || self.workers.iter().all(|id| *id == self.session)
-            }
+            Some((Priority::Retry, _)) => self.tolerance > 0 || self.peers.is_empty(),
             first => first.is_some(),
         }
     }
@@ -209,16 +195,22 @@ impl Backlog {
             version,
             is_worker_alive,
         } = seen;
-        self.note_worker(&record.worker, is_worker_alive);
+        let is_own = record.worker == self.session;
+        if is_worker_alive && !is_own {
+            self.peers.insert(record.worker.clone());
+        }
         // A claim of this session that no thread acts on is left from a write whose reply was lost.
-        let is_running = is_worker_alive && !record.is_claim_of(&self.session);
+        let is_running = is_worker_alive && !is_own;
         let place = match record.state {
             State::Done => Place::Done,
             State::Failed => Place::Failed,
             State::Running if is_running => Place::RunningElsewhere,
-            State::Listed => Place::Queued(Priority::Exclusive),
+            State::Running | State::Listed => Place::Queued(Priority::Urgent),
             State::Shared if record.failures > 0 => Place::Queued(Priority::Retry),
-            State::Shared | State::Running => Place::Queued(Priority::Shared),
+            State::Shared if !is_own => {
+                Place::Queued(Priority::Foreign(mix(self.seed ^ index as u64)))
+            }
+            State::Shared => Place::Queued(Priority::Own),
         };
         let entry = &mut self.entries[index];
         (entry.version, entry.failures, entry.place) = (version, record.failures, place);
@@ -228,21 +220,6 @@ impl Backlog {
             Place::Failed => _ = self.failed.insert(index, record),
             Place::Done => self.done += 1,
             Place::Taken => unreachable!("no record leads to this place"),
-        }
-    }
-
-    pub fn note_worker(&mut self, id: &str, is_alive: bool) {
-        let has_changed = if is_alive {
-            self.workers.insert(id.into())
-        } else {
-            self.workers.remove(id)
-        };
-        if has_changed {
-            self.shares = Rendezvous::weighted(
-                self.workers
-                    .iter()
-                    .map(|id| (id.clone(), Weight::default())),
-            );
         }
     }
 
@@ -276,15 +253,6 @@ impl Backlog {
         self.entries[index].name.clone()
     }
 
-    /// Returns the sessions of other workers that were alive when they were last seen.
-    pub fn peers(&self) -> BTreeSet<String> {
-        self.workers
-            .iter()
-            .filter(|id| **id != self.session)
-            .cloned()
-            .collect()
-    }
-
     /// Returns true if this worker is leaving all waiting tasks to its peers.
     pub fn is_yielding(&self) -> bool {
         !self.queue.is_empty() && !self.has_task()
@@ -305,6 +273,7 @@ impl Backlog {
             listed,
             finished,
             finished_earlier: self.finished_earlier,
+            from_earlier_runs: self.from_earlier_runs,
             failed: self.failed.len(),
             running: listed - finished - self.queue.len() - self.elsewhere.len(),
             is_closed: self.is_closed,
@@ -319,7 +288,7 @@ mod tests {
     /// Returns the order in which a worker runs the tasks that have these records.
     fn order(session: &str, records: &[&str]) -> Vec<Index> {
         let mut backlog = Backlog::new(1);
-        backlog.begin_session(session);
+        backlog.session = session.into();
         for (index, line) in records.iter().enumerate() {
             let record = Record::decode(line.as_bytes()).unwrap();
             let is_worker_alive = ["a", "b"].contains(&record.worker.as_str());
@@ -336,24 +305,17 @@ mod tests {
     }
 
     #[test]
-    fn tasks_that_nobody_else_has_listed_come_first_and_retries_last() {
+    fn a_worker_runs_its_urgent_tasks_then_its_share_then_other_shares_and_then_retries() {
         let records = [
-            "1 shared 1",
-            "1 shared 0",
+            "1 shared 1 a",
+            "1 shared 0 b",
+            "1 shared 0 a",
             "1 running 0 dead",
-            "1 listed 0",
-            "1 failed 1",
-            "1 listed 0",
+            "1 listed 0 a",
+            "1 listed 0 a",
+            "1 failed 1 b",
+            "1 running 0 b",
         ];
-        assert_eq!(order("a", &records), [3, 5, 1, 2, 0]);
-    }
-
-    #[test]
-    fn workers_start_with_different_shares_and_then_help_each_other() {
-        let records = [&["1 done 0 a", "1 done 0 b"][..], &["1 shared 0"; 200]].concat();
-        let (a, b) = (order("a", &records), order("b", &records));
-        assert_eq!((a.len(), b.len()), (200, 200));
-        assert!(a[..80].is_sorted() && b[..80].is_sorted());
-        assert!(a[..80].iter().all(|index| !b[..80].contains(index)));
+        assert_eq!(order("a", &records), [3, 4, 5, 2, 1, 0]);
     }
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use super::record::{Observation, Record, State};
 use super::session::Session;
+use super::shares::Lister;
 use crate::base::error::Error;
 use crate::base::shutdown::Shutdown;
 use crate::client::scan::Scan;
@@ -21,6 +22,9 @@ const MAX_JOB_NAME: usize = 200;
 
 /// The number of keys that are written at a time.
 const BATCH: usize = 1_000;
+
+/// How often a worker tries to register a task that others keep changing. Giving up only makes its share smaller.
+const MAX_RACES: usize = 8;
 
 /// The keys of one job in a store. Each method fails as the calls of [`RingClient`] do, and with [`Error::Usage`] if
 /// a task's key has a value that is not a record.
@@ -165,48 +169,43 @@ impl Job {
             .warn_about_partitions(&self.task_prefix, "make both sides run the same tasks");
     }
 
-    /// Records that a worker has listed these tasks, and returns their states. Failed tasks wait again if `resets_failed`
-    /// is true.
+    /// Records that a worker has listed these tasks, and returns their states.
     pub(super) fn register(
         &self,
         names: &[Arc<[u8]>],
-        resets_failed: bool,
+        lister: &Lister,
     ) -> Result<Vec<Observation>, Error> {
         let mut seen = self.read(names)?;
         let mut open = Vec::from_iter(0..names.len());
-        // A worker that loses the race to create a record marks it as shared in the second round.
-        for _ in 0..2 {
-            open.retain(|at| match seen[*at].record.state {
-                State::Listed => true,
-                State::Failed => resets_failed,
-                State::Shared | State::Running | State::Done => false,
-            });
-            let record = |version| {
-                Record::new(if version == 0 {
-                    State::Listed
-                } else {
-                    State::Shared
-                })
-            };
-            let writes = Vec::from_iter(open.iter().map(|at| {
-                let version = seen[*at].version;
-                (self.key(&names[*at]), record(version).encode(), version)
-            }));
-            let mut lost = Vec::new();
-            for (at, result) in open.into_iter().zip(self.store.put_each_if(&writes)?) {
+        for _ in 0..MAX_RACES {
+            let revised = Vec::from_iter(
+                open.drain(..)
+                    .filter_map(|at| Some((at, lister.revise(&names[at], &seen[at])?))),
+            );
+            let writes =
+                Vec::from_iter(revised.iter().map(|(at, record)| {
+                    (self.key(&names[*at]), record.encode(), seen[*at].version)
+                }));
+            for ((at, record), result) in revised.into_iter().zip(self.store.put_each_if(&writes)?)
+            {
                 match result {
                     Conditional::Written(version) => {
-                        seen[at].record = record(seen[at].version);
-                        seen[at].version = version;
+                        seen[at] = Observation {
+                            record,
+                            version,
+                            is_worker_alive: true,
+                        }
                     }
-                    Conditional::Differs(_) => lost.push(at),
+                    Conditional::Differs(_) => open.push(at),
                 }
             }
-            let current = self.read(&Vec::from_iter(lost.iter().map(|at| names[*at].clone())))?;
-            for (at, observation) in lost.iter().zip(current) {
+            if open.is_empty() {
+                break;
+            }
+            let current = self.read(&Vec::from_iter(open.iter().map(|at| names[*at].clone())))?;
+            for (at, observation) in open.iter().zip(current) {
                 seen[*at] = observation;
             }
-            open = lost;
         }
         Ok(seen)
     }

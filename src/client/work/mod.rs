@@ -13,12 +13,13 @@
 //! and one deletion gives them all back. A worker stops its tasks before its lock can expire, and then starts a new
 //! session. A lock that has gone never returns, so others can take over a claim without locking anything.
 //!
-//! `job` has the calls to the store, `backlog` decides which task comes next, and `worker` runs the threads.
+//! `job` has the calls to the store, `shares` and `backlog` order the tasks, and `worker` runs the threads.
 
 mod backlog;
 mod job;
 mod record;
 mod session;
+mod shares;
 mod worker;
 
 pub use self::backlog::Progress;

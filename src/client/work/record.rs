@@ -46,7 +46,8 @@ pub struct Record {
     pub state: State,
     /// The number of attempts that have failed.
     pub failures: u32,
-    /// The id of the session that has claimed the task last. It is empty if there is none.
+    /// The id of the session that has claimed the task last, or else of the session to whose share it belongs.
+    /// It is empty if there is neither.
     pub worker: String,
     /// Why that session's attempt has failed. It is empty otherwise.
     pub reason: String,
@@ -110,7 +111,7 @@ mod tests {
     #[test]
     fn records_of_format_1_are_read_and_written_unchanged() {
         for (line, state, failures, worker, reason) in [
-            ("1 listed 0", State::Listed, 0, "", ""),
+            ("1 listed 0 a:1:f", State::Listed, 0, "a:1:f", ""),
             ("1 shared 0", State::Shared, 0, "", ""),
             ("1 running 1 a:1:f", State::Running, 1, "a:1:f", ""),
             ("1 done 0 a:1:f", State::Done, 0, "a:1:f", ""),

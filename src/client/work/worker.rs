@@ -14,6 +14,7 @@ use super::backlog::{Backlog, Entry, Index, Progress};
 use super::job::Job;
 use super::record::{Observation, Record, State};
 use super::session::Session;
+use super::shares::Lister;
 use crate::base::error::Error;
 use crate::base::retry::jittered;
 use crate::base::shutdown::Shutdown;
@@ -101,7 +102,7 @@ pub struct Worker {
     settings: Settings,
     /// Never held during a call.
     backlog: Mutex<Backlog>,
-    /// Notified when tasks may have been queued, and when the session ends.
+    /// Notified when tasks may have been queued, and when a session begins or ends.
     has_work: Condvar,
     /// Notified when the list is finished or the worker is stopped.
     may_end: Condvar,
@@ -131,16 +132,26 @@ impl Worker {
         }
     }
 
-    /// Appends names to the list, also while the worker runs. A name that is listed twice counts once.
+    /// Appends names to the list. A name that is listed twice counts once. Waits until another thread has called
+    /// [`run`](Worker::run).
     ///
     /// # Errors
     /// Fails if the list is too large, or if the store refuses the names or stays unavailable.
     pub fn add(&self, names: Vec<Vec<u8>>) -> Result<(), Error> {
+        let mut backlog = self.backlog.lock();
+        while backlog.session.is_empty() && !self.stop.is_requested() {
+            self.has_work.wait_for(&mut backlog, POLL_PAUSE);
+        }
         if self.stop.is_requested() {
             return Ok(());
         }
-        let names = self.backlog.lock().deduplicate(names)?;
-        let seen = self.retrying(|| self.job.register(&names, self.settings.resets_failed))?;
+        let lister = Lister {
+            session: backlog.session.clone(),
+            resets_failed: self.settings.resets_failed,
+        };
+        let names = backlog.deduplicate(names)?;
+        drop(backlog);
+        let seen = self.retrying(|| self.job.register(&names, &lister))?;
         let mut backlog = self.backlog.lock();
         for (name, seen) in names.into_iter().zip(seen) {
             backlog.append(name, seen);
@@ -197,7 +208,8 @@ impl Worker {
 
     /// Returns when the session has ended and none of its tasks runs any more.
     fn run_session(&self, session: &Session, slots: &mut [impl Slot]) {
-        self.backlog.lock().begin_session(&session.id);
+        self.backlog.lock().session = session.id.clone();
+        self.has_work.notify_all();
         thread::scope(|scope| {
             let mut threads = Vec::new();
             for slot in slots {
@@ -263,16 +275,18 @@ impl Worker {
 
     /// Forgets the peers whose sessions have ended.
     fn refresh_peers(&self) -> Result<(), Error> {
-        let peers = self.backlog.lock().peers();
+        let peers = self.backlog.lock().peers.clone();
         if peers.is_empty() {
             return Ok(());
         }
         let alive = self.retrying(|| self.job.with_locks(peers.clone()))?;
         for id in peers.difference(&alive) {
-            self.backlog.lock().note_worker(id, false);
+            self.backlog.lock().peers.remove(id);
             self.has_work.notify_all();
         }
-        self.job.warn_about_partitions();
+        if !alive.is_empty() {
+            self.job.warn_about_partitions();
+        }
         Ok(())
     }
 

@@ -163,6 +163,7 @@ mod tests {
             listed: 100,
             finished: 60,
             finished_earlier: 50,
+            from_earlier_runs: 50,
             failed: 1,
             running: 4,
             is_closed: true,

@@ -154,14 +154,14 @@ fn summarize(worker: &Worker, job: &str) -> ExitCode {
     let tasks = counted(progress.listed, "task");
     if progress.listed == 0 {
         warn!("the list has no names");
-    } else if progress.finished_earlier == progress.listed {
+    } else if progress.from_earlier_runs == progress.listed {
         warn!(
             "nothing to do: {job} has finished the {tasks} before; to start over, use --forget or another job name"
         );
-    } else if progress.finished_earlier > 0 {
+    } else if progress.from_earlier_runs > 0 {
         warn!(
             "skipped {} of {tasks}, which {job} had finished before",
-            progress.finished_earlier
+            progress.from_earlier_runs
         );
     } else if failures.is_empty() && io::stderr().is_terminal() {
         warn!("{job}: {tasks} done");

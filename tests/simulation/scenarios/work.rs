@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 use thrifty_p2p::client::RingClient;
 use thrifty_p2p::client::work::{Job, Outcome, Settings, Slot, Task, Worker};
 use thrifty_p2p::error::Error;
+use thrifty_p2p::sys::simulated::thread;
 
 use crate::cluster::{Cluster, client, location};
 use crate::kernel::{self, Host, Link, ProcessId, any, below, eventually, ms, now, sleep, up_to};
@@ -97,11 +98,16 @@ impl Workers {
         };
         let mut slots = vec![self.clone(); SLOTS];
         kernel::start(host, move || {
-            let worker = Worker::new(job(1), settings);
-            worker
-                .add(list.clone().map(|name| name.to_string().into()).collect())
-                .unwrap();
-            worker.close();
+            let worker = Arc::new(Worker::new(job(1), settings));
+            let (lister, names) = (
+                worker.clone(),
+                list.clone().map(|name| name.to_string().into()),
+            );
+            let add = move || {
+                lister.add(names.collect()).unwrap();
+                lister.close();
+            };
+            thread::Builder::new().spawn(add).unwrap();
             worker.run(&mut slots).unwrap();
             if BROKEN.contains(&host) {
                 return;
