@@ -223,7 +223,8 @@ impl Endpoint {
             && let Some(address) = interface_address()
         {
             info!(
-                "only this host can join this node; for other hosts, restart it with an address, as in --advertise {address}"
+                "only this host can join this node; for other hosts, restart it with an address, as in \
+                 --advertise {address}"
             );
         }
     }

@@ -63,7 +63,8 @@ impl Job {
         let is_forbidden = |letter: char| letter == '/' || letter.is_control();
         if name.is_empty() || name.len() > MAX_JOB_NAME || name.contains(is_forbidden) {
             return Err(Error::Usage(format!(
-                "{name:?} cannot be the name of a job; use 1 to {MAX_JOB_NAME} bytes without slashes or control characters"
+                "{name:?} cannot be the name of a job; use 1 to {MAX_JOB_NAME} bytes without slashes or \
+                 control characters"
             )));
         }
         store.require(Feature::Locks)?;

@@ -426,7 +426,8 @@ impl Worker {
             .swap_remove(0);
         if seen.version == 0 && !self.is_loss_reported.swap(true, Relaxed) {
             warn!(
-                "records of this job are gone from the store, so finished tasks may run again and --status may miss some"
+                "records of this job are gone from the store, so finished tasks may run again and --status may \
+                 miss some"
             );
         }
         Ok(seen)

@@ -53,7 +53,7 @@ pub enum Ending {
 /// A runner's reply to [`Order::Start`].
 pub struct Report {
     pub ending: Ending,
-    /// True if the task has left a daemon behind. The runner then exits, or it would stop that daemon with a later task.
+    /// True if the task has left a daemon. The runner then exits, or it would stop that daemon with a later task.
     pub is_last: bool,
 }
 

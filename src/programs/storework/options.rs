@@ -78,7 +78,8 @@ pub struct Options {
     /// Print the status as JSON
     ///
     /// The schema is src/guide/schema/storework.json.
-    #[arg(long, requires = "status", conflicts_with_all = ["command", "retry_failed", "forget", "list"], help_heading = "Jobs")]
+    #[arg(long, requires = "status", conflicts_with_all = ["command", "retry_failed", "forget", "list"],
+        help_heading = "Jobs")]
     pub json: bool,
 
     /// Queue the failed tasks again; with a command, run them
