@@ -27,9 +27,7 @@ static IS_TIMEOUT_CANCELLED: Mutex<bool> = Mutex::new(false);
 
 /// The cleanup that must run before the process exits. The lock is held while the cleanup runs, so that another
 /// thread cannot end the process in the middle of it.
-static UNDO: Mutex<Option<Cleanup>> = Mutex::new(None);
-
-type Cleanup = Box<dyn FnOnce() + Send>;
+static UNDO: Mutex<Option<Box<dyn FnOnce() + Send>>> = Mutex::new(None);
 
 /// A guard that runs the cleanup registered with [`undo_at_end`] when it is dropped.
 #[must_use]
@@ -37,7 +35,7 @@ pub struct Undo(());
 
 impl Drop for Undo {
     fn drop(&mut self) {
-        undo(&mut UNDO.lock());
+        undo();
     }
 }
 
@@ -80,7 +78,8 @@ fn abort_on_signals() {
     set_handler(|| end(INTERRUPTED));
 }
 
-fn undo(registered: &mut Option<Cleanup>) {
+fn undo() {
+    let mut registered = UNDO.lock();
     if let Some(undo) = registered.take() {
         undo();
     }
@@ -89,9 +88,13 @@ fn undo(registered: &mut Option<Cleanup>) {
 /// Runs the cleanup, flushes the log and exits with `status`. Dies of SIGINT instead if Ctrl-C has aborted the
 /// command.
 pub(super) fn end(status: i32) -> ! {
-    // The lock is kept, so that a thread that drops its guard cannot go on to exit with another status.
     let mut registered = UNDO.lock();
-    undo(&mut registered);
+    match registered.take() {
+        // The lock is kept, so that a thread that drops its guard cannot go on to exit with another status.
+        Some(undo) => undo(),
+        // Simulated nodes share this lock, and would never release it.
+        None => drop(registered),
+    }
     super::log::flush();
     die_if_aborted();
     crate::sys::process::exit(status)
