@@ -45,12 +45,11 @@ impl Display {
     }
 
     pub fn has_bar(&self) -> bool {
-        !self.bar.is_hidden()
+        !self.bar.is_hidden() && !is_in_background()
     }
 
     pub fn show(&self, progress: Progress) {
-        // In the background, the bar would overwrite the shell's prompt.
-        if tcgetpgrp(io::stderr()).is_ok_and(|foreground| foreground != getpgrp()) {
+        if is_in_background() {
             return;
         }
         self.bar.set_length(progress.listed as u64);
@@ -106,6 +105,11 @@ impl Display {
         }
         Ok(())
     }
+}
+
+/// Returns true if a bar would overwrite the shell's prompt.
+fn is_in_background() -> bool {
+    tcgetpgrp(io::stderr()).is_ok_and(|foreground| foreground != getpgrp())
 }
 
 /// Returns up to `length` bytes from the end of a file.

@@ -36,10 +36,8 @@ const QUIET_TIME: Duration = Duration::from_millis(500);
 const REDRAW_PAUSE: Duration = Duration::from_millis(100);
 
 pub fn run(job: Job, name: &str, options: &Options) -> Result<ExitCode, Error> {
-    let (template, display) = (
-        Template::new(&options.command).map_err(Error::Usage)?,
-        Arc::new(Display::new()),
-    );
+    let template = Template::new(&options.command).map_err(Error::Usage)?;
+    let display = Arc::new(Display::new());
     let is_typed = options.arg_file.is_none() && io::stdin().is_terminal();
     if is_typed {
         warn!("reading names from the terminal, one per line; press Ctrl-D to finish");
