@@ -32,8 +32,11 @@ const FLUSH_PAUSE: Duration = Duration::from_millis(1);
 /// The queue of this process. Empty until logging starts.
 static QUEUE: OnceLock<Arc<Queue>> = OnceLock::new();
 
-/// The progress bar that shares stderr with the log, if there is one.
-static BAR: OnceLock<ProgressBar> = OnceLock::new();
+/// Runs a function while the progress bar is hidden, if there is a bar. Naming the bar's type here would link its code
+/// into every node, and add to the node's memory.
+static SUSPEND_BAR: OnceLock<Suspend> = OnceLock::new();
+
+type Suspend = Box<dyn Fn(&mut dyn FnMut()) + Send + Sync>;
 
 /// The format of log lines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -81,7 +84,8 @@ pub(super) fn start(level: LevelFilter, format: LogFormat, is_plain: bool) {
 
 /// Writes log lines above `bar` from now on, and never while somebody else has suspended it.
 pub(crate) fn log_above(bar: &ProgressBar) {
-    BAR.get_or_init(|| bar.clone());
+    let bar = bar.clone();
+    SUSPEND_BAR.get_or_init(|| Box::new(move |write| bar.suspend(write)));
 }
 
 /// Waits up to a second until all queued lines are written. Call it before the process exits.
@@ -155,10 +159,11 @@ impl Queue {
     fn write_lines(&self, lines: &Receiver<Vec<u8>>, mut output: impl Write) {
         for line in lines {
             // Errors are ignored: there is no other place to report them.
-            let _ = match BAR.get() {
-                Some(bar) => bar.suspend(|| output.write_all(&line)),
-                None => output.write_all(&line),
-            };
+            let mut write = || _ = output.write_all(&line);
+            match SUSPEND_BAR.get() {
+                Some(suspend) => suspend(&mut write),
+                None => write(),
+            }
             let dropped = self.dropped.swap(0, SeqCst);
             if dropped > 0 {
                 let dropped = counted(dropped, "log line");
