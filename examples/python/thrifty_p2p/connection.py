@@ -62,7 +62,9 @@ class CallFailed(Exception):
     def of(node: str, cause: Exception) -> CallFailed:
         """Converts one of the exceptions in `FAILURES` into a `CallFailed` that explains it."""
         if isinstance(cause, ConnectionRefusedError):
-            return CallFailed(f"nothing listens at {node}", True)
+            is_loopback = node.startswith(("localhost:", "127.", "::1:"))
+            hint = "" if is_loopback else "; if that node's log shows 127.0.0.1, restart it with --advertise"
+            return CallFailed(f"nothing listens at {node}{hint}", True)
         if isinstance(cause, (socket.gaierror, UnicodeError)):
             return CallFailed(f"cannot resolve {node}: {cause}", True)
         if isinstance(cause, socket.timeout):

@@ -21,6 +21,7 @@ import threading
 import time
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
+from functools import partial
 from ipaddress import ip_address
 from pathlib import Path
 from typing import Any, TypeVar
@@ -45,12 +46,12 @@ from .gen.locator import Locator
 from .gen.locator.ttypes import Location
 from .keys import K, Key, several
 from .parallel import at_each
+from .peer_variable import PeerVariable
 from .peers import PROBED, pause
 from .rendezvous import Rendezvous
 from .ring import Ring
 from .server import STOP_CHECK, Server, log
 from .share import Share, follow
-from .store import Store
 from .tls import VARIABLES
 
 PORTS = range(FIRST_PORT, FIRST_PORT + 40)  # the ports to try if no port is given
@@ -139,7 +140,7 @@ class Node:
             server.stop()
             raise
         threading.Thread(target=node._run, args=(server, others), daemon=True).start()
-        if ip_address(split(server.name)[0]).is_loopback and not all(map(is_local, node.known())):
+        if _is_on_loopback(node) and not all(map(is_local, node.known())):
             log.warning("members on other hosts cannot reach %s: set --advertise (or advertise=)", node.name)
         log.info("Starting the server at %s...", node.name)
         return node
@@ -384,39 +385,58 @@ def serve(handler: type[Node], processor: type, options: argparse.Namespace) -> 
     logging.basicConfig(level=logging.INFO, format="%(message)s")
     for name in (signal.SIGINT, signal.SIGTERM):
         signal.signal(name, signal.default_int_handler)
-    bootstrap = getattr(options, "bootstrap", False)  # a program's own parser may lack this option
-    if bootstrap and os.environ.get("THRIFTY_PEER"):
-        log.warning("--bootstrap ignores the peers in THRIFTY_PEER, and starts a separate cluster")
     try:
-        with (
-            suppress(KeyboardInterrupt),
-            handler.start(
-                options.host or "",
-                port=options.port,
-                advertise=options.advertise,
-                bootstrap=bootstrap,
-                search=not options.host and not bootstrap and _variable_names_store(),
-                processor=processor,
-            ) as node,
-        ):
-            # A signal may reach another thread. Its handler then runs only when this thread wakes up.
-            while not node.leaving.wait(STOP_CHECK):
-                pass
+        with suppress(KeyboardInterrupt):
+            node, variable = _start(handler, processor, options)
+            with node:
+                if variable:
+                    _join_later(node, variable)
+                # A signal may reach another thread. Its handler then runs only when this thread wakes up.
+                while not node.leaving.wait(STOP_CHECK):
+                    pass
     except (Error, ValueError) as e:
         sys.exit(str(e))
     log.info("done.")
 
 
-def _variable_names_store() -> bool:
-    """Returns true if THRIFTY_PEER leads to a store, which a service may use but cannot join."""
-    if not os.environ.get("THRIFTY_PEER"):
-        return False
-    try:
-        Store(timeout=TIMEOUT).close()
-    except Error:
-        return False
-    log.warning("THRIFTY_PEER names a store, so this node looks for peers on this host; name others with -h")
-    return True
+def _start(
+    handler: type[Node], processor: type, options: argparse.Namespace
+) -> tuple[Node, PeerVariable | None]:
+    """Starts the node. Also returns THRIFTY_PEER if the node had to start without the peers in it."""
+    start = partial(handler.start, port=options.port, advertise=options.advertise, processor=processor)
+    has_variable = bool(os.environ.get("THRIFTY_PEER"))
+    if getattr(options, "bootstrap", False):  # a program's own parser may lack this option
+        if has_variable:
+            log.warning("--bootstrap ignores the peers in THRIFTY_PEER, and starts a separate cluster")
+        return start(bootstrap=True), None
+    if options.host is not None or not has_variable:
+        return start(options.host or ""), None
+
+    variable = PeerVariable(handler.service_chain[-1])
+    address = options.advertise or own_address(variable.awaited)
+    name = f"{address}:{FIRST_PORT if options.port is None else options.port}"
+    is_named = any(matching(peer, [name]) for peer in variable.awaited)
+    if variable.find_member(0 if is_named else JOIN_TIMEOUT):
+        return start(), None
+    # A node leaves loopback only if it is one of the missing peers, and not because a store is elsewhere.
+    node = start(search=True, advertise=address if is_named and variable.awaited else options.advertise)
+    variable.awaited = node._others_among(variable.awaited)
+    if variable.awaited:
+        log.warning("no peer in THRIFTY_PEER answers, so this node runs without them and keeps trying")
+    return node, variable
+
+
+def _join_later(node: Node, variable: PeerVariable) -> None:
+    """Waits until a peer in THRIFTY_PEER answers, and joins it if it runs the same service."""
+    while variable.awaited and not node.leaving.wait(PROBE_PAUSE):
+        if peer := variable.find_member():
+            if _is_on_loopback(node) and not ip_address(own_address([peer])).is_loopback:
+                raise Unavailable(f"{peer} is up now, but this node is on loopback; restart it to join")
+            node._join_any([peer], must_join=True)
+
+
+def _is_on_loopback(node: Node) -> bool:
+    return ip_address(split(node.name)[0]).is_loopback
 
 
 def options(description: str = "Runs a location node.") -> argparse.Namespace:

@@ -43,6 +43,7 @@ class ServiceTest(Case):
         if sys.platform != "linux" or not shutil.which("ip") or ctypes.CDLL(None).unshare(CLONE_NEWNET):
             self.skipTest("a network namespace needs Linux, root and ip")
         subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
+        subprocess.run(["ip", "address", "add", "192.0.2.10/32", "dev", "lo"], check=True)
         self.enterContext(patch.dict(os.environ, PYTHONPATH=self.package, THRIFTY_PEER=""))
 
     def start(self, *peers: str, handler: type[Node] = Node, **options: Any) -> Node:
@@ -100,10 +101,35 @@ class ServiceTest(Case):
                 self.assertEqual(re.findall("added (.*)", log.read_text()), joined)
 
     def test_a_variable_that_names_a_store_is_left_to_the_clients(self) -> None:
-        local, store = self.start().name, self.node("--bootstrap")
+        local, store = self.start(port=9905).name, self.node("--bootstrap", at="192.0.2.10:9900")
         log = self.serve("-m", "thrifty_p2p", peer=store).read_text()
-        self.assertIn("THRIFTY_PEER names a store", log)
+        self.assertIn("THRIFTY_PEER names a diststore.Store", log)
         self.assertIn(f"added {local}", log)
+        self.assertIn("Starting the server at 127.0.0.1:", log)
+
+    def test_a_service_starts_on_loopback_while_its_store_is_down_and_stays_when_it_returns(self) -> None:
+        log = self.serve("-m", "thrifty_p2p", peer="192.0.2.10:9950")
+        eventually("the node warns", lambda: "no peer in THRIFTY_PEER answers" in log.read_text())
+        self.node("--bootstrap", at="192.0.2.10:9950")
+        eventually("the store has answered", lambda: "names a diststore.Store" in log.read_text())
+        self.assertEqual(self.enterContext(Network("localhost")).ring().nodes, ("127.0.0.1:9900",))
+        self.assertIn("restart it with --advertise", self.shell("python -m thrifty_p2p -h 192.0.2.10 -p 0"))
+
+    def test_a_service_starts_although_the_variable_is_invalid(self) -> None:
+        self.assertIn("ignoring THRIFTY_PEER", self.serve("-m", "thrifty_p2p", peer="a b").read_text())
+
+    def test_nodes_with_the_same_variable_form_one_cluster_if_its_peer_starts_last(self) -> None:
+        for options in (["--advertise", "192.0.2.10"], ["-p", "9950"]):
+            self.serve("-m", "thrifty_p2p", *options, peer="192.0.2.10:9950")
+        network = self.enterContext(Network("192.0.2.10:9950"))
+        eventually("both are members", lambda: len(network.members()) == 2)
+
+    def test_a_node_on_loopback_exits_when_its_cluster_appears_on_another_host(self) -> None:
+        log = self.serve("-m", "thrifty_p2p", peer="192.0.2.10:9950")
+        remote = self.start(bootstrap=True, advertise="192.0.2.10", port=9950)
+        self.assertEqual(self.nodes["127.0.0.1:9900"].wait(SOON), 1)
+        self.assertIn("restart it to join", log.read_text())
+        self.assertEqual(remote.known(), {remote.name})
 
     def test_nodes_that_start_together_join_each_other_and_a_node_at_a_higher_port(self) -> None:
         all_listen = Barrier(3, timeout=SOON)

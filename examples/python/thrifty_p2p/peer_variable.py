@@ -1,0 +1,66 @@
+"""`PeerVariable`, which finds out whether THRIFTY_PEER names a service's own cluster.
+
+A service may also be a client of a store, and the variable may be meant for that client. Only an answer from
+one of the peers settles the question, so a service must be able to start while they are all down.
+"""
+
+from __future__ import annotations
+
+import socket
+import time
+from contextlib import closing
+
+from .address import all_peers, given_peers
+from .connection import CONNECT_TIMEOUT, FAILURES, Connection
+from .parallel import at_each
+from .peers import pause
+from .server import log
+
+
+class PeerVariable:
+    """What a node knows about the peers in THRIFTY_PEER. `awaited` lists them until one has answered."""
+
+    def __init__(self, service_type: str) -> None:
+        self._service_type = service_type
+        try:
+            self.awaited = all_peers(given_peers([]))
+        except ValueError as e:
+            log.warning("ignoring THRIFTY_PEER: %s", e)
+            self.awaited = []
+
+    def find_member(self, timeout: float = 0) -> str | None:
+        """Returns a peer that runs the service, if there is one. Waits up to `timeout` for any answer."""
+        deadline = time.monotonic() + timeout
+        while self.awaited:
+            types = at_each(self.awaited, _service_type_of)
+            answers = {peer: found for peer, found in types.items() if found}
+            if answers:
+                self.awaited = []
+                return self._member_among(answers)
+            if time.monotonic() >= deadline:
+                break
+            pause()
+        return None
+
+    def _member_among(self, answers: dict[str, str]) -> str | None:
+        for peer, found in answers.items():
+            if found == self._service_type:
+                return peer
+        others = " and a ".join(sorted(set(answers.values())))
+        log.warning("THRIFTY_PEER names a %s, which this node cannot join; name its peers with -h", others)
+        return None
+
+
+def _service_type_of(peer: str) -> str | None:
+    """Returns what kind of server the peer is, or None if it does not answer."""
+    try:
+        connection = Connection(peer, None, CONNECT_TIMEOUT)
+    except FAILURES:
+        return None
+    with closing(connection):
+        try:
+            return str(connection.stub.service_type())
+        except socket.timeout:
+            return None
+        except FAILURES:
+            return "server with TLS or another protocol"
