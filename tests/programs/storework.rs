@@ -46,6 +46,7 @@ fn a_name_is_one_argument_whatever_it_contains() {
         "a shell would interpret this name",
     );
     shell.says(2, "storework three -- true <list", "use --null");
+    shell.says(2, "storework -a . four -- true", "the list is a directory");
     shell.run(1, "test -e x");
 }
 

@@ -115,6 +115,11 @@ fn stop_if_interrupted(
 /// Starts a thread that reads the names, and a thread that passes them to the worker in batches.
 fn read_list(worker: Arc<Worker>, options: &Options) -> Result<(), Error> {
     let (input, is_null) = (cli::open_file(options.arg_file.as_deref())?, options.null);
+    if input.metadata().is_ok_and(|found| found.is_dir()) {
+        return Err(Error::Usage(
+            "the list is a directory; to work on its files, write: find DIR -type f | storework ...".into(),
+        ));
+    }
     let (sender, names) = mpsc::sync_channel(BATCH);
     let reader = spawn(move || {
         cli::read_names(input, is_null, |name| {
