@@ -103,7 +103,7 @@ struct Options {
         value_parser = cli::network_name, help_heading = "Data directory")]
     restore_as: Option<String>,
 
-    /// Let --restore-as convert a directory that is no copy
+    /// Let --restore-as convert an original directory
     ///
     /// The node can then never return to its former cluster with this directory. A snapshot of a whole disk or
     /// file system needs this option too, because it looks like the original.

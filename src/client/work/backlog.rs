@@ -61,7 +61,7 @@ pub struct Progress {
     pub finished: usize,
     /// The tasks that had finished before this worker listed them.
     pub finished_earlier: usize,
-    /// Those of them whose workers had gone by then.
+    /// The part of `finished_earlier` whose workers had already gone.
     pub from_earlier_runs: usize,
     /// The tasks that have failed.
     pub failed: usize,
@@ -174,8 +174,7 @@ impl Backlog {
         self.tolerance = self.tolerance.saturating_sub(1);
     }
 
-    /// Takes note of a task's record, unless a thread has taken the task or the task is known to be done. Returns
-    /// false if the record has changed nothing for those reasons, or because it was known.
+    /// Updates a task from its record and returns true, unless the task is taken, done, or queued with this version.
     pub fn observe(&mut self, index: Index, seen: Observation) -> bool {
         match self.entries[index].place {
             Place::Taken | Place::Done => return false,
@@ -188,7 +187,7 @@ impl Backlog {
         true
     }
 
-    /// Files a task that was taken according to its record.
+    /// Takes a task back from a thread. The task's record decides where it goes.
     pub fn put_back(&mut self, index: Index, seen: Observation) {
         let Observation {
             record,
@@ -196,15 +195,15 @@ impl Backlog {
             is_worker_alive,
         } = seen;
         let is_own = record.worker == self.session;
-        if is_worker_alive && !is_own {
+        let is_peer = is_worker_alive && !is_own;
+        if is_peer {
             self.peers.insert(record.worker.clone());
         }
-        // A claim of this session that no thread acts on is left from a write whose reply was lost.
-        let is_running = is_worker_alive && !is_own;
         let place = match record.state {
             State::Done => Place::Done,
             State::Failed => Place::Failed,
-            State::Running if is_running => Place::RunningElsewhere,
+            State::Running if is_peer => Place::RunningElsewhere,
+            // A claim of this session that no thread acts on is left from a write whose reply was lost.
             State::Running | State::Listed => Place::Queued(Priority::Urgent),
             State::Shared if record.failures > 0 => Place::Queued(Priority::Retry),
             State::Shared if !is_own => {

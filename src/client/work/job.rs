@@ -242,7 +242,7 @@ impl Job {
             .put_if(&self.key(name), &record.encode(), version)
     }
 
-    /// Returns those of the `sessions` that have their locks.
+    /// Returns the `sessions` that still have their locks.
     pub(super) fn with_locks(&self, sessions: BTreeSet<String>) -> Result<BTreeSet<String>, Error> {
         let keys = Vec::from_iter(
             sessions

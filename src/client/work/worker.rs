@@ -40,7 +40,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// store has lost their results and shows their old claims again, which is possible with `--sync interval`.
 const MAX_IDLE_SESSION: Duration = Duration::from_secs(60);
 
-/// The same for a worker that leaves the retries to its peers. If the tasks fail everywhere, its peers do that too.
+/// A worker that leaves the retries to its peers replaces its session at this age. If the tasks fail everywhere, all
+/// workers wait for each other, until the end of a session lets them go on.
 const MAX_YIELDING_SESSION: Duration = Duration::from_secs(2);
 
 /// The options of a worker.
@@ -76,7 +77,7 @@ pub enum Outcome {
     Done,
     /// The task has failed for this reason, which has no control characters.
     Failed(String),
-    /// The task was stopped for the sake of its session. That does not count as a failure.
+    /// The task was stopped because its session has ended. That does not count as a failure.
     Stopped,
 }
 
@@ -433,7 +434,7 @@ impl Worker {
         Ok(seen)
     }
 
-    /// Reads the records of these tasks into the backlog, and returns how many of them it has filed anew.
+    /// Reads the records of these tasks into the backlog, and returns how many entries were updated.
     fn refresh(&self, tasks: &[Index]) -> Result<usize, Error> {
         if tasks.is_empty() {
             return Ok(0);

@@ -90,9 +90,8 @@ struct Options {
 
     /// Free the lock this long after a crash
     ///
-    /// The lock becomes free after this time if this host dies. The time is from 1s to 1d. With a shorter time, a
-    /// shorter outage of the cluster stops the command. The command has a sixth of this time between SIGTERM and
-    /// SIGKILL.
+    /// This applies if the host dies, and can be from 1s to 1d. With a shorter time, a shorter outage of the cluster
+    /// stops the command. The command has a sixth of this time between SIGTERM and SIGKILL.
     #[arg(long, value_name = "TIME", default_value = "30s", value_parser = cli::lock_ttl)]
     ttl: Duration,
 
