@@ -29,8 +29,10 @@ enum Priority {
     Own,
     /// The shares of other workers. They are in a random order, or all helpers would compete for the same task.
     Foreign(u64),
-    /// Retries come last, which gives the cause of a failure time to pass.
-    Retry,
+    /// Retries come late and in rounds, by their number of failures. That gives the cause of a failure time to pass.
+    Retry(u32),
+    /// The retries of tasks that have failed on this machine, and that another machine could run instead.
+    FailedHere(u32),
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -49,6 +51,9 @@ pub(super) struct Entry {
     pub name: Arc<[u8]>,
     pub version: i64,
     pub failures: u32,
+    /// True if no other worker had listed the task at this version.
+    pub is_exclusive: bool,
+    has_failed_here: bool,
     place: Place,
 }
 
@@ -87,7 +92,7 @@ pub(super) struct Backlog {
     /// The sessions of other workers that were alive when they were last seen.
     pub peers: BTreeSet<String>,
     seed: u64,
-    /// The number of further failures after which this worker leaves the retries to its peers.
+    /// The number of further failures after which this worker leaves its failed tasks to its peers.
     tolerance: u32,
 }
 
@@ -138,6 +143,8 @@ impl Backlog {
             name,
             version: 0,
             failures: 0,
+            is_exclusive: false,
+            has_failed_here: false,
             place: Place::Taken,
         });
         self.put_back(self.entries.len() - 1, seen);
@@ -158,12 +165,21 @@ impl Backlog {
     }
 
     /// Returns true if a task is waiting that this worker should try. A machine on which every task fails is also the
-    /// fastest, so it would use up all retries of the job. It therefore takes no retries while a peer is at work.
+    /// fastest, so it would use up all retries of the job. It therefore leaves its own failures to its peers.
     pub fn has_task(&self) -> bool {
         match self.queue.first() {
-            Some((Priority::Retry, _)) => self.tolerance > 0 || self.peers.is_empty(),
+            Some((Priority::FailedHere(_), _)) => self.tolerance > 0 || self.peers.is_empty(),
             first => first.is_some(),
         }
+    }
+
+    /// Returns true if a record names another worker that is alive, and remembers that worker as a peer.
+    pub fn note_peer(&mut self, seen: &Observation) -> bool {
+        let is_peer = seen.is_worker_alive && seen.record.worker != self.session;
+        if is_peer {
+            self.peers.insert(seen.record.worker.clone());
+        }
+        is_peer
     }
 
     pub fn note_success(&mut self) {
@@ -189,30 +205,32 @@ impl Backlog {
 
     /// Takes a task back from a thread. The task's record decides where it goes.
     pub fn put_back(&mut self, index: Index, seen: Observation) {
+        let is_peer = self.note_peer(&seen);
         let Observation {
-            record,
-            version,
-            is_worker_alive,
+            record, version, ..
         } = seen;
         let is_own = record.worker == self.session;
-        let is_peer = is_worker_alive && !is_own;
-        if is_peer {
-            self.peers.insert(record.worker.clone());
-        }
+        let (entry, failures) = (&mut self.entries[index], record.failures);
+        entry.is_exclusive = record.state == State::Listed;
+        entry.has_failed_here |= failures > 0 && is_own;
         let place = match record.state {
             State::Done => Place::Done,
             State::Failed => Place::Failed,
             State::Running if is_peer => Place::RunningElsewhere,
+            State::Shared if failures > 0 && entry.has_failed_here => {
+                Place::Queued(Priority::FailedHere(failures))
+            }
+            State::Listed | State::Shared if failures > 0 => {
+                Place::Queued(Priority::Retry(failures))
+            }
             // A claim of this session that no thread acts on is left from a write whose reply was lost.
             State::Running | State::Listed => Place::Queued(Priority::Urgent),
-            State::Shared if record.failures > 0 => Place::Queued(Priority::Retry),
             State::Shared if !is_own => {
                 Place::Queued(Priority::Foreign(mix(self.seed ^ index as u64)))
             }
             State::Shared => Place::Queued(Priority::Own),
         };
-        let entry = &mut self.entries[index];
-        (entry.version, entry.failures, entry.place) = (version, record.failures, place);
+        (entry.version, entry.failures, entry.place) = (version, failures, place);
         match place {
             Place::Queued(priority) => _ = self.queue.insert((priority, index)),
             Place::RunningElsewhere => _ = self.elsewhere.insert(index),
@@ -314,7 +332,9 @@ mod tests {
             "1 listed 0 a",
             "1 failed 1 b",
             "1 running 0 b",
+            "1 shared 2 b",
+            "1 listed 1 a",
         ];
-        assert_eq!(order("a", &records), [3, 4, 5, 2, 1, 0]);
+        assert_eq!(order("a", &records), [3, 4, 5, 2, 1, 9, 8, 0]);
     }
 }

@@ -170,13 +170,13 @@ impl Job {
             .warn_about_partitions(&self.task_prefix, "make both sides run the same tasks");
     }
 
-    /// Records that a worker has listed these tasks, and returns their states.
+    /// Records that a worker has listed these tasks, whose records were `seen`, and returns their new states.
     pub(super) fn register(
         &self,
         names: &[Arc<[u8]>],
+        mut seen: Vec<Observation>,
         lister: &Lister,
     ) -> Result<Vec<Observation>, Error> {
-        let mut seen = self.read(names)?;
         let mut open = Vec::from_iter(0..names.len());
         for _ in 0..MAX_RACES {
             let revised = Vec::from_iter(

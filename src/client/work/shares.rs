@@ -16,23 +16,35 @@ pub(super) struct Lister {
 }
 
 impl Lister {
-    /// Returns the record of the task `name` after this worker has listed it, or `None` if it stays as it is.
+    /// Returns the record of the task `name` after this worker has listed it, or `None` if nothing is to be written.
     pub fn revise(&self, name: &[u8], seen: &Observation) -> Option<Record> {
         let (own, owner) = (&self.session, &seen.record.worker);
         let draw = |id: &str| mix(hash(name) ^ hash(id.as_bytes()));
+        let is_retry = seen.record.failures > 0;
         let (state, worker) = match seen.record.state {
-            State::Failed if self.resets_failed => (State::Shared, own),
-            State::Failed | State::Running | State::Done => return None,
-            // A retry belongs to no share.
-            _ if seen.record.failures > 0 || owner == own => return None,
+            State::Failed if self.resets_failed => {
+                return Some(Record {
+                    worker: own.clone(),
+                    ..Record::new(State::Shared)
+                });
+            }
+            State::Failed | State::Done => return None,
+            _ if owner == own => return None,
+            // The new version tells the claim's owner that the task is shared, in case it needs a retry.
+            State::Running if seen.is_worker_alive => (State::Running, owner),
+            State::Running => return None,
+            // A retry belongs to no share, and keeps the name of the worker on which it has failed.
+            State::Listed if is_retry && seen.is_worker_alive => (State::Shared, owner),
+            _ if is_retry => return None,
             state if !seen.is_worker_alive => (state, own),
             _ if draw(own) > draw(owner) => (State::Shared, own),
             State::Listed => (State::Shared, owner),
             State::Shared => return None,
         };
         Some(Record {
+            state,
             worker: worker.clone(),
-            ..Record::new(state)
+            ..seen.record.clone()
         })
     }
 }

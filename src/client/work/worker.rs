@@ -152,8 +152,13 @@ impl Worker {
         };
         let names = backlog.deduplicate(names)?;
         drop(backlog);
-        let seen = self.retrying(|| self.job.register(&names, &lister))?;
+        let before = self.retrying(|| self.job.read(&names))?;
+        let seen = self.retrying(|| self.job.register(&names, before.clone(), &lister))?;
         let mut backlog = self.backlog.lock();
+        // Registering may have replaced the only mention of a peer.
+        for earlier in &before {
+            backlog.note_peer(earlier);
+        }
         for (name, seen) in names.into_iter().zip(seen) {
             backlog.append(name, seen);
         }
@@ -170,6 +175,8 @@ impl Worker {
     /// Makes [`run`](Worker::run) stop the running tasks, give them back, and return.
     pub fn stop(&self) {
         self.stop.request();
+        // Taking the lock ensures that `run` does not miss this notification.
+        drop(self.backlog.lock());
         self.may_end.notify_all();
     }
 
@@ -254,10 +261,10 @@ impl Worker {
             };
             let is_outdated = backlog.is_idle() && began.elapsed() > max_age;
             if !backlog.is_finished() && !is_outdated {
-                self.may_end.wait_for(
-                    &mut backlog,
-                    POLL_PAUSE + POLL_PAUSE_PER_TASK * watched.len() as u32,
-                );
+                if !session.has_ended() {
+                    let pause = POLL_PAUSE + POLL_PAUSE_PER_TASK * watched.len() as u32;
+                    self.may_end.wait_for(&mut backlog, pause);
+                }
                 continue;
             }
             // Somebody may have asked for the failed tasks to be retried.
@@ -266,7 +273,7 @@ impl Worker {
             self.refresh(&failed)?;
             let backlog = self.backlog.lock();
             if backlog.is_finished() {
-                self.stop();
+                self.stop.request();
             } else if backlog.is_idle() {
                 session.end();
             }
@@ -364,6 +371,8 @@ impl Worker {
                 self.backlog.lock().note_failure();
                 record.state = if task.is_last_attempt {
                     State::Failed
+                } else if entry.is_exclusive {
+                    State::Listed
                 } else {
                     State::Shared
                 };
@@ -386,7 +395,7 @@ impl Worker {
         &self,
         name: &Arc<[u8]>,
         mut version: i64,
-        record: Record,
+        mut record: Record,
     ) -> Result<Observation, Error> {
         loop {
             if let Conditional::Written(version) =
@@ -398,12 +407,15 @@ impl Worker {
                     is_worker_alive: true,
                 });
             }
-            // The rollback of a write gives the same claim a new version.
+            // A claim gets a new version when another worker lists the task, or when a write is rolled back.
             let seen = self.read(name)?;
             if !seen.record.is_claim_of(&record.worker) {
                 return Ok(seen);
             }
             version = seen.version;
+            if record.state == State::Listed {
+                record.state = State::Shared;
+            }
         }
     }
 

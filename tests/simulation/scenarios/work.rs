@@ -39,6 +39,8 @@ struct Run {
 struct Workers {
     ttl: Duration,
     task_time: Duration,
+    /// The tasks that fail when their time is over.
+    bad: Range<usize>,
     /// Shared by all simulated processes. Never locked while a thread blocks.
     runs: Arc<Mutex<Vec<Run>>>,
 }
@@ -66,6 +68,9 @@ impl Slot for Workers {
             sleep(ms(100));
             self.runs.lock()[index].until = now();
         }
+        if self.bad.contains(&name) {
+            return Ok(Outcome::Failed("bad".into()));
+        }
         self.runs.lock()[index].is_complete = true;
         Ok(Outcome::Done)
     }
@@ -84,6 +89,7 @@ impl Workers {
         Workers {
             ttl,
             task_time,
+            bad: 0..0,
             runs: Arc::default(),
         }
     }
@@ -112,7 +118,7 @@ impl Workers {
             if BROKEN.contains(&host) {
                 return;
             }
-            for name in list {
+            for name in list.filter(|name| !slots[0].bad.contains(name)) {
                 assert!(
                     slots[0].count(|run| run.name == name && run.is_complete) > 0,
                     "{name} is not done"
@@ -330,6 +336,63 @@ fn broken_machines_leave_the_retries_to_a_healthy_one() {
         wait_for_exits(&BROKEN.map(|host| workers.start(host, 0..20)));
         wait_for_exits(&[healthy]);
         assert_eq!(job(1).status().unwrap().done, 20);
+    });
+}
+
+#[test]
+fn a_bad_name_does_not_make_a_healthy_machine_leave_the_retries_to_a_broken_one() {
+    simulate(2, || {
+        let _cluster = Cluster::of(3, any(&MODES));
+        let workers = Workers {
+            bad: 0..SLOTS,
+            ..Workers::new(LONG_TTL, ms(1_000))
+        };
+        let healthy = workers.start_busy(101, 0..20);
+        sleep(ms(300));
+        wait_for_exits(&[healthy, workers.start(BROKEN[0], 0..20)]);
+        assert_eq!(job(1).status().unwrap().done, 20 - SLOTS);
+    });
+}
+
+#[test]
+fn a_late_worker_gets_the_retries_of_tasks_that_had_failed_or_were_running() {
+    simulate(2, || {
+        let _cluster = Cluster::of(3, any(&MODES));
+        let failing = Workers {
+            bad: 0..12,
+            ..Workers::new(LONG_TTL, ms(1_000))
+        };
+        let first = failing.start_busy(101, 0..12);
+        sleep(ms(1_200));
+        wait_for_exits(&[first, Workers::new(LONG_TTL, ms(10_000)).start(102, 0..12)]);
+        assert_eq!(job(1).status().unwrap().done, 12);
+    });
+}
+
+#[test]
+fn a_broken_machine_finds_the_worker_with_which_it_shares_a_single_name() {
+    simulate(4, || {
+        let _cluster = Cluster::of(1, any(&MODES));
+        let workers = Workers::new(LONG_TTL, ms(1_000));
+        wait_for_exits(&[
+            workers.start_busy(101, 0..5),
+            workers.start(BROKEN[0], 4..5),
+        ]);
+        assert_eq!(job(1).status().unwrap().done, 5);
+    });
+}
+
+#[test]
+fn retries_do_not_wait_for_a_worker_that_has_not_listed_them() {
+    simulate(1, || {
+        let _cluster = Cluster::of(3, any(&MODES));
+        let workers = Workers {
+            bad: 0..3,
+            ..Workers::new(LONG_TTL, ms(1_000))
+        };
+        let other = workers.start_busy(101, 3..63);
+        wait_for_exits(&[workers.start(102, 0..4)]);
+        assert_eq!(kernel::status(other), None);
     });
 }
 
