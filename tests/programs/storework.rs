@@ -211,6 +211,15 @@ fn the_processes_of_a_task_die_with_the_worker_and_with_the_runner() {
 }
 
 #[test]
+fn a_worker_says_that_its_predecessor_has_died() {
+    let lines =
+        "echo a | storework --ttl 1h job -- sh task & await id; kill -9 $!; wait $! || gone id
+        echo b | storework job -- true";
+    let (_, errors) = with_task(STUBBORN).script(0, lines);
+    assert!(errors.contains("seems to have died"), "{errors}");
+}
+
+#[test]
 fn the_task_of_a_stopped_worker_is_gone_before_another_worker_starts_it() {
     long_test!();
     let lines = "echo a | storework --ttl 6s job -- sh task & await id; kill -STOP $!

@@ -34,8 +34,7 @@ impl Session {
         ttl: Duration,
         worker_stop: &Shutdown,
     ) -> Result<Session, Error> {
-        let host = sys::host_name().replace(|letter: char| !letter.is_ascii_graphic(), "-");
-        let id = format!("{host}:{}:{:012x}", process::id(), random_bits() >> 80);
+        let id = format!("{}:{}:{:012x}", host(), process::id(), random_bits() >> 80);
         let claim = Claim::new(store, &[prefix, id.as_bytes()].concat(), ttl, process::id())?;
         // Nobody else knows this lock, so only slow writes can make it seem busy.
         let too_slow = || Error::NoPeer(format!("the store is too slow for a --ttl of {ttl:?}"));
@@ -46,6 +45,12 @@ impl Session {
             has_ended: AtomicBool::new(false),
             worker_stop: worker_stop.clone(),
         })
+    }
+
+    /// Returns the id of the process that has opened the session `id`, if that was on this host.
+    pub fn local_process(id: &str) -> Option<i32> {
+        let (process, _) = id.strip_prefix(&format!("{}:", host()))?.split_once(':')?;
+        process.parse().ok()
     }
 
     /// Returns how long a task may take to stop, in a session with this time to live.
@@ -74,4 +79,8 @@ impl Session {
     pub(super) fn end(&self) {
         self.has_ended.store(true, SeqCst);
     }
+}
+
+fn host() -> String {
+    sys::host_name().replace(|letter: char| !letter.is_ascii_graphic(), "-")
 }

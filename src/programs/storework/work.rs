@@ -8,6 +8,8 @@ use std::time::Duration;
 
 use log::{error, warn};
 use nix::errno::Errno;
+use nix::sys::signal::kill;
+use nix::unistd::Pid;
 
 use super::display::{Display, MAX_NAMED, describe_failure};
 use super::options::Options;
@@ -42,6 +44,7 @@ pub fn run(job: Job, name: &str, options: &Options) -> Result<ExitCode, Error> {
     if is_typed {
         warn!("reading names from the terminal, one per line; press Ctrl-D to finish");
     }
+    warn_about_dead_workers(&job);
     let follows_progress = display.has_bar() && !is_typed;
     let settings = Settings {
         ttl: options.ttl,
@@ -92,7 +95,20 @@ pub fn run(job: Job, name: &str, options: &Options) -> Result<ExitCode, Error> {
     }
 }
 
-/// Has a signal or `--timeout` stop the worker before it ends the process.
+/// Explains why a job that is resumed after a crash will pause before its last tasks.
+fn warn_about_dead_workers(job: &Job) {
+    let is_gone = |process| kill(Pid::from_raw(process), None) == Err(Errno::ESRCH);
+    // If the store is unavailable, the worker says so and waits for it.
+    for id in job.workers().unwrap_or_default() {
+        if Session::local_process(&id).is_some_and(is_gone) {
+            warn!(
+                "the worker {id} seems to have died; its running tasks start again when its --ttl has passed"
+            );
+        }
+    }
+}
+
+/// Makes a signal or `--timeout` stop the worker before it ends the process.
 fn stop_if_interrupted(
     worker: Arc<Worker>,
     display: Arc<Display>,
