@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::Command;
 
-use crate::common::network::{default_ports, is_free};
+use crate::common::isolation::isolated_test;
 use crate::common::{NodeProcess, command_path, skip};
 
 /// Returns each line that the reader types, with the lines that are shown below it.
@@ -42,10 +42,8 @@ fn shell(line: &str) -> Command {
 
 #[test]
 fn the_terminals_show_what_the_readme_shows() {
-    let _ports = default_ports();
-    if !(9900..9910).chain([6380]).all(is_free) {
-        return skip("ports 9900 to 9909 and 6380 are not all free");
-    }
+    // On a host whose name has a public address, the nodes would listen there.
+    isolated_test!();
     let steps = steps(include_str!("../../README.md"));
     assert!(steps.len() >= 15, "{steps:?}");
     let (mut nodes, mut terminal) = (BTreeMap::<&str, NodeProcess>::new(), "");
