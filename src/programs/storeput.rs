@@ -127,11 +127,11 @@ pub fn main() -> ExitCode {
 /// Warns if the value looks like a misspelled option. It is stored anyway, because scripts pass any text as the value.
 fn warn_if_option(value: &OsStr) {
     let text = value.to_string_lossy();
-    let word = text
+    let option = text.split('=').next().unwrap_or_default();
+    let name = option
         .strip_prefix("--")
-        .or(text.strip_prefix('-'))
+        .or(option.strip_prefix('-'))
         .unwrap_or_default();
-    let name = word.split('=').next().unwrap_or_default();
     // A random token may start with a hyphen too, and must not end up in a log.
     let is_option = name.starts_with(|letter: char| letter.is_ascii_lowercase())
         && name
@@ -139,7 +139,7 @@ fn warn_if_option(value: &OsStr) {
             .all(|byte| matches!(byte, b'a'..=b'z' | b'-' | b'_'));
     if is_option && !std::env::args_os().any(|argument| argument == "--") {
         warn!(
-            "{text:?} is not an option, so it is taken as the value; if that is what you want, put -- before it"
+            "{option:?} is not an option, so it is taken as the value; if that is what you want, put -- before it"
         );
     }
 }

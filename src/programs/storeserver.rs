@@ -39,7 +39,7 @@ const EXAMPLES: &[&str] = &[
 #[command(after_help = cli::after_help(EXAMPLES, cli::STORE_STATUSES))]
 #[command(group = ArgGroup::new("cache").multiple(true))]
 struct Options {
-    /// Number of replicas of each key [default: the cluster's, or 3]
+    /// Replicas of each key [default: the cluster's, or 3]
     ///
     /// All nodes in a cluster use the same number. With 1 replica, keys are placed on the same nodes as in
     /// a cluster of legacy nodes (the Python program of 2009). To change the number in a cluster that uses
@@ -77,7 +77,7 @@ struct Options {
         help_heading = "Data directory")]
     cluster_size: Option<u16>,
 
-    /// When to sync writes to disk
+    /// When to sync
     ///
     /// With `always`, every write is synced before it is acknowledged. With `interval`, writes are synced
     /// once a second, so a power failure can lose the writes of the last second.

@@ -68,7 +68,7 @@ struct Options {
     #[arg(long)]
     json: bool,
 
-    /// Wait until the store is settled and replicated
+    /// Wait for a settled, fully replicated store
     ///
     /// --timeout limits the wait. If the store has settled but has fewer nodes than replicas, the command waits two
     /// more seconds and then exits with status 1. For a rolling restart, restart one node, run `storestatus --wait
@@ -98,7 +98,7 @@ struct Options {
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
     declare_gone: Vec<Location>,
 
-    /// Give up the data directories of former members
+    /// Give up former members' directories for good
     ///
     /// This tells all nodes that those directories will never be used again. The cluster stops accepting the keys
     /// that it has given up with --declare-gone or --force-bootstrap. The option also frees the memory of the

@@ -78,6 +78,10 @@ pub(super) fn variable_in(message: &str, command: &Command, matches: &ArgMatches
 fn tip(error: &clap::Error, command: Command, arguments: &[OsString]) -> Option<String> {
     let shown = error.get(ContextKind::InvalidArg)?.to_string();
     if error.kind() == ErrorKind::UnknownArgument {
+        // Clap has found an option with a similar name.
+        if error.get(ContextKind::SuggestedArg).is_some() && shown != "--port" {
+            return None;
+        }
         return tip_for_unexpected(&shown, &command).map(Into::into);
     }
     let option = command
@@ -98,10 +102,16 @@ fn tip(error: &clap::Error, command: Command, arguments: &[OsString]) -> Option<
 fn tip_for_unexpected(word: &str, command: &Command) -> Option<&'static str> {
     match (word, command.get_positionals().last()) {
         ("-p" | "--port", _) => Some("the port is a part of the peer, as in -h localhost:9901"),
+        ("-n" | "-I", _) if command.get_name() == "storework" => {
+            Some("leave this option out: each task gets one name, which replaces {}")
+        }
         (_, Some(last)) if last.is_last_set() && word.starts_with('-') => {
             Some("the command and its own options go after --")
         }
         _ if word.starts_with('-') => None,
+        (_, None) if word.parse::<u16>().is_ok() => Some(
+            "a port needs an option, as in -h localhost:9901 for a peer, or --port 9901 for a new node",
+        ),
         (_, None) => Some("to name a peer, put -h before its address"),
         (_, Some(last)) if last.is_last_set() => Some("put -- before the command"),
         (_, Some(_)) => {

@@ -72,7 +72,7 @@ pub struct TlsOptions {
 /// The options of commands that run a node.
 #[derive(Debug, Args)]
 pub struct NodeOptions {
-    /// Node to join, as HOST or HOST:PORT [default: a node on this host]
+    /// HOST[:PORT] to join [default: a node on this host]
     ///
     /// The port defaults to 9900. You can list several peers, as in A,B:9901, and the node joins through
     /// the first peer that answers. Every address of a host name counts as a peer. All nodes can use the same
@@ -103,7 +103,7 @@ pub struct NodeOptions {
     #[arg(long, value_name = "NAME", value_parser = network_name)]
     network: Option<String>,
 
-    /// Port to listen on [default: the first free port from 9900 upward]
+    /// Port to listen on [default: first free from 9900]
     ///
     /// Use 0 to let the operating system choose a port.
     #[arg(short, long, value_name = "PORT")]
@@ -157,7 +157,7 @@ pub struct NodeOptions {
 /// The options of commands that call a node.
 #[derive(Debug, Args)]
 pub struct ClientOptions {
-    /// Node to connect to, as HOST or HOST:PORT [default: on this host]
+    /// HOST[:PORT] of a node [default: on this host]
     ///
     /// The port defaults to 9900. You can list several nodes, as in A,B:9901, and the command uses the first
     /// node that answers. If that node fails later, the command continues with another member of the cluster.

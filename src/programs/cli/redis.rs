@@ -54,7 +54,7 @@ pub(crate) struct RedisOptions {
     #[arg(long, value_name = "FILE", requires = "redis")]
     redis_password_file: Option<PathBuf>,
 
-    /// Whether TLS clients need a certificate
+    /// Client certificates
     ///
     /// With `optional`, a client can log in with just a password, as in rediss://user:password@host. That needs
     /// --users or --redis-password-file.
@@ -66,11 +66,14 @@ pub(crate) struct RedisOptions {
     )]
     redis_client_certs: ClientCertificates,
 
-    /// Admit other hosts without a password or TLS
+    /// Allow an exposed port without a password
+    ///
+    /// Without this option, the node refuses to open a Redis port that other hosts can reach and that has neither a
+    /// password nor TLS.
     #[arg(long, requires = "redis")]
     redis_unprotected: bool,
 
-    /// What to do with a MULTI on several keys
+    /// MULTI on several keys
     ///
     /// The store cannot write several keys atomically. Many caches use MULTI only to send their writes together,
     /// and work with per-key. Use the same value on all nodes.
@@ -82,7 +85,7 @@ pub(crate) struct RedisOptions {
     )]
     redis_transactions: Transactions,
 
-    /// Order in which a pipeline takes effect
+    /// Order within a pipeline
     ///
     /// The kinds of command are reads, writes, deletions and each script. The commands of one key always keep their
     /// order. Use `ordered` if a write must not overtake an earlier write of another key.

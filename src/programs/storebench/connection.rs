@@ -54,7 +54,9 @@ pub fn open(location: &Location) -> Result<TcpStream, Error> {
         Ok(stream)
     };
     open().map_err(|e: io::Error| match e.kind() {
-        io::ErrorKind::ConnectionRefused => Error::Refused(location.clone(), e),
+        io::ErrorKind::ConnectionRefused => {
+            Error::NoPeer(format!("nothing listens at {location}: {e}"))
+        }
         _ => Error::Unreachable(location.clone(), e),
     })
 }

@@ -64,6 +64,8 @@ const AFTER_HELP: &str = concat!(
 #[command(name = "storelock", version, disable_help_flag = true, after_help = AFTER_HELP)]
 #[command(mut_arg("timeout", |timeout| timeout.help(
     "Give up unless the command starts in time [default: no limit]"
+).long_help(
+    "Give up and exit with status 4 if the command has not started after this many seconds [default: no limit]"
 )))]
 struct Options {
     /// Exit with status 5 if the lock is busy
@@ -72,7 +74,7 @@ struct Options {
 
     /// Wait at most this long, such as 10s or 5m
     ///
-    /// The command exits with status 5 if somebody else still holds the lock then.
+    /// storelock exits with status 5 if somebody else still holds the lock then.
     #[arg(short, long, value_name = "TIME", value_parser = cli::duration)]
     wait: Option<Duration>,
 

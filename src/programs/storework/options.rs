@@ -35,9 +35,10 @@ const AFTER_HELP: &str = concat!(
 #[derive(Parser)]
 #[command(name = "storework", version, disable_help_flag = true, after_help = AFTER_HELP)]
 #[command(override_usage = USAGE)]
+#[command(mut_arg("timeout", |timeout| timeout.help("End the whole worker with status 4 after this long")))]
 #[command(group(ArgGroup::new("control").conflicts_with_all(["command", "retry_failed"])))]
 pub struct Options {
-    /// Run this many tasks at a time [default: the number of processors]
+    /// Tasks at a time [default: the number of processors]
     #[arg(short, long, short_alias = 'P', value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024))]
     pub jobs: Option<u16>,
 
@@ -60,14 +61,14 @@ pub struct Options {
     #[arg(long, value_name = "TIME", value_parser = time_limit)]
     pub time_limit: Option<Duration>,
 
-    /// Let others take over this long after a crash
+    /// Time until a dead worker's claims end
     ///
     /// The time is from 1s to 1d. With a shorter time, a shorter outage of the cluster stops the running tasks. A task
     /// that is stopped has a sixth of this time, and at most 5s, between SIGTERM and SIGKILL.
     #[arg(long, value_name = "TIME", default_value = "30s", value_parser = cli::lock_ttl)]
     pub ttl: Duration,
 
-    /// Give up if the store stays unavailable for this long
+    /// Longest wait for an unavailable store
     #[arg(long, value_name = "TIME", default_value = "5m", value_parser = cli::duration)]
     pub max_outage: Duration,
 
