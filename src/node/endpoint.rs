@@ -106,7 +106,7 @@ pub struct Endpoint {
     /// The addresses that the server listens on.
     listened: Vec<IpAddr>,
     /// True if a loopback address is advertised although no option has asked for that.
-    is_local_by_default: bool,
+    pub(super) is_local_by_default: bool,
     dialer: Dialer,
     shutdown: Shutdown,
     server_handle: ServerHandle,
@@ -142,11 +142,19 @@ impl Endpoint {
         let listen = listen_addresses(options, address);
         let server = bind_first_free(options, address, &listen)?;
         let location = Location::from(SocketAddr::new(address, server.port()));
-        if identity.is_none() && !listen.iter().all(IpAddr::is_loopback) {
+        if identity.is_none()
+            && let Some(open) = listen.iter().find(|ip| !ip.is_loopback())
+        {
+            let socket = SocketAddr::new(*open, server.port());
+            let option = if options.bind.is_some() {
+                "--bind"
+            } else {
+                "--advertise"
+            };
             warn!(
-                "TLS is not enabled: anyone who can connect to {location} can read, write \
+                "TLS is not enabled: anyone who can connect to {socket} can read, write \
                  and delete everything; use --tls-cert, --tls-key and --tls-ca to enable \
-                 TLS, or --advertise 127.0.0.1 to accept local connections only"
+                 TLS, or {option} 127.0.0.1 to accept local connections only"
             );
         }
         Ok(Endpoint {

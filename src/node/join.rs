@@ -11,7 +11,7 @@
 
 use std::net::IpAddr;
 use std::time::Duration;
-use std::{io, slice};
+use std::{io, iter, slice};
 
 use log::{info, warn};
 
@@ -404,18 +404,51 @@ impl Node {
             return Err(wrong_network(peer, &gossip.network, &network));
         }
         self.check_address_is_free(&gossip)?;
-        let (named, address) = (&gossip.sender, peer.address());
-        if !is_loopback(peer) && is_loopback(named) && !ip(peer).is_some_and(is_own_address) {
-            return Err(Error::NoPeer(format!(
-                "the node at {peer} advertises {named}, a loopback address that other hosts \
-                 cannot reach: restart that node with --advertise and a reachable address \
-                 such as {address}, or make its host name resolve to a reachable address"
-            )));
-        }
-        if named != peer {
+        self.check_loopback(peer, &gossip)?;
+        if gossip.sender != *peer {
             self.check_route_to_members(peer, &gossip)?;
         }
         Ok(Some(gossip))
+    }
+
+    /// Checks that the join would not put a loopback address into a cluster of several hosts. The other hosts could not
+    /// reach that member, so writes to its keys would fail.
+    fn check_loopback(&self, peer: &Location, gossip: &Gossip) -> Result<(), Error> {
+        let is_remote =
+            |node: &Location| !is_loopback(node) && !ip(node).is_some_and(is_own_address);
+        let live = gossip
+            .members
+            .iter()
+            .filter(|member| member.status.is_live());
+        let mut members = iter::once(&gossip.sender).chain(live.map(|member| &member.location));
+        if let Some(named) = members.clone().find(|member| is_loopback(member))
+            && is_remote(peer)
+        {
+            let who = if *named == gossip.sender {
+                "the node"
+            } else {
+                "a member of the cluster"
+            };
+            return Err(Error::NoPeer(format!(
+                "{who} at {peer} advertises {named}, a loopback address that other hosts \
+                 cannot reach: restart that node with --advertise and a reachable address \
+                 such as {}, or make its host name resolve to a reachable address",
+                peer.address()
+            )));
+        }
+        // The peer is on this host, even if it advertises the address of a NAT.
+        let address = gossip.sender.address();
+        if self.endpoint().is_local_by_default
+            && let Some(remote) =
+                members.find(|member| member.address() != address && is_remote(member))
+        {
+            return Err(Error::Usage(format!(
+                "the member {remote} could not reach this node at {}: add --advertise with an address of this host, \
+                 such as {address}",
+                self.location()
+            )));
+        }
+        Ok(())
     }
 
     /// Checks that `peer` or another member in its `gossip` replies at the address that it advertises. A host that has

@@ -44,6 +44,14 @@ fn a_misplaced_word_gets_a_tip() {
     let shell = Shell::new();
     shell.says(2, "storeget -p 9901 a", "as in -h localhost:9901");
     shell.says(2, "storeserver localhost:9900", "put -h before");
+    shell.says(2, "storeserver 9901", "--port 9901");
+    shell.says(2, "storework -n1 job -- true", "leave this option out");
+    assert!(
+        !shell
+            .run(2, "storework --retires 2 job -- true")
+            .1
+            .contains("go after --")
+    );
     shell.says(2, "storework job gzip -t", "put -- before");
     shell.says(2, "storeput a hello world", "quote an argument");
 }
@@ -53,6 +61,11 @@ fn a_value_that_looks_like_an_option_is_stored_with_a_warning() {
     let shell = Shell::new();
     shell.says(0, "storeput a --tll", "\"--tll\" is not an option");
     assert_eq!(shell.run(0, "storeget a").0, "--tll\n");
+    shell.says(
+        0,
+        "storeput a --token=secret",
+        "\"--token\" is not an option",
+    );
     assert_eq!(
         shell
             .run(0, "storeput a -- --tll; storeput a -5; storeput a -x7Qf")
@@ -75,6 +88,49 @@ fn a_command_that_calls_another_port_of_a_node_is_told_so() {
         let (_, errors) = ended(&run("storeget", &["-h", &peer, "a"]));
         assert!(errors.contains(words), "{errors}");
     }
+}
+
+#[test]
+fn a_node_on_loopback_and_a_node_on_another_host_do_not_join_one_cluster() {
+    let (near, far) = match (Namespace::new("near"), Namespace::new("far")) {
+        (Ok(near), Ok(far)) => (near, far),
+        (Err(why), _) | (_, Err(why)) => return skip(why),
+    };
+    near.ip_batch(&[format!(
+        "link add wire type veth peer name wire netns {}",
+        far.name()
+    )])
+    .unwrap();
+    for (host, number) in [(&near, 10), (&far, 11)] {
+        host.ip_batch(&[
+            format!("address add 192.0.2.{number}/24 dev wire"),
+            "link set wire up".into(),
+        ])
+        .unwrap();
+    }
+    let start = |host: &Namespace, arguments: &str| {
+        let mut command = host.command("storeserver");
+        command.args(arguments.split_whitespace());
+        NodeProcess::spawn_command(command, arguments.into())
+    };
+    let mut first = start(&near, "--bind 0.0.0.0 --advertise 192.0.2.10");
+    first.wait_until_it_serves();
+    assert!(first.says("connect to 0.0.0.0:9900") && first.says("--bind 127.0.0.1"));
+
+    let mut local = start(&near, "");
+    local.wait_until_it_serves();
+    first.wait_for("added 127.0.0.1:9901");
+    let mut refused = start(&far, "-h 192.0.2.10");
+    refused.wait_for("advertises 127.0.0.1:9901, a loopback address");
+    assert_eq!(refused.wait().code(), Some(3));
+    assert!(local.interrupt().success());
+
+    let _remote = start(&far, "-h 192.0.2.10");
+    first.wait_for("added 192.0.2.11:9900");
+    let mut refused = start(&near, "");
+    refused.wait_for("add --advertise with an address of this host, such as 192.0.2.10");
+    assert_eq!(refused.wait().code(), Some(2));
+    start(&near, "--advertise 192.0.2.10").wait_until_it_serves();
 }
 
 #[test]
