@@ -77,7 +77,7 @@ struct Options {
         help_heading = "Data directory")]
     cluster_size: Option<u16>,
 
-    /// When to sync
+    /// When to fsync
     ///
     /// With `always`, every write is synced before it is acknowledged. With `interval`, writes are synced
     /// once a second, so a power failure can lose the writes of the last second.

@@ -54,7 +54,7 @@ pub(crate) struct RedisOptions {
     #[arg(long, value_name = "FILE", requires = "redis")]
     redis_password_file: Option<PathBuf>,
 
-    /// Client certificates
+    /// TLS client certificates
     ///
     /// With `optional`, a client can log in with just a password, as in rediss://user:password@host. That needs
     /// --users or --redis-password-file.
