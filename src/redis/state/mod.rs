@@ -5,7 +5,6 @@ pub(super) mod clients;
 pub(super) mod cursors;
 pub(super) mod logins;
 pub(super) mod password;
-pub(super) mod sentinel;
 pub(super) mod service;
 pub(super) mod slow_keys;
 pub(super) mod slow_log;

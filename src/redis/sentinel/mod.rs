@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use log::warn;
 
-use super::clients::Clients;
+use super::state::clients::Clients;
 use crate::base::location::Location;
 use crate::diststore::BusTopic;
 use crate::redis::pubsub::broadcast;
