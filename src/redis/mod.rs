@@ -11,6 +11,7 @@
 //! | `execution` | Runs commands, scripts and transactions against the store, in order. |
 //! | `commands` | Defines each command's syntax, rights and effect. |
 //! | `state` | Holds the settings of a client, and what all clients share. |
+//! | `sentinel` | Agrees with the other members on the master that clients are sent to. |
 //! | `scripts`, `pubsub` | Run Lua in a sandbox, and bring messages to their subscribers. |
 //! | `wire` | Parses requests and encodes replies. |
 //! | `workers`, `recent`, `profile` | Run jobs that may block, cache, and name a client. |
@@ -39,7 +40,6 @@ use self::connections::connection::{Connection, NO_TIMEOUT};
 use self::connections::event_loop::{self, Message};
 use self::connections::mailbox::Mailbox;
 use self::execution::updater::Updater;
-use self::sentinel::SURVEY_INTERVAL;
 use self::state::service::Service;
 use self::wire::reply;
 use crate::base::error::Error;
@@ -63,6 +63,9 @@ const WORKERS_PER_LOOP: usize = 16;
 /// How often the port checks whether any clients must be disconnected.
 const REVIEW_INTERVAL: Duration = Duration::from_millis(200);
 
+/// The largest request at the Sentinel port, in bytes.
+const MAX_SENTINEL_REQUEST: usize = 16 * 1024;
+
 /// Adapts the limits of a node's Thrift port to what Redis clients expect. `idle_timeout` is the operator's, if any.
 pub(crate) fn port_limits(node: &ServerLimits, idle_timeout: Option<Duration>) -> ServerLimits {
     let is_lowered = node.max_message < ServerLimits::default().max_message;
@@ -77,36 +80,58 @@ pub(crate) fn port_limits(node: &ServerLimits, idle_timeout: Option<Duration>) -
     }
 }
 
-/// A bound Redis port.
+/// Binds one port, and logs its address.
+fn bind_port(
+    name: &str,
+    address: SocketAddr,
+    limits: ServerLimits,
+    identity: Option<Identity>,
+) -> Result<Server, Error> {
+    let scheme = if identity.is_some() {
+        "rediss"
+    } else {
+        "redis"
+    };
+    let server = Server::bind(&[address.ip()], address.port(), limits, identity);
+    let server = server.map_err(|e| Error::Bind(address.into(), e))?;
+    let address = SocketAddr::new(address.ip(), server.port());
+    info!("{scheme}://{address} is the {name} port of this node");
+    Ok(server)
+}
+
+/// A bound Redis port, and the Sentinel port beside it.
 pub(crate) struct RedisServer {
     server: Server,
+    sentinel_server: Option<Server>,
     address: SocketAddr,
     settings: Settings,
 }
 
 impl RedisServer {
-    /// Binds the port. With an identity, it uses TLS.
+    /// Binds the ports. With an identity, they use TLS.
     ///
     /// # Errors
-    /// [`Error::Bind`] if the port is in use, or the address does not belong to this host.
+    /// [`Error::Bind`] if a port is in use, or the address does not belong to this host.
     pub fn bind(
         address: SocketAddr,
         limits: ServerLimits,
         identity: Option<Identity>,
-        settings: Settings,
+        mut settings: Settings,
     ) -> Result<RedisServer, Error> {
-        let scheme = if identity.is_some() {
-            "rediss"
-        } else {
-            "redis"
-        };
-        let server = Server::bind(&[address.ip()], address.port(), limits, identity);
-        let server = server.map_err(|e| Error::Bind(address.into(), e))?;
-        let address = SocketAddr::new(address.ip(), server.port());
-        info!("{scheme}://{address} is the Redis port of this node");
+        let server = bind_port("Redis", address, limits.clone(), identity.clone())?;
+        let mut sentinel_server = None;
+        if let Some(port) = &mut settings.sentinel_port {
+            let limits = ServerLimits {
+                max_message: MAX_SENTINEL_REQUEST,
+                ..limits
+            };
+            let bound = bind_port("Sentinel", (address.ip(), *port).into(), limits, identity)?;
+            *port = sentinel_server.insert(bound).port();
+        }
         Ok(RedisServer {
+            address: SocketAddr::new(address.ip(), server.port()),
             server,
-            address,
+            sentinel_server,
             settings,
         })
     }
@@ -117,7 +142,8 @@ impl RedisServer {
     /// progress get their real results instead of an unknown outcome.
     ///
     /// These are the port's threads, and the queues between them. Answers come back through the same queues. A
-    /// watchdog disconnects the clients that must reconnect, and stops the acceptor. A Sentinel has one more thread.
+    /// watchdog disconnects the clients that must reconnect, and stops the acceptor. A Sentinel has a thread for its
+    /// surveys. The Sentinel port has an acceptor of its own, and shares the event loops.
     ///
     /// ```text
     /// acceptor --mailbox--> event loops --arrivals, steps--> updater
@@ -133,7 +159,7 @@ impl RedisServer {
         let (server, endpoint) = (self.server, store.local_node().endpoint());
         let (handle, shutdown) = (server.handle(), endpoint.shutdown().clone());
         endpoint.redis_server.get_or_init(|| handle.clone());
-        let service = Service::new(store, self.settings, self.address, handle.clone());
+        let service = Service::new(store, self.settings, self.address, handle);
         let updater = Updater::start(&service).map_err(Error::Io)?;
         // The other half of the processors is left to the store.
         let max_workers = workers::max_for_loops();
@@ -141,55 +167,82 @@ impl RedisServer {
             .min(max_workers / WORKERS_PER_LOOP)
             .clamp(1, MAX_LOOPS);
         let loops = (0..count).map(|_| event_loop::start(&updater, max_workers / count));
-        let loops = loops.collect::<Result<_, _>>().map_err(Error::Io)?;
-        start_surveys(service.clone(), shutdown.clone()).map_err(Error::Io)?;
+        let loops: Loops = loops.collect::<Result<_, _>>().map_err(Error::Io)?;
+        let mut ports = vec![(service.clone(), server)];
+        if let Some(server) = self.sentinel_server {
+            ports.push((service.for_sentinel_port(&server), server));
+        }
+        let services = Vec::from_iter(ports.iter().map(|(service, _)| service.clone()));
+        start_surveys(&services, shutdown.clone()).map_err(Error::Io)?;
         let leaving = shutdown.clone();
-        let watch = move || {
-            while !leaving.wait_for(REVIEW_INTERVAL) {
-                service.review_clients();
-            }
-            handle.stop();
-        };
-        let watchdog = thread::Builder::new().name("redis watchdog".into());
-        watchdog.spawn(watch).map_err(Error::Io)?;
-        let serving = thread::Builder::new().name("redis".into());
-        let serving = serving.spawn(move || serve(server, updater, loops));
-        let serving = serving.map_err(Error::Io)?;
+        spawn("redis watchdog", move || watch(&services, &leaving)).map_err(Error::Io)?;
+        let mut acceptors = Vec::new();
+        for (service, server) in ports {
+            let (updater, loops) = (updater.clone(), loops.clone());
+            acceptors.push(
+                spawn("redis", move || accept(server, service, updater, loops))
+                    .map_err(Error::Io)?,
+            );
+        }
         let result = run_node();
         shutdown.request();
-        // A panic of that thread has been logged already.
-        let _ = serving.join();
+        for acceptor in acceptors {
+            // A panic of that thread has been logged already.
+            let _ = acceptor.join();
+        }
+        for mailbox in loops.iter() {
+            mailbox.post(Message::Stop);
+        }
+        updater.stop();
         result
     }
 }
 
+type Loops = Arc<[Arc<Mailbox<Message>>]>;
+
+fn spawn(name: &str, run: impl FnOnce() + Send + 'static) -> io::Result<thread::JoinHandle<()>> {
+    thread::Builder::new().name(name.into()).spawn(run)
+}
+
+/// Reviews the ports until the node begins to leave, and then stops them. The Redis port comes first.
+fn watch(services: &[Arc<Service>], leaving: &Shutdown) {
+    let main = &services[0];
+    while !leaving.wait_for(REVIEW_INTERVAL) {
+        if let Some(sentinel) = &main.sentinel
+            && let Some(age) = sentinel.review(&main.store)
+        {
+            services
+                .iter()
+                .for_each(|service| service.clients.cut_off(age));
+        }
+        main.review();
+    }
+    services.iter().for_each(|service| service.server.stop());
+}
+
 /// Starts the thread with which a Sentinel watches the other members, if this node is a Sentinel.
-fn start_surveys(service: Arc<Service>, leaving: Shutdown) -> io::Result<()> {
-    if service.sentinel.is_some() {
-        thread::Builder::new()
-            .name("redis sentinel".into())
-            .spawn(move || {
-                while let Some(sentinel) = &service.sentinel
-                    && !leaving.wait_for(SURVEY_INTERVAL)
-                {
-                    sentinel.survey(&service.store, &service.hub);
-                }
-            })?;
+fn start_surveys(services: &[Arc<Service>], leaving: Shutdown) -> io::Result<()> {
+    if let Some(sentinel) = services[0].sentinel.clone() {
+        let store = services[0].store.clone();
+        let hubs = Vec::from_iter(
+            services
+                .iter()
+                .map(|service| (service.kind, service.hub.clone())),
+        );
+        spawn("redis sentinel", move || {
+            while !leaving.wait_for(sentinel.survey(&store, &hubs)) {}
+        })?;
     }
     Ok(())
 }
 
-/// Deals the server's connections out to the event loops until the server has stopped, and then stops the loops.
-fn serve(server: Server, updater: Arc<Updater>, loops: Arc<[Arc<Mailbox<Message>>]>) {
-    let (shared, mailboxes, count) = (updater.clone(), loops.clone(), AtomicUsize::new(0));
+/// Deals the server's connections out to the event loops until the server has stopped.
+fn accept(server: Server, service: Arc<Service>, updater: Arc<Updater>, loops: Loops) {
+    let count = AtomicUsize::new(0);
     server.accept_all(move |accepted| {
-        if let Some(connection) = Connection::open(accepted, &shared) {
-            let next = count.fetch_add(1, Relaxed) % mailboxes.len();
-            mailboxes[next].post(Message::Accepted(Box::new(connection)));
+        if let Some(connection) = Connection::open(accepted, &service, &updater) {
+            let next = count.fetch_add(1, Relaxed) % loops.len();
+            loops[next].post(Message::Accepted(Box::new(connection)));
         }
     });
-    for mailbox in loops.iter() {
-        mailbox.post(Message::Stop);
-    }
-    updater.stop();
 }

@@ -178,6 +178,19 @@ impl Store {
             && view.rebalance().facts().is_store_held()
     }
 
+    /// Returns true if members that this node cannot reach may be taking writes too.
+    pub(crate) fn may_have_other_side(&self) -> bool {
+        !self.view.routing().stops_on_split() && self.view.node.silent_count() > 0
+    }
+
+    /// Returns the number of members that are out of reach, or that the store lacks for its `--cluster-size`.
+    pub(crate) fn absent_members(&self) -> usize {
+        let (node, size) = (&self.view.node, self.view.routing().cluster_size);
+        node.out_of_reach()
+            .len()
+            .max(size.saturating_sub(node.ring().len()))
+    }
+
     /// Returns the present date on the clock by which values expire.
     pub(crate) fn date(&self) -> i64 {
         self.view.node.date_of(self.view.node.time())

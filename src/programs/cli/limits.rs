@@ -89,11 +89,11 @@ impl LimitOptions {
     }
 }
 
-/// Makes room for a second port with the same limits. If the file descriptors do not suffice for both ports, each
-/// gets half, so that the clients of one port cannot lock the other nodes out.
-pub(super) fn fit_two_ports(limits: &mut ServerLimits) {
-    let available = available_connections(2 * limits.max_connections as u64);
-    limits.max_connections = (available as usize / 2).max(1);
+/// Makes room for this many ports with the same limits. If the file descriptors do not suffice, each port gets an equal
+/// share, so that the clients of one port cannot lock the other nodes out.
+pub(super) fn fit_ports(ports: usize, limits: &mut ServerLimits) {
+    let available = available_connections((ports * limits.max_connections) as u64);
+    limits.max_connections = (available as usize / ports).max(1);
 }
 
 /// Returns how many of the `wanted` connections the process has enough file descriptors for.

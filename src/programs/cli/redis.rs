@@ -2,13 +2,13 @@
 
 use std::net::SocketAddr;
 use std::os::unix::ffi::OsStringExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::{env, fs::File};
 
 use ::log::warn;
 use clap::Args;
 
-use super::limits::{LimitOptions, fit_two_ports};
+use super::limits::{LimitOptions, fit_ports};
 use super::options::listen_address;
 use super::password;
 use crate::auth::Users;
@@ -18,8 +18,9 @@ use crate::node::endpoint::BindOptions;
 use crate::redis::{Password, Pipelines, RedisServer, Settings, Transactions, port_limits};
 use crate::rpc::tls::identity::ClientCertificates;
 
-/// The variable that holds the password. It is not an option, because every user can see a command line.
+/// The variables that hold passwords. They are not options, because every user can see a command line.
 const PASSWORD_VARIABLE: &str = "THRIFTY_REDIS_PASSWORD";
+const SENTINEL_PASSWORD_VARIABLE: &str = "THRIFTY_REDIS_SENTINEL_PASSWORD";
 
 /// The options that open and protect the Redis port.
 #[derive(Debug, Args)]
@@ -34,16 +35,31 @@ pub(crate) struct RedisOptions {
 
     /// Also answer as a Sentinel for this master
     ///
-    /// Give a client the Redis ports of all nodes as its Sentinels, with the same credentials and TLS settings as for
-    /// the master. It then fails over without a load balancer. A node that serves names itself as the master. A node
-    /// that cannot serve names none, and closes its Redis connections. Use the same name on all nodes.
+    /// Give a client all nodes as its Sentinels. It then fails over without a load balancer. The nodes name one of
+    /// them as the master until it stops serving, and the others as replicas, which take writes too. A node that cannot
+    /// serve, or cannot reach most members, names no master. Use the same name on all nodes.
     #[arg(long, value_name = "NAME", value_parser = master_name, requires = "redis")]
     redis_sentinel: Option<String>,
+
+    /// Open a port that is only a Sentinel
+    ///
+    /// It has the address and the TLS settings of --redis, and reveals only the addresses of the nodes. Without this
+    /// port, clients use the Redis port as their Sentinel and must log in there, which not all of them can.
+    #[arg(long, value_name = "PORT", requires = "redis_sentinel")]
+    redis_sentinel_port: Option<u16>,
+
+    /// Password of the Sentinel port
+    ///
+    /// Without this option, the password is taken from the environment variable THRIFTY_REDIS_SENTINEL_PASSWORD. If
+    /// that is not set either, the Sentinel port needs no login, even with --users.
+    #[arg(long, value_name = "FILE", requires = "redis_sentinel_port")]
+    redis_sentinel_password_file: Option<PathBuf>,
 
     /// Address to which Sentinel clients are sent
     ///
     /// The default is the address of --redis, with the node's own address in place of 0.0.0.0. Set this if the port is
-    /// mapped, or if the node's certificate names a host.
+    /// mapped, or if the node's certificate names a host. The Sentinel port is advertised with this host and its own
+    /// number.
     #[arg(long, value_name = "HOST:PORT", requires = "redis_sentinel")]
     redis_advertise: Option<Location>,
 
@@ -109,7 +125,7 @@ fn master_name(text: &str) -> Result<String, &'static str> {
 
 impl RedisOptions {
     /// Binds the Redis port, if there is one, with the limits and the TLS identity in `node`. Lowers the
-    /// connection limit in `node` if the process cannot have that many connections on both ports.
+    /// connection limit in `node` if the process cannot have that many connections on all ports.
     ///
     /// # Errors
     /// [`Error::Usage`] if the password cannot be read or the port would be unprotected, and [`Error::Bind`] if
@@ -123,9 +139,12 @@ impl RedisOptions {
         let Some(address) = self.redis else {
             return Ok(None);
         };
-        let password = self.password()?;
+        let password = read_password(self.redis_password_file.as_deref(), PASSWORD_VARIABLE)?;
         self.check_protection(address, node, password.as_ref(), users)?;
-        fit_two_ports(&mut node.limits);
+        fit_ports(
+            2 + usize::from(self.redis_sentinel_port.is_some()),
+            &mut node.limits,
+        );
         let (limits, identity) = (
             port_limits(&node.limits, options.idle_timeout()),
             node.identity.clone(),
@@ -135,6 +154,11 @@ impl RedisOptions {
             transactions: self.redis_transactions,
             pipelines: self.redis_pipelines,
             sentinel_name: self.redis_sentinel.clone(),
+            sentinel_port: self.redis_sentinel_port,
+            sentinel_password: read_password(
+                self.redis_sentinel_password_file.as_deref(),
+                SENTINEL_PASSWORD_VARIABLE,
+            )?,
             advertised: self.redis_advertise.clone(),
             client_certificates: self.redis_client_certs,
         };
@@ -187,32 +211,26 @@ impl RedisOptions {
         }
         Ok(())
     }
+}
 
-    /// Returns the password. A client may take it from the same file or variable without decoding it, so that spelling
-    /// is accepted too.
-    fn password(&self) -> Result<Option<Password>, Error> {
-        if let Some(path) = &self.redis_password_file {
-            let name = path.display();
-            let failed =
-                |e| Error::Usage(format!("cannot read the Redis password from {name}: {e}"));
-            let input = File::open(path).and_then(password::read).map_err(failed)?;
-            let decoded = password::decode(&input, &format!("the Redis password in {name}"))?;
-            return Ok(Some(Password::new(&[
-                &decoded,
-                password::without_line_ending(&input),
-            ])));
-        }
-        // As with the other variables, an empty one counts as unset.
-        let input = env::var_os(PASSWORD_VARIABLE)
-            .unwrap_or_default()
-            .into_vec();
-        if input.is_empty() {
-            return Ok(None);
-        }
-        let decoded = password::decode(
-            &input,
-            &format!("the Redis password in {PASSWORD_VARIABLE}"),
-        )?;
-        Ok(Some(Password::new(&[&decoded, &input])))
+/// Returns the password. A client may take it from the same file or variable without decoding it, so that spelling
+/// is accepted too.
+fn read_password(file: Option<&Path>, variable: &str) -> Result<Option<Password>, Error> {
+    if let Some(path) = file {
+        let name = path.display();
+        let failed = |e| Error::Usage(format!("cannot read the Redis password from {name}: {e}"));
+        let input = File::open(path).and_then(password::read).map_err(failed)?;
+        let decoded = password::decode(&input, &format!("the Redis password in {name}"))?;
+        return Ok(Some(Password::new(&[
+            &decoded,
+            password::without_line_ending(&input),
+        ])));
     }
+    // As with the other variables, an empty one counts as unset.
+    let input = env::var_os(variable).unwrap_or_default().into_vec();
+    if input.is_empty() {
+        return Ok(None);
+    }
+    let decoded = password::decode(&input, &format!("the Redis password in {variable}"))?;
+    Ok(Some(Password::new(&[&decoded, &input])))
 }

@@ -4,10 +4,12 @@ use super::clients;
 use super::definition::Handler::{Connection, Control, Login, Select, Server};
 use super::definition::{Caller, Command, Context, ServerCommand, Verb, command};
 use super::rights::NO_RIGHT;
+use super::role::Role;
 use crate::auth::Guess;
 use crate::protocol::databases::Database;
 use crate::protocol::updates::parse_number;
 use crate::redis::profile::DEFAULT_USER;
+use crate::redis::sentinel::Port;
 use crate::redis::state::client::Client;
 use crate::redis::state::service::Service;
 use crate::redis::wire::arguments::{integer, is};
@@ -106,21 +108,24 @@ fn hello(client: &mut Client, arguments: &[&[u8]]) -> Outcome {
     if let Some(name) = name {
         client.profile_mut().name = name;
     }
-    Ok(Reply::fields(vec![
+    let mut fields = vec![
         ("server", Reply::string(SERVER_NAME)),
         ("version", Reply::string(REDIS_VERSION)),
         ("proto", Reply::Integer(client.resp as i64)),
         ("id", Reply::Integer(client.id)),
-        ("mode", Reply::string("standalone")),
-        ("role", Reply::string("master")),
-        ("modules", Reply::Array(Vec::new())),
-    ]))
+        ("mode", Reply::string(client.service.mode())),
+    ];
+    if client.service.kind == Port::Data {
+        fields.push(("role", Reply::string(Role::of(&client.service).name())));
+    }
+    fields.push(("modules", Reply::Array(Vec::new())));
+    Ok(Reply::fields(fields))
 }
 
 fn auth(client: &mut Client, arguments: &[&[u8]]) -> Outcome {
     match arguments {
         // Clients recognize this error by its text.
-        [_] if client.service.is_open() => Err(Reply::error(
+        [_] if client.service.is_open() && client.service.kind == Port::Data => Err(Reply::error(
             "ERR AUTH <password> called without any password configured for the default user.",
         )),
         _ => client.log_in(guess_of(arguments)?),

@@ -6,7 +6,7 @@
 //! | `strings`, `hashes`, `sets`, `sorted_sets`, `lists` | Hold the commands of each type. |
 //! | `keys`, `expiry`, `sort`, `keyspace`, `flush` | Hold the commands on keys of several types. |
 //! | `clients`, `diagnostics` | Hold the commands that show what the clients do. |
-//! | `connection`, `server`, `sentinel`, `scripts`, `pubsub` | Hold the other commands. |
+//! | `connection`, `server`, `role`, `sentinel`, `scripts`, `pubsub` | Hold the other commands. |
 //! | `collections` | Holds what the four types of collection share. |
 //! | `definition`, `rights` | Say what a command must declare. |
 //! | `operation`, `key_state`, `meter` | Say what a command can do to a key, and what that may cost. |
@@ -27,6 +27,7 @@ pub(super) mod meter;
 pub(super) mod operation;
 pub(super) mod pubsub;
 pub(super) mod rights;
+pub(super) mod role;
 pub(super) mod scripts;
 pub(super) mod sentinel;
 pub(super) mod server;

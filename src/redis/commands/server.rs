@@ -8,11 +8,13 @@ use super::connection::{REDIS_VERSION, SERVER_NAME};
 use super::definition::Handler::Server;
 use super::definition::{ANY, Caller, Command, Context, ServerCommand, command};
 use super::rights::NO_RIGHT;
-use super::{diagnostics, keyspace};
+use super::role::Role;
+use super::{diagnostics, keyspace, sentinel};
 use crate::auth::{Action, Databases, Names, Principal, Right};
 use crate::protocol::databases::DATABASES;
 use crate::protocol::updates::parse_number;
 use crate::redis::pubsub::names::Kind;
+use crate::redis::sentinel::Port;
 use crate::redis::state::service::Service;
 use crate::redis::wire::arguments::{integer, is};
 use crate::redis::wire::glob;
@@ -54,10 +56,16 @@ const SECTIONS: [(&str, Section); 9] = [
     ("Memory", memory),
     ("Persistence", |_| lines(&[("loading", &0)])),
     ("Stats", stats),
-    ("Replication", |_| lines(&[("role", &"master")])),
+    ("Replication", |service| Role::of(service).info()),
     ("Commandstats", command_stats),
     ("Errorstats", error_stats),
     ("Cluster", |_| lines(&[("cluster_enabled", &0)])),
+];
+
+const SENTINEL_SECTIONS: [(&str, Section); 3] = [
+    ("Server", server),
+    ("Clients", clients),
+    ("Sentinel", sentinel::info),
 ];
 
 fn info(context: &Context<'_>, arguments: &[&[u8]]) -> Outcome {
@@ -69,20 +77,22 @@ fn info(context: &Context<'_>, arguments: &[&[u8]]) -> Outcome {
             || (is_default && name != "Commandstats")
     };
     let mut texts = Vec::new();
-    for (name, section) in SECTIONS {
+    let sections = match service.kind {
+        Port::Data => &SECTIONS[..],
+        Port::Sentinel => &SENTINEL_SECTIONS[..],
+    };
+    for (name, section) in sections {
         if is_wanted(name) {
             texts.push(format!("# {name}\r\n{}", section(service)));
         }
     }
-    if is_named("keyspace") {
-        texts.push(describe_keys(
-            service,
-            principal,
-            keyspace::count(&service.store)?,
-        ));
-    } else if is_wanted("keyspace") {
-        texts
-            .extend(recent_counts(service).map(|counts| describe_keys(service, principal, counts)));
+    if service.kind == Port::Data && is_wanted("keyspace") {
+        let counts = if is_named("keyspace") {
+            Some(keyspace::count(&service.store)?)
+        } else {
+            recent_counts(service)
+        };
+        texts.extend(counts.map(|counts| describe_keys(service, principal, counts)));
     }
     Ok(Reply::text(texts.join("\r\n")))
 }
@@ -99,7 +109,8 @@ fn server(service: &Service) -> String {
         ("redis_version", &REDIS_VERSION),
         ("server_name", &SERVER_NAME),
         ("thrifty_version", &env!("CARGO_PKG_VERSION")),
-        ("redis_mode", &"standalone"),
+        ("redis_mode", &service.mode()),
+        ("run_id", &service.run_id),
         ("process_id", &std::process::id()),
         ("tcp_port", &service.port),
         ("uptime_in_seconds", &service.started.elapsed().as_secs()),

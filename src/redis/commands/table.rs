@@ -6,10 +6,11 @@ use super::connection::{self, SERVER_NAME};
 use super::definition::{ANY, Access, Command, Context, Handler, ServerCommand, command};
 use super::rights::NO_RIGHT;
 use super::{
-    diagnostics, expiry, flush, hashes, keys, keyspace, lists, pubsub, scripts, sentinel, server,
-    sets, sort, sorted_sets, strings,
+    diagnostics, expiry, flush, hashes, keys, keyspace, lists, pubsub, role, scripts, sentinel,
+    server, sets, sort, sorted_sets, strings,
 };
 use crate::node::redis_errors::Refusal;
+use crate::redis::sentinel::Port;
 use crate::redis::wire::arguments::is;
 use crate::redis::wire::reply::{Outcome, Reply, quoted};
 use crate::redis::workers::Effort;
@@ -23,7 +24,7 @@ const DESCRIBE: &[Command] = &[
 ];
 
 /// The commands of each file. The most frequent ones come first, and are found fastest.
-static FILES: [&[Command]; 17] = [
+static FILES: [&[Command]; 18] = [
     strings::COMMANDS,
     keys::COMMANDS,
     expiry::COMMANDS,
@@ -39,6 +40,7 @@ static FILES: [&[Command]; 17] = [
     flush::COMMANDS,
     server::COMMANDS,
     diagnostics::COMMANDS,
+    role::COMMANDS,
     sentinel::COMMANDS,
     DESCRIBE,
 ];
@@ -84,6 +86,11 @@ fn all() -> impl Iterator<Item = &'static Command> {
 pub(crate) fn resolve(words: &[&[u8]]) -> Option<&'static Command> {
     let command = find(words.first()?)?;
     Some(words.get(1).map_or(command, |word| command.resolve(word)))
+}
+
+/// Returns true if a port of this kind accepts the command.
+pub(crate) fn is_offered(command: &Command, port: Port) -> bool {
+    port == Port::Data || sentinel::AT_SENTINEL_PORT.contains(&command.name)
 }
 
 /// Returns the command with this name, in any case.
@@ -171,7 +178,8 @@ fn documentation(command: &Command) -> (&'static str, Reply) {
 }
 
 /// Runs `COMMAND`.
-fn describe(_: &Context<'_>, arguments: &[&[u8]]) -> Outcome {
+fn describe(context: &Context<'_>, arguments: &[&[u8]]) -> Outcome {
+    let all = || all().filter(|command| is_offered(command, context.service.kind));
     let subcommand = arguments.first().copied().unwrap_or(b"info");
     let names = arguments.get(1..).unwrap_or_default();
     Ok(match subcommand.to_ascii_lowercase().as_slice() {

@@ -11,6 +11,7 @@ use crate::redis::execution::need::{MAX_SILENCE, Need, SLICE_BYTES};
 use crate::redis::execution::transaction::Transaction;
 use crate::redis::execution::updater::Updater;
 use crate::redis::state::client::Client;
+use crate::redis::state::service::Service;
 use crate::redis::wire::input::Input;
 use crate::redis::wire::output::BUFFER;
 use crate::redis::workers::Effort;
@@ -82,19 +83,23 @@ pub(crate) struct Connection {
 
 impl Connection {
     /// Prepares a connection that has just been accepted. Returns None if that fails. May read the TLS files.
-    pub fn open(accepted: Accepted, updater: &Arc<Updater>) -> Option<Connection> {
+    pub fn open(
+        accepted: Accepted,
+        service: &Arc<Service>,
+        updater: &Arc<Updater>,
+    ) -> Option<Connection> {
         let (server, peer, now) = (&accepted.server, accepted.peer, Instant::now());
         let stream = PolledStream::new(
             &accepted,
             READ_TIMEOUT,
-            updater.service.settings.client_certificates,
+            service.settings.client_certificates,
         );
         let stream = stream
             .map_err(|e| server.report_closing(peer, &e.into()))
             .ok()?;
         accepted.closer.set_watched(server.identity.is_some());
         let handshake = (Awaited::Handshake, now + server.limits.handshake_timeout);
-        let client = Client::new(&updater.service, &accepted);
+        let client = Client::new(service, &accepted);
         Some(Connection {
             input: Input::new(client.memory.sibling()),
             session: Session::new(client, updater.clone(), server.limits.max_message),

@@ -1,147 +1,252 @@
-//! `Sentinel`: what a node needs to play a Redis Sentinel, so that clients fail over without a load balancer.
+//! `Sentinel`: lets a node play a Redis Sentinel, so that clients fail over without a load balancer.
 //!
-//! Every node serves every key, so there is nothing to elect. A node that serves names itself as the master. A client
-//! whose connection breaks asks its Sentinels in turn, and thereby finds another node. Two things help it to notice:
+//! Every node serves every key, but clients take two different answers for a failover. The nodes therefore agree on
+//! one master, and call the others replicas. Each node surveys all members twice a second. `election` finds the master
+//! in their reports, and `topology` describes the result to clients.
 //!
-//! * A node that cannot serve closes its connections.
-//! * When a node stops serving, the others publish `+switch-master`. Some clients do not ask again without that event.
+//! A node names no master while its answer could differ from the majority's. It also closes its connections when their
+//! clients would be better off elsewhere, because many clients ask a Sentinel only when they connect.
 
-use std::collections::BTreeSet;
+mod election;
+mod electorate;
+mod report;
+mod topology;
+
 use std::mem;
-use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
-use log::warn;
+use log::{info, warn};
 
-use super::state::clients::Clients;
+use self::election::Election;
+use self::electorate::Electorate;
+use self::report::State;
+use super::pubsub::broadcast;
+use super::pubsub::hub::Hub;
+use super::pubsub::names::Kind;
 use crate::base::location::Location;
 use crate::diststore::BusTopic;
-use crate::redis::pubsub::broadcast;
-use crate::redis::pubsub::hub::Hub;
-use crate::redis::pubsub::names::Kind;
 use crate::store::store::Store;
-use crate::sys::{Instant, Mutex};
+use crate::sys::{Condvar, Instant, Mutex};
 
-/// The pause between two calls of [`Sentinel::survey`].
-pub(crate) const SURVEY_INTERVAL: Duration = Duration::from_millis(500);
+pub(crate) use self::election::DOWN_AFTER;
+pub(crate) use self::report::Report;
+pub(crate) use self::topology::{Topology, is_event};
+
+/// The pause between two surveys, with and without a master.
+const SURVEY_INTERVAL: Duration = Duration::from_millis(500);
+const ELECTION_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A shorter outage closes no connection. During a longer one, a new connection has this time for its questions.
 const GRACE: Duration = Duration::from_secs(1);
 
-/// The events of Sentinel to which clients subscribe, without their leading signs.
-const EVENTS: [&str; 8] = [
-    "switch-master",
-    "sdown",
-    "odown",
-    "slave",
-    "sentinel",
-    "reboot",
-    "slave-reconf-done",
-    "replica-reconf-done",
-];
+/// The ports at which a node speaks the Redis protocol.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Port {
+    Data,
+    /// This port is only a Sentinel.
+    Sentinel,
+}
 
-/// The locks are held only to replace or copy their contents.
 pub(crate) struct Sentinel {
     /// The name by which clients ask for the master.
     pub name: String,
     /// Where clients can reach this node.
     pub address: Location,
-    health: Mutex<Health>,
-    /// The addresses of the other nodes that serve under this name.
-    others: Mutex<BTreeSet<Location>>,
+    run_id: String,
+    sentinel_port: Option<u16>,
+    /// The lock is never held while the bus is used, because the bus asks for reports under its own lock.
+    knowledge: Mutex<Knowledge>,
+    surveyed: Condvar,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Default)]
+struct Knowledge {
+    election: Election,
+    electorate: Electorate,
+    health: Health,
+    /// The result of the last survey that found a master.
+    topology: Option<Arc<Topology>>,
+    /// This node's generation during that survey. None if the node has been cut off since then.
+    generation: Option<i64>,
+    /// True if another node has taken over since the last review.
+    is_deposed: bool,
+}
+
+#[derive(Default, Clone, Copy, PartialEq, Eq)]
 enum Health {
     Serving,
+    Minority,
     DoubtfulSince(Instant),
+    #[default]
     Down,
 }
 
-/// Returns true if this channel or pattern covers only events of Sentinel. Every user may subscribe to them.
-pub(crate) fn is_event(text: &[u8]) -> bool {
-    let mut signs = ["+", "-", "[-+]"].into_iter();
-    match signs.find_map(|sign| text.strip_prefix(sign.as_bytes())) {
-        Some(event) => EVENTS.iter().any(|known| known.as_bytes() == event),
-        // node-redis leaves out this event's sign.
-        None => text == b"switch-master",
+impl Knowledge {
+    fn is_minority(&self, store: &Store) -> bool {
+        store.may_have_other_side() && self.electorate.is_minority(store.local_node())
     }
-}
 
-/// Returns the address at which clients probably reach a port that is bound to `bound`.
-pub(crate) fn default_address(store: &Store, bound: SocketAddr) -> Location {
-    match store.local_node().location().address().parse() {
-        Ok(host) if bound.ip().is_unspecified() => SocketAddr::new(host, bound.port()).into(),
-        _ => bound.into(),
+    fn current_topology(&self, store: &Store) -> Option<Arc<Topology>> {
+        // A node that the others have given up on may have missed an election.
+        if self.generation != Some(store.local_node().generation()) {
+            return None;
+        }
+        self.topology.clone()
     }
 }
 
 impl Sentinel {
-    pub fn new(name: String, address: Location) -> Sentinel {
+    pub fn new(
+        name: String,
+        address: Location,
+        run_id: String,
+        sentinel_port: Option<u16>,
+    ) -> Sentinel {
         Sentinel {
             name,
             address,
-            health: Mutex::new(Health::Down),
-            others: Mutex::default(),
+            run_id,
+            sentinel_port,
+            knowledge: Mutex::default(),
+            surveyed: Condvar::new(),
         }
     }
 
-    pub fn others(&self) -> BTreeSet<Location> {
-        self.others.lock().clone()
+    /// Returns what this node may tell clients, if anything. A node that has just begun to serve waits up to `patience`
+    /// for its survey.
+    pub fn topology(&self, store: &Store, patience: Duration) -> Option<Arc<Topology>> {
+        if !store.serves_clients() || !store.bus.receiver.review() {
+            return None;
+        }
+        let mut known = self.knowledge.lock();
+        if known.is_minority(store) {
+            return None;
+        }
+        let is_unknown = |known: &mut Knowledge| known.current_topology(store).is_none();
+        self.surveyed
+            .wait_while_for(&mut known, is_unknown, patience);
+        known.current_topology(store)
     }
 
-    /// Returns this node's answer to a member's survey.
-    pub fn address_for(&self, name: &[u8]) -> Option<&Location> {
-        (name == self.name.as_bytes() && *self.health.lock() != Health::Down)
-            .then_some(&self.address)
+    /// Returns this node's answer to a member's survey. A member of 0.1.3 sends an empty body.
+    pub fn answer(&self, store: &Store, name: &[u8], body: &[u8]) -> Option<String> {
+        if name != self.name.as_bytes() {
+            return None;
+        }
+        let report = self.report(store);
+        if body.is_empty() {
+            return (!report.is_down()).then(|| self.address.to_string());
+        }
+        Some(report.to_string())
     }
 
-    /// Sends the clients away if this node cannot serve. It must be called several times a second.
-    pub fn review(&self, store: &Store, clients: &Clients) {
-        let before = *self.health.lock();
-        let health = match before {
-            _ if store.serves_clients() => Health::Serving,
-            Health::Serving => Health::DoubtfulSince(Instant::now()),
+    fn report(&self, store: &Store) -> Report {
+        let (serves, known) = (store.serves_clients(), self.knowledge.lock());
+        let state = if !serves {
+            State::Down
+        } else if known.is_minority(store) {
+            State::Minority
+        } else if known.election.has_claim {
+            State::Master
+        } else {
+            State::Replica
+        };
+        Report {
+            address: self.address.clone(),
+            state,
+            epoch: known.election.epoch,
+            member: store.local_node().location().clone(),
+            run_id: self.run_id.clone(),
+            sentinel_port: self.sentinel_port,
+        }
+    }
+
+    /// Returns the age from which connections must be closed now, if any must. Call it several times a second.
+    pub fn review(&self, store: &Store) -> Option<Duration> {
+        let (serves, mut known) = (store.serves_clients(), self.knowledge.lock());
+        known.electorate.update(store.local_node());
+        let health = match known.health {
+            _ if serves && known.is_minority(store) => Health::Minority,
+            _ if serves => Health::Serving,
+            Health::Serving | Health::Minority => Health::DoubtfulSince(Instant::now()),
             Health::DoubtfulSince(since) if since.elapsed() >= GRACE => Health::Down,
             unchanged => unchanged,
         };
-        *self.health.lock() = health;
-        if health != Health::Down {
-            return;
-        }
-        if before != Health::Down {
-            warn!("this node cannot serve, so it closes its Redis connections and names no master");
-        }
-        for client in clients.open() {
-            if client.opened.elapsed() >= GRACE {
-                // Commands stall here for ten seconds, and their clients should not wait for them.
-                client.closer.cut_off();
+        let is_new = mem::replace(&mut known.health, health) != health;
+        let is_deposed = mem::take(&mut known.is_deposed);
+        drop(known);
+        match health {
+            Health::Down => {
+                if is_new {
+                    warn!(
+                        "this node cannot serve, so it closes its Redis connections and names no master"
+                    );
+                }
+                Some(GRACE)
             }
+            // This happens only once, because the clients that come back without a Sentinel have asked for this node.
+            Health::Minority if is_new => {
+                warn!(
+                    "most members are out of reach, so this node closes its Redis connections and names no master; \
+                     if they are dead, start them or run `storestatus --declare-gone`"
+                );
+                Some(Duration::ZERO)
+            }
+            _ => is_deposed.then_some(Duration::ZERO),
         }
     }
 
-    /// Finds out which members serve, and publishes `+switch-master` for each that has stopped. Blocks until every
-    /// member has answered or has been removed.
-    pub fn survey(&self, store: &Store, hub: &Hub) {
-        let Ok(answers) = broadcast::ask(&store.bus, BusTopic::FIND_SENTINEL, self.name.as_bytes())
-        else {
-            return;
+    /// Asks for the members' reports, and announces any change to the subscribers of each port. Blocks until every
+    /// member has answered or has been removed. Returns the pause before the next survey.
+    pub fn survey(&self, store: &Store, hubs: &[(Port, Arc<Hub>)]) -> Duration {
+        let (node, generation) = (store.local_node(), store.local_node().generation());
+        let (reports, mut known) = (self.collect_reports(store), self.knowledge.lock());
+        let Some(reports) = reports else {
+            known.election.on_failed_survey();
+            known.generation = None;
+            return ELECTION_INTERVAL;
         };
-        let addresses = answers
-            .into_iter()
-            .filter_map(|answer| String::from_utf8(answer.data?).ok());
-        let mut serving: BTreeSet<Location> = addresses
-            .filter_map(|address| address.parse().ok())
-            .collect();
-        if !serving.remove(&self.address) {
-            return;
+        let (ring, now) = (node.ring(), Instant::now());
+        let is_member = |member: &Location| ring.contains(member);
+        let Some(master) = known
+            .election
+            .on_survey(&reports, &self.address, is_member, now)
+        else {
+            return ELECTION_INTERVAL;
+        };
+        let topology = Arc::new(Topology::new(master, &reports, known.topology.as_deref()));
+        let before = known.topology.replace(topology.clone());
+        let former = before.as_ref().map(|before| &before.master.address);
+        known.generation = Some(generation);
+        known.is_deposed |= former == Some(&self.address) && master.address != self.address;
+        drop(known);
+        self.surveyed.notify_all();
+        if former != Some(&master.address) {
+            info!("the master for Sentinel clients is {}", master.address);
         }
-        let before = mem::replace(&mut *self.others.lock(), serving.clone());
-        for gone in before.difference(&serving) {
-            let [old, new] =
-                [gone, &self.address].map(|node| format!("{} {}", node.address(), node.port()));
-            let event = format!("{} {old} {new}", self.name);
-            hub.publish(&Kind::Channel.name(b"+switch-master"), event.as_bytes());
+        if let Some(before) = before {
+            for (port, hub) in hubs {
+                for (channel, message) in topology.events_since(&before, &self.name, *port) {
+                    hub.publish(&Kind::Channel.name(channel.as_bytes()), message.as_bytes());
+                }
+            }
         }
+        SURVEY_INTERVAL
+    }
+
+    /// Returns None if this node is cut off from the majority.
+    fn collect_reports(&self, store: &Store) -> Option<Vec<Report>> {
+        let question = broadcast::message(BusTopic::FIND_SENTINEL, self.name.as_bytes(), b"report");
+        let answers = store.bus.try_send(&[question])?.wait();
+        if !store.bus.receiver.review() || self.knowledge.lock().is_minority(store) {
+            return None;
+        }
+        let answers = answers.into_iter().flatten();
+        Some(
+            answers
+                .filter_map(|(_, answer)| Report::parse(&answer.data?))
+                .collect(),
+        )
     }
 }

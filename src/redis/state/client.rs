@@ -13,6 +13,7 @@ use crate::base::budget::{Reservation, Use, Waker};
 use crate::protocol::databases::Database;
 use crate::redis::profile::{DEFAULT_USER, Profile};
 use crate::redis::pubsub::subscriber::Subscriber;
+use crate::redis::sentinel::Port;
 use crate::redis::wire::excerpt;
 use crate::redis::wire::reply::{OK, Outcome, Reply, Resp};
 use crate::rpc::server_state::{Connection, Seat};
@@ -66,7 +67,7 @@ impl Client {
             id,
             database: Database::default(),
             subscriber: None,
-            memory: service.store.work_memory().requests.open(MEMORY_WAIT),
+            memory: service.requests.open(MEMORY_WAIT),
             waker: None,
             login: connection.login(),
             seat: connection.seat(),
@@ -224,6 +225,9 @@ impl Client {
 
     /// Is ready once [`log_in`](Client::log_in) may give the answer to this guess.
     pub fn poll_login(&mut self, guess: Guess<'_>) -> Poll<Result<(), Reply>> {
+        if !self.service.has_users() {
+            return Poll::Ready(Ok(()));
+        }
         let waker = self.waker();
         self.service
             .logins
@@ -231,7 +235,11 @@ impl Client {
     }
 
     pub fn log_in(&mut self, guess: Guess<'_>) -> Outcome {
-        let password = self.service.settings.password.as_ref();
+        let password = self.service.password();
+        // Some clients cannot help sending the master's credentials to its Sentinels.
+        if self.service.kind == Port::Sentinel && password.is_none() {
+            return Ok(OK);
+        }
         let principal = if self.service.has_users() {
             self.service.gate().log_in(guess, &self.login)
         } else if password.is_none_or(|password| password.matches(guess.password))
@@ -259,7 +267,9 @@ impl Client {
 
     /// Counts the reply to a command if it is an error, and reports it if it is a refusal.
     pub fn record_error(&self, command: &str, reply: &Reply) {
-        if let Reply::Error(text, refusal) = reply {
+        if let Reply::Error(text, refusal) = reply
+            && self.service.kind == Port::Data
+        {
             self.service.errors().count(text);
             if let Some(refusal) = refusal {
                 self.service

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use crate::base::closer::Closer;
 use crate::protocol::databases::Database;
@@ -97,6 +98,15 @@ impl Clients {
 
     pub fn remove(&self, id: i64) {
         self.by_id.lock().remove(&id);
+    }
+
+    /// Ends the connections of at least this age. Their commands may stall for ten seconds, so it does not wait.
+    pub fn cut_off(&self, age: Duration) {
+        for client in self.open() {
+            if client.opened.elapsed() >= age {
+                client.closer.cut_off();
+            }
+        }
     }
 
     /// Returns the connections that are not being closed, with the oldest first.

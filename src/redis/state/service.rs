@@ -1,4 +1,4 @@
-//! `Service`: what all connections of the port share.
+//! `Service`: what all connections of one port share.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -12,6 +12,7 @@ use super::password::Password;
 use super::slow_keys::SlowKeys;
 use super::slow_log::SlowLog;
 use crate::auth::Gate;
+use crate::base::budget::Budget;
 use crate::base::location::Location;
 use crate::diststore::{BusAnswer, BusMessage, BusTopic};
 use crate::node::endpoint::RedisLookups;
@@ -22,13 +23,17 @@ use crate::redis::pubsub::broadcast;
 use crate::redis::pubsub::hub::Hub;
 use crate::redis::scripts::cache::{Origin, ScriptCache};
 use crate::redis::scripts::interpreters::Interpreters;
-use crate::redis::sentinel::{self, Sentinel};
-use crate::rpc::server::ServerHandle;
+use crate::redis::sentinel::{self, Port, Sentinel};
+use crate::rpc::server::{Server, ServerHandle};
 use crate::rpc::tls::identity::ClientCertificates;
 use crate::store::access::Count;
 use crate::store::bus::receiver::{Delivery, Listener};
 use crate::store::thrift_port::StoreHandler;
 use crate::sys::{Instant, Mutex, random_bits};
+
+/// The memory for the requests at the Sentinel port, and again for its subscriptions. Anonymous clients must not be
+/// able to take memory from the Redis port.
+const SENTINEL_MEMORY: usize = 4 << 20;
 
 /// Which transactions the port accepts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
@@ -55,12 +60,19 @@ pub(crate) struct Settings {
     pub pipelines: Pipelines,
     pub client_certificates: ClientCertificates,
     pub sentinel_name: Option<String>,
+    pub sentinel_port: Option<u16>,
+    pub sentinel_password: Option<Password>,
     pub advertised: Option<Location>,
 }
 
 pub(crate) struct Service {
     pub store: StoreHandler,
-    pub settings: Settings,
+    pub settings: Arc<Settings>,
+    pub kind: Port,
+    /// Tells this process from all others.
+    pub run_id: String,
+    /// The memory for requests and replies.
+    pub requests: Arc<Budget>,
     pub port: u16,
     pub server: ServerHandle,
     pub started: Instant,
@@ -77,7 +89,7 @@ pub(crate) struct Service {
     pub slow_keys: SlowKeys,
     pub slow_log: SlowLog,
     pub clients: Clients,
-    pub sentinel: Option<Sentinel>,
+    pub sentinel: Option<Arc<Sentinel>>,
 }
 
 /// The figures that `INFO` reports.
@@ -106,33 +118,83 @@ impl Statistics {
 }
 
 impl Service {
-    /// Creates the service, and makes it answer the messages on the store's bus.
+    /// Creates the service of the Redis port, and makes it answer the messages on the store's bus.
     pub fn new(
         store: StoreHandler,
         settings: Settings,
         bound: SocketAddr,
         server: ServerHandle,
     ) -> Arc<Service> {
-        let hub = Hub::new(&store.work_memory().subscribers);
+        let run_id = format!("{:032x}{:08x}", random_bits(), random_bits() as u32);
         let address = settings
             .advertised
             .clone()
-            .unwrap_or_else(|| sentinel::default_address(&store, bound));
+            .unwrap_or_else(|| default_address(&store, bound));
+        let sentinel = settings.sentinel_name.clone().map(|name| {
+            Arc::new(Sentinel::new(
+                name,
+                address,
+                run_id.clone(),
+                settings.sentinel_port,
+            ))
+        });
+        let service = Service::at(
+            Port::Data,
+            bound.port(),
+            server,
+            store,
+            settings.into(),
+            run_id,
+            sentinel,
+        );
+        let listener = Arc::downgrade(&service);
+        service.store.bus.receiver.listen(listener);
+        service
+    }
+
+    /// Creates the service of the Sentinel port. It shares no clients, messages or memory with this service.
+    pub fn for_sentinel_port(&self, server: &Server) -> Arc<Service> {
+        Service::at(
+            Port::Sentinel,
+            server.port(),
+            server.handle(),
+            self.store.clone(),
+            self.settings.clone(),
+            self.run_id.clone(),
+            self.sentinel.clone(),
+        )
+    }
+
+    fn at(
+        kind: Port,
+        port: u16,
+        server: ServerHandle,
+        store: StoreHandler,
+        settings: Arc<Settings>,
+        run_id: String,
+        sentinel: Option<Arc<Sentinel>>,
+    ) -> Arc<Service> {
+        let memory = store.work_memory();
+        let [requests, subscribers] = match kind {
+            Port::Data => [memory.requests.clone(), memory.subscribers.clone()],
+            Port::Sentinel => [SENTINEL_MEMORY; 2].map(Budget::new),
+        };
+        let hub = Hub::new(&subscribers);
         let statistics = Statistics {
             lookups: store.local_node().endpoint().redis_lookups.clone(),
             ..Statistics::default()
         };
-        let service = Arc::new(Service {
-            sentinel: settings
-                .sentinel_name
-                .clone()
-                .map(|name| Sentinel::new(name, address)),
+        Arc::new(Service {
             logins: Logins::new(&store.local_node().endpoint().gate),
             board: Board::new(&hub),
             hub,
             store,
             settings,
-            port: bound.port(),
+            kind,
+            run_id,
+            requests,
+            sentinel,
+            port,
             server,
             started: Instant::now(),
             last_client_id: AtomicI64::new(0),
@@ -144,10 +206,7 @@ impl Service {
             slow_log: SlowLog::default(),
             clients: Clients::default(),
             cursors: Cursors::default(),
-        });
-        let listener = Arc::downgrade(&service);
-        service.store.bus.receiver.listen(listener);
-        service
+        })
     }
 
     pub fn gate(&self) -> &Gate {
@@ -159,12 +218,27 @@ impl Service {
     }
 
     pub fn has_users(&self) -> bool {
-        self.gate().users.get().is_some()
+        self.kind == Port::Data && self.gate().users.get().is_some()
+    }
+
+    pub fn password(&self) -> Option<&Password> {
+        match self.kind {
+            Port::Data => self.settings.password.as_ref(),
+            Port::Sentinel => self.settings.sentinel_password.as_ref(),
+        }
+    }
+
+    /// Returns the mode that `HELLO` and `INFO` report.
+    pub fn mode(&self) -> &'static str {
+        match self.kind {
+            Port::Data => "standalone",
+            Port::Sentinel => "sentinel",
+        }
     }
 
     /// Returns true if clients need not authenticate.
     pub fn is_open(&self) -> bool {
-        self.settings.password.is_none() && !self.has_users()
+        self.password().is_none() && !self.has_users()
     }
 
     /// Sends a message to the ports of all members, or only to this port if the node stays out of contact. Blocks.
@@ -193,13 +267,18 @@ impl Service {
         self.sentinel.is_some() && sentinel::is_event(text)
     }
 
-    /// Disconnects the subscribers that may have missed messages, and the clients that should fail over.
-    pub fn review_clients(&self) {
-        if let Some(sentinel) = &self.sentinel {
-            sentinel.review(&self.store, &self.clients);
-        }
+    /// Disconnects the subscribers that may have missed messages. It must be called several times a second.
+    pub fn review(&self) {
         self.store.bus.receiver.review();
         self.board.expire(&self.store.bus);
+    }
+}
+
+/// Returns the address at which clients probably reach a port that is bound to `bound`.
+fn default_address(store: &StoreHandler, bound: SocketAddr) -> Location {
+    match store.local_node().location().address().parse() {
+        Ok(host) if bound.ip().is_unspecified() => SocketAddr::new(host, bound.port()).into(),
+        _ => bound.into(),
     }
 }
 
@@ -231,9 +310,12 @@ impl Listener for Service {
                 self.cursors
                     .key_of(u64::from_be_bytes(*name.first_chunk()?))?,
             ),
-            BusTopic::FIND_SENTINEL => {
-                data(self.sentinel.as_ref()?.address_for(name)?.name().into())
-            }
+            BusTopic::FIND_SENTINEL => data(
+                self.sentinel
+                    .as_ref()?
+                    .answer(&self.store, name, body)?
+                    .into(),
+            ),
             BusTopic::ANNOUNCE if is_new => count(self.board.add(name, body)),
             BusTopic::CHECK_ANNOUNCEMENT if is_new => count(self.board.check(name, body)),
             BusTopic::ANNOUNCE | BusTopic::CHECK_ANNOUNCEMENT => {

@@ -1,4 +1,4 @@
-//! Tests that the clients of Sentinel are led from a node that fails to a node that serves.
+//! Tests that all Sentinels name one master, and lead their clients from a node that fails to a node that serves.
 
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -11,7 +11,7 @@ use super::redis::{OPTIONS, connect};
 use super::redis_crowds::cluster_of;
 use super::redis_pubsub::assert_closed;
 use crate::cluster::Cluster;
-use crate::kernel::{Host, Link, address_of, ms, now, sleep};
+use crate::kernel::{Host, Link, address_of, eventually, ms, now, sleep};
 use crate::run::{simulate, simulate_seeds};
 
 const SENTINEL: &str = "--redis-sentinel shop";
@@ -20,12 +20,67 @@ fn ask(host: Host, question: &str) -> String {
     Resp::new(&connect(host)).call(&format!("SENTINEL {question}"))
 }
 
+fn sentinel_port(host: Host) -> TcpStream {
+    TcpStream::connect_timeout(&(address_of(host), 26379).into(), ms(1_000)).unwrap()
+}
+
+/// Returns the host that a Sentinel names as the master.
+fn master_at(host: Host) -> Option<Host> {
+    let reply = Resp::new(&connect(host)).try_call("SENTINEL GET-MASTER-ADDR-BY-NAME shop");
+    let reply = reply.ok()?;
+    (1..20).find(|named| reply == format!("[\"{}, \"6379]", address_of(*named)))
+}
+
+fn role(host: Host) -> String {
+    let info = Resp::new(&connect(host)).call("INFO replication");
+    let role = info.lines().find_map(|line| line.strip_prefix("role:"));
+    role.unwrap().into()
+}
+
+/// Checks that the hosts agree on one master and act their roles. Returns the master and its replicas.
 #[track_caller]
-fn assert_names_itself(host: Host) {
-    assert_eq!(
-        ask(host, "GET-MASTER-ADDR-BY-NAME shop"),
-        format!("[\"{}, \"6379]", address_of(host))
-    );
+fn roles(hosts: &[Host]) -> (Host, Vec<Host>) {
+    sleep(ms(1_500));
+    let master = master_at(hosts[0]).expect("there is a master");
+    let replicas = Vec::from_iter(hosts.iter().copied().filter(|host| *host != master));
+    assert_eq!(role(master), "master");
+    for host in hosts {
+        assert_eq!(master_at(*host), Some(master), "at {host}");
+        let listed = ask(*host, "REPLICAS shop");
+        assert_eq!(
+            listed.matches("\"flags, \"slave,").count(),
+            replicas.len(),
+            "{listed}"
+        );
+        assert_eq!(Resp::new(&connect(*host)).call("SET k v"), "+OK");
+    }
+    assert!(replicas.iter().all(|host| role(*host) == "slave"));
+    (master, replicas)
+}
+
+fn fail(cluster: &Cluster, host: Host, seed: u64) {
+    match seed / 2 % 4 {
+        0 => cluster.kill(host),
+        1 => cluster.stop(host),
+        2 => cluster.cut_power(host),
+        _ => cluster.interrupt(host),
+    }
+}
+
+fn bring_back(cluster: &mut Cluster, host: Host) {
+    match cluster.end(host) {
+        Some(_) => cluster.start(host),
+        None => cluster.resume(host),
+    }
+}
+
+/// Runs a check again and again for ten seconds.
+fn throughout(check: impl Fn()) {
+    let began = now();
+    while now() - began < ms(10_000) {
+        check();
+        sleep(ms(70));
+    }
 }
 
 fn subscribe_to_switches(stream: &TcpStream) -> Resp<&TcpStream> {
@@ -36,30 +91,171 @@ fn subscribe_to_switches(stream: &TcpStream) -> Resp<&TcpStream> {
 }
 
 #[test]
-fn a_sentinel_invites_the_clients_of_a_failed_node_and_keeps_its_own() {
+fn all_sentinels_announce_one_successor_and_keep_it_when_the_old_master_returns() {
     simulate_seeds(8, |seed| {
-        let cluster = cluster_of(3, seed, SENTINEL);
-        sleep(ms(2_000));
-        let (failed, asked) = [(1, 2), (2, 3), (3, 1)][seed as usize % 3];
-        let (old, new) = (address_of(failed), address_of(asked));
-        assert!(ask(asked, "SENTINELS shop").contains(&format!("\"ip, \"{old},")));
-        let streams = [asked, asked].map(connect);
-        let (mut listener, began) = (subscribe_to_switches(&streams[0]), now());
-        match seed / 2 % 4 {
-            0 => cluster.kill(failed),
-            1 => cluster.stop(failed),
-            2 => cluster.cut_power(failed),
-            _ => cluster.interrupt(failed),
-        }
-        let event = format!("[\"message, \"+switch-master, \"shop {old} 6379 {new} 6379]");
-        assert_eq!(listener.receive().unwrap(), event);
-        let mut client = Resp::new(&streams[1]);
+        let mut cluster = cluster_of(3, seed, SENTINEL);
+        let (failed, others) = roles(&[1, 2, 3]);
+        let streams = [others[0], others[1], others[0]].map(connect);
+        let (listeners, began) = ([&streams[0], &streams[1]].map(subscribe_to_switches), now());
+        fail(&cluster, failed, seed);
+        let events = listeners.map(|mut listener| listener.receive().unwrap());
+        let mut client = Resp::new(&streams[2]);
         assert_eq!(client.call("SET k v"), "+OK");
         assert!(now() - began < ms(5_000), "{:?}", now() - began);
-        assert_names_itself(asked);
-        sleep(ms(2_000));
+        let (master, _) = roles(&others);
+        let (old, new) = (address_of(failed), address_of(master));
+        let event = format!("[\"message, \"+switch-master, \"shop {old} 6379 {new} 6379]");
+        assert_eq!(events, [event.as_str(); 2]);
+        assert!(ask(master, "MASTERS").contains("\"num-other-sentinels, \"2"));
+
+        bring_back(&mut cluster, failed);
+        sleep(ms(50));
+        throughout(|| assert!(master_at(failed).is_none_or(|named| named == master)));
+        assert_eq!(roles(&[1, 2, 3]).0, master);
         assert_eq!(client.call("GET k"), "\"v");
-        assert!(ask(asked, "MASTERS").contains("\"num-other-sentinels, \"1"));
+    });
+}
+
+#[test]
+fn the_sentinels_keep_their_master_while_replicas_fail_and_return() {
+    simulate_seeds(8, |seed| {
+        let mut cluster = cluster_of(3, seed, SENTINEL);
+        let (master, replicas) = roles(&[1, 2, 3]);
+        let stream = connect(master);
+        for replica in replicas {
+            fail(&cluster, replica, seed);
+            throughout(|| assert_eq!(master_at(master), Some(master)));
+            assert!(ask(master, "REPLICAS shop").contains("s_down"));
+            bring_back(&mut cluster, replica);
+            cluster.settle();
+            assert_eq!(roles(&[1, 2, 3]).0, master);
+        }
+        assert_eq!(Resp::new(&stream).call("PING"), "+PONG");
+    });
+}
+
+#[test]
+fn the_sentinels_of_a_minority_attract_no_client() {
+    simulate_seeds(16, |seed| {
+        let hosts = Vec::from_iter(1..=[3, 5][seed as usize / 2 % 2]);
+        let cluster = cluster_of(hosts.len() as Host, seed, SENTINEL);
+        let (first, mut order) = roles(&hosts);
+        order.insert([0, order.len()][seed as usize / 4 % 2], first);
+        let (minority, majority) = order.split_at(hosts.len() / 2);
+        let stream = connect(minority[0]);
+        cluster.split(
+            minority,
+            [Link::Drops, Link::Rejects][seed as usize / 8 % 2],
+        );
+        for _ in 0..2 {
+            throughout(|| assert!(master_at(minority[0]).is_none_or(|named| named == first)));
+        }
+        assert_closed(&mut Resp::new(&stream));
+        sleep(ms(70_000));
+        for host in minority {
+            assert_eq!((master_at(*host), &*role(*host)), (None, "unavailable"));
+        }
+        if !cluster.stops_on_split() {
+            assert_eq!(Resp::new(&connect(minority[0])).call("SET apart v"), "+OK");
+        }
+        let (master, _) = roles(majority);
+        assert!(master == first || minority.contains(&first));
+
+        cluster.heal();
+        throughout(|| assert!(master_at(minority[0]).is_none_or(|named| named == master)));
+        cluster.settle();
+        assert_eq!(roles(&hosts).0, master);
+    });
+}
+
+#[test]
+fn the_last_sentinel_carries_on_after_deaths_that_are_far_apart_or_declared() {
+    simulate_seeds(2, |seed| {
+        let cluster = Cluster::of(3, &format!("{OPTIONS} {SENTINEL}"));
+        roles(&[1, 2, 3]);
+        cluster.cut_power(1);
+        if seed % 2 == 0 {
+            sleep(ms(70_000));
+        }
+        cluster.cut_power(2);
+        cluster.settle();
+        if seed % 2 == 1 {
+            assert_eq!(master_at(3), None);
+            cluster.declare_gone(1);
+        }
+        assert_eq!(roles(&[3]).0, 3);
+    });
+}
+
+#[test]
+fn the_sentinels_of_two_halves_agree_again_and_send_the_clients_of_one_master_away() {
+    simulate(2, || {
+        let cluster = Cluster::of(2, &format!("{OPTIONS} {SENTINEL}"));
+        roles(&[1, 2]);
+        cluster.split(&[1], Link::Drops);
+        assert!(eventually(ms(30_000), || [1, 2].map(master_at) == [Some(1), Some(2)]));
+        let streams = [1, 2].map(connect);
+        cluster.heal();
+        cluster.settle();
+        let (_, replicas) = roles(&[1, 2]);
+        assert_closed(&mut Resp::new(&streams[replicas[0] as usize - 1]));
+    });
+}
+
+#[test]
+fn the_sentinel_port_reveals_addresses_and_nothing_else() {
+    simulate_seeds(2, |seed| {
+        let cluster = cluster_of(3, seed, &format!("{SENTINEL} --redis-sentinel-port 26379"));
+        let (master, replicas) = roles(&[1, 2, 3]);
+        let (data, stream) = (connect(replicas[0]), sentinel_port(replicas[0]));
+        let (mut data, mut client) = (Resp::new(&data), Resp::new(&stream));
+        assert_eq!(
+            client
+                .call("SENTINEL SENTINELS shop")
+                .matches("\"port, \"26379")
+                .count(),
+            2
+        );
+        for command in [
+            "GET k",
+            "EVAL return 0",
+            "MONITOR",
+            "CLIENT LIST",
+            "PUBLISH a b",
+            "PUBSUB CHANNELS",
+            "MULTI",
+        ] {
+            assert!(
+                client.call(command).starts_with("-ERR unknown command"),
+                "{command}"
+            );
+        }
+        let info = client.call("INFO everything keyspace");
+        assert!(
+            info.contains("redis_mode:sentinel") && !info.contains("keys"),
+            "{info}"
+        );
+        client.call("PSUBSCRIBE *");
+        assert_eq!(data.call("PUBLISH orders secret"), ":0");
+        cluster.kill(master);
+        stream.set_read_timeout(Some(ms(20_000))).unwrap();
+        let event = format!(
+            "[\"pmessage, \"*, \"+sdown, \"master shop {} 6379]",
+            address_of(master)
+        );
+        assert_eq!(client.receive().unwrap(), event);
+    });
+}
+
+#[test]
+fn a_node_that_is_no_sentinel_is_a_master_only_while_it_serves() {
+    simulate(1, || {
+        let cluster = Cluster::of(3, &format!("{OPTIONS} --on-split stop"));
+        assert_eq!([1, 2, 3].map(role), ["master"; 3]);
+        cluster.split(&[1], Link::Drops);
+        cluster.settle_among(&[2, 3]);
+        assert_eq!([1, 2, 3].map(role), ["unavailable", "master", "master"]);
+        assert!(!Resp::new(&connect(1)).call("ROLE").contains("master"));
     });
 }
 
@@ -80,11 +276,11 @@ fn a_sentinel_without_a_quorum_sends_its_clients_away_until_it_serves_again() {
         assert!(reply.is_err(), "{reply:?}");
         assert_eq!(ask(1, "MASTERS"), "[]");
         assert_eq!(ask(1, "MASTER shop"), "-ERR No such master with that name");
-        assert_names_itself(2);
+        let (master, _) = roles(&[2, 3]);
 
         cluster.heal();
         cluster.settle();
-        assert_names_itself(1);
+        assert_eq!(roles(&[1, 2, 3]).0, master);
         let later = connect(1);
         sleep(ms(3_000));
         assert_eq!(Resp::new(&later).call("SET k v"), "+OK");

@@ -16,6 +16,7 @@ use crate::redis::execution::pipeline::{Handled, Pipeline};
 use crate::redis::execution::task::{KeyTask, Task};
 use crate::redis::execution::transaction::Transaction;
 use crate::redis::pubsub::inbox::Loss;
+use crate::redis::sentinel::Port;
 use crate::redis::wire::arguments::is;
 use crate::redis::wire::excerpt;
 use crate::redis::wire::reply::{OK, Reply, quoted};
@@ -29,7 +30,8 @@ impl Session {
         let [name, arguments @ ..] = words else {
             return Handled::Taken;
         };
-        let command = table::resolve(words);
+        let port = self.client.service.kind;
+        let command = table::resolve(words).filter(|command| table::is_offered(command, port));
         // A web page can make a browser post to localhost, and the lines of the body would be commands.
         if command.is_none() && (is(name, "post") || is(name, "host:")) {
             let why = "expected the Redis protocol, but got HTTP, which a web page may have sent";
@@ -169,7 +171,9 @@ impl Session {
     /// Returns true if the reply tells the client that it is getting all messages. A subscriber's `PING` does.
     fn vouches_for_messages(&self, command: &Command) -> bool {
         match command.handler {
-            _ if self.transaction.has_begun() => false,
+            _ if self.transaction.has_begun() || self.client.service.kind == Port::Sentinel => {
+                false
+            }
             Handler::Subscribe(_) => true,
             Handler::Server(_) => self.client.is_subscribed() && command.is_for_listeners(),
             _ => false,

@@ -1,0 +1,104 @@
+//! `Election`: finds the master in the members' reports, and decides when this node takes over.
+//!
+//! Every node can take writes, so two masters endanger no data, and the election needs no votes. If no member claims
+//! the latest epoch, the replica with the lowest address claims the next one. A former master that returns has an
+//! earlier epoch, and gives up its claim.
+
+use std::time::Duration;
+
+use super::report::{Report, State};
+use crate::base::location::Location;
+use crate::sys::Instant;
+
+/// A master that is still a member is replaced only when it has not served for this long. After a pause of the whole
+/// cluster, it need not be the first node to serve again.
+pub(crate) const DOWN_AFTER: Duration = Duration::from_secs(2);
+
+#[derive(Default)]
+pub(super) struct Election {
+    pub epoch: u64,
+    /// True if this node claims to be the master of the epoch.
+    pub has_claim: bool,
+    /// The member that was the master last.
+    incumbent: Option<Location>,
+    /// The first of the consecutive surveys that have found no master.
+    vacant_since: Option<Instant>,
+}
+
+impl Election {
+    /// Takes the reports of all members, including that of the node at `own`, and returns the master's.
+    pub fn on_survey<'a>(
+        &mut self,
+        reports: &'a [Report],
+        own: &Location,
+        is_member: impl Fn(&Location) -> bool,
+        now: Instant,
+    ) -> Option<&'a Report> {
+        let latest = reports.iter().map(|report| report.epoch).max()?;
+        if latest > self.epoch {
+            (self.epoch, self.has_claim) = (latest, false);
+        }
+        let with = |state| reports.iter().filter(move |report| report.state == state);
+        let claims = with(State::Master).filter(|report| report.epoch == latest);
+        if let Some(master) = claims.min_by_key(|report| &report.address) {
+            self.has_claim = master.address == *own;
+            (self.incumbent, self.vacant_since) = (Some(master.member.clone()), None);
+            return Some(master);
+        }
+        // One survey is not enough, because some of its answers may be from before the failure.
+        let Some(since) = self.vacant_since else {
+            self.vacant_since = Some(now);
+            return None;
+        };
+        let may_resume = now - since < DOWN_AFTER && self.incumbent.as_ref().is_some_and(is_member);
+        // A node that has started during a partition does not know by itself who is missing.
+        let is_outnumbered = with(State::Minority).next().is_some();
+        let successor = with(State::Replica).map(|report| &report.address).min();
+        if successor == Some(own) && !may_resume && !is_outnumbered {
+            (self.epoch, self.has_claim) = (latest.saturating_add(1), true);
+        }
+        None
+    }
+
+    pub fn on_failed_survey(&mut self) {
+        self.vacant_since = None;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Runs a survey at node 2. The reports are those of the nodes from 1 on. Returns the number of the master.
+    fn survey(election: &mut Election, reports: &[&str], now: Instant) -> Option<u16> {
+        let parse =
+            |(report, node)| Report::parse(format!("a:{node} {report} b:{node} id 0").as_bytes());
+        let reports = Vec::from_iter(reports.iter().zip(1..).filter_map(parse));
+        let master = election.on_survey(&reports, &"a:2".parse().unwrap(), |_| true, now);
+        master.map(|master| master.address.port())
+    }
+
+    #[test]
+    fn the_latest_claim_wins_and_then_the_lowest_address() {
+        let reports = ["master 1", "master 2", "master 2"];
+        assert_eq!(
+            survey(&mut Election::default(), &reports, Instant::now()),
+            Some(2)
+        );
+    }
+
+    #[test]
+    fn a_master_that_pauses_is_replaced_only_after_a_while_and_not_by_a_minority() {
+        let (mut election, start) = (Election::default(), Instant::now());
+        for (first, third, after, takes_over) in [
+            ("master 1", "replica 1", Duration::ZERO, false),
+            ("down 1", "replica 1", Duration::ZERO, false),
+            ("down 1", "replica 1", DOWN_AFTER / 2, false),
+            ("down 1", "minority 1", DOWN_AFTER, false),
+            ("down 1", "replica 1", DOWN_AFTER, true),
+        ] {
+            survey(&mut election, &[first, "replica 1", third], start + after);
+            assert_eq!(election.has_claim, takes_over);
+        }
+    }
+}

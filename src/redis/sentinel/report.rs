@@ -1,0 +1,86 @@
+//! `Report`: what a Sentinel tells the other members about itself.
+
+use std::fmt;
+
+use crate::base::location::Location;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Report {
+    /// Where clients reach the node's Redis port. Nodes that advertise the same address count as one.
+    pub address: Location,
+    pub state: State,
+    /// The number of the latest election that the node knows.
+    pub epoch: u64,
+    /// The node's address in the cluster.
+    pub member: Location,
+    pub run_id: String,
+    pub sentinel_port: Option<u16>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum State {
+    Master,
+    Replica,
+    /// The node serves, but more members may be serving on the other side of a partition.
+    Minority,
+    Down,
+    /// A node of 0.1.3 always names itself as the master, and reports only its address.
+    Older,
+}
+
+impl State {
+    fn word(self) -> &'static str {
+        match self {
+            State::Master => "master",
+            State::Replica => "replica",
+            State::Minority => "minority",
+            State::Down => "down",
+            State::Older => "older",
+        }
+    }
+}
+
+impl Report {
+    /// Parses the text that `to_string` returns. Later versions may add words.
+    pub fn parse(text: &[u8]) -> Option<Report> {
+        match Vec::from_iter(str::from_utf8(text).ok()?.split(' '))[..] {
+            [address, word, epoch, member, run_id, sentinel_port, ..] => Some(Report {
+                address: address.parse().ok()?,
+                state: [State::Master, State::Replica, State::Minority, State::Down]
+                    .into_iter()
+                    .find(|state| state.word() == word)?,
+                epoch: epoch.parse().ok()?,
+                member: member.parse().ok()?,
+                run_id: run_id.into(),
+                sentinel_port: sentinel_port.parse().ok().filter(|port| *port != 0),
+            }),
+            [address] => Some(Report {
+                address: address.parse().ok()?,
+                state: State::Older,
+                epoch: 0,
+                member: address.parse().ok()?,
+                run_id: address.into(),
+                sentinel_port: None,
+            }),
+            _ => None,
+        }
+    }
+
+    pub fn is_down(&self) -> bool {
+        matches!(self.state, State::Minority | State::Down)
+    }
+}
+
+impl fmt::Display for Report {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Report {
+            address,
+            epoch,
+            member,
+            run_id,
+            ..
+        } = self;
+        let (state, port) = (self.state.word(), self.sentinel_port.unwrap_or(0));
+        write!(f, "{address} {state} {epoch} {member} {run_id} {port}")
+    }
+}
