@@ -2,6 +2,8 @@
 //!
 //! The server is `redis-server`, or the command in `THRIFTY_REDIS_SERVER`, such as a `valkey-server`.
 
+use std::net::TcpStream;
+
 use thrifty_p2p::membership::Rng;
 
 use crate::common::isolation::isolated_test;
@@ -9,10 +11,10 @@ use crate::common::skip;
 use crate::common::stores::Stores;
 use crate::crowds::crowd;
 use crate::reference::{Reference, program};
-use crate::resp::eval;
-use crate::{REDIS, connect, connect_to, long};
+use crate::resp::{Resp, eval};
+use crate::{REDIS, connect, connect_to, long, start};
 
-/// The commands on the key `K`. A capital letter stands for a random word from [`WORDS`].
+/// The commands on the key `K`. A word in capitals stands for a random word from [`WORDS`].
 const ON_ONE_KEY: &str = "get K,get K,set K V,set K V,set K V O,set K V O O,set K V X T,set K V O X T,setnx K V,\
     getset K V,getdel K,getex K,getex K X U,getex K O,getex K persist,append K V,strlen K,getrange K N N,\
     setrange K P V,getbit K P,setbit K P P,incr K,incr K,decr K,incrby K N,decrby K N,incrbyfloat K F,del K,\
@@ -56,7 +58,37 @@ const COLLECTIONS: [&str; 4] = [
      sort K,sort_ro K alpha desc limit P P,del K ; rpush K M M M ; sort K by nosort get # desc",
 ];
 
-const WORDS: [(&str, &str); 19] = [
+/// The commands on bitmaps, HyperLogLogs and geo sets. Each kind has its keys to itself, because the cached count of a
+/// HyperLogLog differs, and Redis turns a negative score into a place that depends on the processor.
+const ENCODED: [&str; 3] = [
+    "del K,set K V,append K V,get K,lpush K V ; bitcount K ; bitpos K 1 ; bitfield K set u8 0 1 ; del K,\
+     setbit K AT P,getbit K AT,bitcount K,bitcount K I,bitcount K I I,bitcount K I I IN,bitcount K N N IN,bitpos K P,\
+     bitpos K BIT I,bitpos K BIT I I,bitpos K BIT I I IN,bitpos K BIT I I IN,bitpos K BIT N N IN,bitfield K,\
+     bitfield K get AS AT,bitfield_ro K get AS AT get AS AT,bitfield_ro K set u8 0 1,bitfield K set AS AT N,\
+     bitfield K overflow ON incrby AS AT N get AS AT,bitfield K incrby AS AT I overflow ON set AS AT I,\
+     del K ; bitfield K set i16 0 -1 ; bitpos K 0 I,bitfield K get u8",
+    "del K,pfadd K,pfadd K V,pfadd K V M S,pfadd K M N T,pfcount K,pfcount K K,pfmerge K,strlen K,\
+     set K V ; pfadd K M ; pfcount K ; del K,del K ; sadd K M ; pfadd K M ; pfcount K ; del K",
+    "del K,geoadd K LON LAT M,geoadd K LON LAT M LON LAT M,geoadd K 13.4 52.5 a 13.41 52.52 b 13.2 52.4 c,\
+     geoadd K Z LON LAT M,geoadd K Z Z LON LAT M,geopos K M M,geopos K,geohash K M M,geodist K M M,\
+     geodist K M M UNIT,zrange K 0 -1 withscores,georadius K LON LAT R UNIT WITH,\
+     georadius_ro K LON LAT R UNIT WITH WITH,georadiusbymember K M 30 km WITH,georadiusbymember_ro K M 9 mi WITH,\
+     geosearch K frommember M byradius R UNIT count P any,geosearch K fromlonlat LON LAT bybox R R UNIT WITH WITH,\
+     geosearch K bybox R R UNIT frommember M WITH,set K V ; geopos K M ; georadius K 0 0 R m ; del K",
+];
+
+const WORDS: &[(&str, &str)] = &[
+    ("I", "0|1|2|5|11|17|70|-1|-2|-9|-200|-300"),
+    ("IN", "bit|bit|BYTE|x"),
+    ("BIT", "0|1"),
+    ("AS", "u1|i1|u4|i5|u8|i16|u63|i64|u64|i0|x"),
+    ("AT", "0|1|7|13|64|#1|#3|-1|4294967296"),
+    ("ON", "wrap|sat|sat|FAIL|x"),
+    ("LON", "13.4|13.39|13.7|-0.1|0|179.99|-180|181|x"),
+    ("LAT", "52.5|52.51|52.3|-33.9|0|70|86"),
+    ("R", "0|2|30|30|150|-1|x"),
+    ("UNIT", "km|km|MI|m|ft|x"),
+    ("WITH", "withdist|withhash|withcoord|any|x"),
     ("M", "|a|ab|b|c|d|é"),
     (
         "S",
@@ -216,16 +248,54 @@ fn a_cluster_gives_the_same_replies_as_a_real_server() {
             templates.extend((0..long::amount(120, 1_200)).map(|turn| &mixtures[turn / 30 % 4]));
         }
         for templates in templates {
-            let commands = pipeline(&mut random, templates);
-            let replies = ours.pipeline(&commands).into_iter();
-            for (index, (got, expected)) in replies.zip(theirs.pipeline(&commands)).enumerate() {
-                assert_eq!(
-                    got,
-                    expected,
-                    "seed {seed}, after {:?}",
-                    &commands[..=index]
-                );
+            compare(&mut ours, &mut theirs, &pipeline(&mut random, templates));
+        }
+        if is_valkey_9 {
+            for turn in 0..long::amount(90, 600) {
+                let (templates, key) = (ENCODED[turn % 3], ["x", "y", "z"][turn % 3]);
+                let mut commands =
+                    Vec::from_iter((0..10).map(|_| command(&mut random, templates, key)));
+                commands.push(script(&mut random, templates, key));
+                let commands = Vec::from_iter(commands.join(" ; ").split(" ; ").map(String::from));
+                compare(&mut ours, &mut theirs, &commands);
             }
         }
+    }
+}
+
+#[track_caller]
+fn compare(ours: &mut Resp<TcpStream>, theirs: &mut Resp<TcpStream>, commands: &[String]) {
+    let replies = ours.pipeline(commands).into_iter();
+    for (index, (got, expected)) in replies.zip(theirs.pipeline(commands)).enumerate() {
+        assert_eq!(got, expected, "after {:?}", &commands[..=index]);
+    }
+}
+
+#[test]
+fn a_search_among_many_places_finds_what_a_real_server_finds() {
+    let Some(server) = Reference::start("") else {
+        return;
+    };
+    let (node, mut random) = (start(&[]), Rng::new(1));
+    let (mut ours, mut theirs) = (connect(&node), connect_to(server.port).unwrap());
+    for degrees in [0.01, 1.0, 40.0] {
+        let mut place = || {
+            let [east, north] =
+                [(); 2].map(|()| (random.below(2_000_000) as f64 / 1e6 - 1.0) * degrees);
+            format!("{} {}", 13.4 + east, 12.5 + north)
+        };
+        let mut commands =
+            Vec::from_iter((0..300).map(|name| format!("geoadd k {} {name}", place())));
+        for size in (1..40).map(|step| f64::from(step) * degrees) {
+            commands.push(format!("georadius k {} {size} km withdist", place()));
+            for options in ["", " desc", " count 3", " count 3 any asc"] {
+                commands.push(format!(
+                    "geosearch k fromlonlat {} bybox {size} {} km{options}",
+                    place(),
+                    2.0 * size
+                ));
+            }
+        }
+        compare(&mut ours, &mut theirs, &commands);
     }
 }

@@ -89,7 +89,7 @@ fn all_types_databases_and_expiries_survive_the_way_there_and_back() {
     scene.says(0, "storeload --check redis://$AT", "can copy 1508 keys");
     scene.says(0, "storeload redis://$AT/15", "copied 1 key\n");
     assert_eq!(connect(&scene.node).call("dbsize"), ":0");
-    scene.says(0, LOAD, "found 1 HyperLogLog");
+    scene.says(0, LOAD, "copied 1508 keys");
     let replies = connect(&scene.node).pipeline(&["type fake", "zscore zset a", "llen list"]);
     assert_eq!(replies, ["+string", "\"-inf", ":10001"]);
 
@@ -106,6 +106,25 @@ fn all_types_databases_and_expiries_survive_the_way_there_and_back() {
     for command in ["ttl hash", "select 15, ttl hash"] {
         let ttl: u32 = scene.redis(command)[1..].parse().unwrap();
         assert!(ttl.abs_diff(9000) < 300, "{ttl}");
+    }
+}
+
+#[test]
+fn a_hyperloglog_keeps_the_count_of_redis_while_it_moves_and_grows() {
+    let Some(scene) = Move::new("") else { return };
+    let mut store = connect(&scene.node);
+    for size in [1, 30, 300, 600, 3_000, 40_000] {
+        let elements = |side| {
+            Vec::from_iter((0..size).map(|number| format!("{side}{size}/{number}"))).join(" ")
+        };
+        let (there, here) = (elements("a"), elements("a-longer-element"));
+        scene.redis(&format!("pfadd moved {there}, pfcount moved"));
+        scene.says(0, LOAD, "copied");
+        store.call(&format!("pfadd moved {here}"));
+        scene.says(0, BACK, "errors: 0");
+        let expected = scene.redis(&format!("pfadd control {there} {here}, pfcount control"));
+        assert_eq!(store.call("pfcount moved"), expected);
+        assert_eq!(scene.redis("pfcount moved"), expected);
     }
 }
 

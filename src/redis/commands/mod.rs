@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `table` | Finds a command by its name. |
 //! | `strings`, `hashes`, `sets`, `sorted_sets`, `lists` | Hold the commands of each type. |
+//! | `bitmaps`, `hyperloglog`, `geo` | Hold the commands that give strings and sorted sets another meaning. |
 //! | `keys`, `expiry`, `sort`, `keyspace`, `flush` | Hold the commands on keys of several types. |
 //! | `clients`, `diagnostics` | Hold the commands that show what the clients do. |
 //! | `connection`, `server`, `role`, `sentinel`, `scripts`, `pubsub` | Hold the other commands. |
@@ -11,6 +12,7 @@
 //! | `definition`, `rights` | Say what a command must declare. |
 //! | `operation`, `key_state`, `meter` | Say what a command can do to a key, and what that may cost. |
 
+pub(super) mod bitmaps;
 pub(super) mod clients;
 pub(super) mod collections;
 pub(super) mod connection;
@@ -18,7 +20,9 @@ pub(super) mod definition;
 pub(super) mod diagnostics;
 pub(super) mod expiry;
 pub(super) mod flush;
+pub(super) mod geo;
 pub(super) mod hashes;
+pub(super) mod hyperloglog;
 pub(super) mod key_state;
 pub(super) mod keys;
 pub(super) mod keyspace;

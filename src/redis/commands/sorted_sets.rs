@@ -124,7 +124,7 @@ impl AddOptions {
     }
 }
 
-fn add(mut words: &[&[u8]]) -> Parsed {
+pub(super) fn add(mut words: &[&[u8]]) -> Parsed {
     let mut options = AddOptions::default();
     while let [word, rest @ ..] = words
         && options.set(word)

@@ -1,4 +1,4 @@
-//! The commands on strings, counters and bits.
+//! The commands on strings and counters.
 
 use std::ops::Range;
 
@@ -6,7 +6,6 @@ use super::definition::{Access, Call, Command, EachKey, Handler, command, reads,
 use super::expiry::{ExpiryOption, TimeForm, expiry_of, expiry_option};
 use super::key_state::{Expiry, KeyState};
 use super::operation::{Growth, OnExpiry, Operation, Parsed, Put};
-use crate::protocol::updates::parse_number;
 use crate::redis::wire::arguments::{integer, is};
 use crate::redis::wire::float::Float;
 use crate::redis::wire::reply::{
@@ -38,8 +37,6 @@ pub(super) const COMMANDS: &[Command] = &[
     reads("getrange", 4, "key,start,end", get_range),
     reads("substr", 4, "key,start,end", get_range),
     writes("setrange", 4, "key,offset,value", set_range),
-    reads("getbit", 3, "key,offset", get_bit),
-    writes("setbit", 4, "key,offset,bit", set_bit),
     command("mget", -2, "key,[key ...]", Handler::Keys(EachKey {
         access: Access::Read, step: 1, parse: |_| Ok(Operation::GetOrNil), combine: Reply::Array,
     })),
@@ -234,10 +231,15 @@ fn get_range(call: &Call<'_>) -> Parsed {
 }
 
 /// Returns the range from `first` to `last` inclusive in a value. Negative positions count from the end.
-fn range_of(length: usize, first: i64, last: i64) -> Range<usize> {
+pub(super) fn range_of(length: usize, first: i64, last: i64) -> Range<usize> {
     if last < first && first < 0 {
         return 0..0;
     }
+    clamped_range(length, first, last)
+}
+
+/// Works like [`range_of`], but two positions before the start cover the first item even in the wrong order.
+pub(super) fn clamped_range(length: usize, first: i64, last: i64) -> Range<usize> {
     let length = length as i64;
     let from_start = |position: i64| match position {
         0.. => position,
@@ -261,35 +263,4 @@ fn set_range(call: &Call<'_>) -> Parsed {
         }
         length(state)
     })
-}
-
-fn get_bit(call: &Call<'_>) -> Parsed {
-    let (index, mask) = bit_position(call.rest[0])?;
-    Operation::read(move |state| Ok(flag(byte_at(state, index)? & mask != 0)))
-}
-
-fn set_bit(call: &Call<'_>) -> Parsed {
-    let (index, mask) = bit_position(call.rest[0])?;
-    let bit = match call.rest[1] {
-        b"0" => 0,
-        b"1" => mask,
-        _ => return Err(Reply::error("ERR bit is not an integer or out of range")),
-    };
-    Operation::update(Growth::To(index + 1), OnExpiry::Inherits, move |state| {
-        let old = byte_at(state, index)?;
-        state.overwrite(index, &[(old & !mask) | bit])?;
-        Ok(flag(old & mask != 0))
-    })
-}
-
-/// Parses the offset of a bit. Returns the index of its byte, and its mask.
-fn bit_position(argument: &[u8]) -> Result<(usize, u8), Reply> {
-    let offset = parse_number(argument).and_then(|offset| u32::try_from(offset).ok());
-    let invalid = Reply::error("ERR bit offset is not an integer or out of range");
-    let offset = offset.ok_or(invalid)? as usize;
-    Ok((offset / 8, 0x80 >> (offset % 8)))
-}
-
-fn byte_at(state: &KeyState, index: usize) -> Result<u8, Reply> {
-    Ok(*state.string()?.unwrap_or_default().get(index).unwrap_or(&0))
 }

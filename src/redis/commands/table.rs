@@ -6,8 +6,8 @@ use super::connection::{self, SERVER_NAME};
 use super::definition::{ANY, Access, Command, Context, Handler, ServerCommand, command};
 use super::rights::NO_RIGHT;
 use super::{
-    diagnostics, expiry, flush, hashes, keys, keyspace, lists, pubsub, role, scripts, sentinel,
-    server, sets, sort, sorted_sets, strings,
+    bitmaps, diagnostics, expiry, flush, geo, hashes, hyperloglog, keys, keyspace, lists, pubsub,
+    role, scripts, sentinel, server, sets, sort, sorted_sets, strings,
 };
 use crate::node::redis_errors::Refusal;
 use crate::redis::sentinel::Port;
@@ -24,7 +24,7 @@ const DESCRIBE: &[Command] = &[
 ];
 
 /// The commands of each file. The most frequent ones come first, and are found fastest.
-static FILES: [&[Command]; 18] = [
+static FILES: [&[Command]; 21] = [
     strings::COMMANDS,
     keys::COMMANDS,
     expiry::COMMANDS,
@@ -33,6 +33,9 @@ static FILES: [&[Command]; 18] = [
     sets::COMMANDS,
     sorted_sets::COMMANDS,
     lists::COMMANDS,
+    bitmaps::COMMANDS,
+    hyperloglog::COMMANDS,
+    geo::COMMANDS,
     sort::COMMANDS,
     pubsub::COMMANDS,
     connection::COMMANDS,
@@ -62,8 +65,9 @@ const UNSUPPORTED: [(&str, &str); 7] = [
     ("functions are not supported; use EVAL", "fcall fcall_ro"),
     (
         "commands that need several keys at one instant are not supported",
-        "bitop copy lcs move msetex msetnx rename renamenx sdiff sdiffstore sinter sintercard sinterstore smove \
-         sunion sunionstore swapdb zdiff zdiffstore zinter zintercard zinterstore zrangestore zunion zunionstore",
+        "bitop copy geosearchstore lcs move msetex msetnx rename renamenx sdiff sdiffstore sinter sintercard \
+         sinterstore smove sunion sunionstore swapdb zdiff zdiffstore zinter zintercard zinterstore zrangestore \
+         zunion zunionstore",
     ),
     (
         "cluster support disabled: cluster mode is not supported or needed, because every node answers for \
@@ -72,9 +76,8 @@ const UNSUPPORTED: [(&str, &str); 7] = [
     ),
     (
         "this command is not supported",
-        "acl bgrewriteaof bgsave bitcount bitfield bitpos debug dump failover geoadd geodist geohash geopos \
-         geosearch lastsave migrate module object pfadd pfcount pfmerge psync \
-         replicaof restore save shutdown slaveof sync waitaof",
+        "acl bgrewriteaof bgsave debug dump failover lastsave migrate module object psync replicaof restore save \
+         shutdown slaveof sync waitaof",
     ),
 ];
 

@@ -55,10 +55,6 @@ pub(super) fn run(
         Some(client) => copy(&mut source, client),
         None => check(&mut source).map_err(Failure::Input),
     });
-    if source.hyperloglogs > 0 {
-        let found = counted(source.hyperloglogs, "HyperLogLog");
-        warn!("found {found}; the store keeps the bytes, but has no PFADD or PFCOUNT");
-    }
     let mut summary = how_far();
     if source.omitted > 0 {
         summary += &format!("; cannot copy {}", counted(source.omitted, "key"));

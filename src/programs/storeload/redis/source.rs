@@ -25,7 +25,6 @@ pub(super) struct Source {
     database: u32,
     pub progress: Arc<Progress>,
     pub omitted: u64,
-    pub hyperloglogs: u64,
 }
 
 impl Source {
@@ -39,7 +38,6 @@ impl Source {
             database: 0,
             progress: Progress::of_keys(total).into(),
             omitted: 0,
-            hyperloglogs: 0,
         })
     }
 
@@ -48,9 +46,6 @@ impl Source {
             while let Some((name, value)) = self.values.next(&mut self.server)? {
                 match (stored_key(self.database, &name), value) {
                     (Ok(key), Ok(value)) => {
-                        let is_hyperloglog =
-                            matches!(value.strip_prefix(b"HYLL"), Some([0 | 1, 0, 0, 0, ..]));
-                        self.hyperloglogs += u64::from(is_hyperloglog);
                         return Ok(Some(Line {
                             number: 0,
                             key,

@@ -1,0 +1,332 @@
+//! The commands on the bits of a string. Bit 0 is the highest bit of the first byte.
+
+use std::ops::{Range, RangeInclusive};
+
+use super::definition::{Call, Command, reads, writes};
+use super::key_state::KeyState;
+use super::operation::{Growth, OnExpiry, Operation, Parsed};
+use super::strings::{clamped_range, range_of};
+use crate::protocol::updates::parse_number;
+use crate::redis::wire::arguments::{integer, is};
+use crate::redis::wire::reply::{Outcome, Reply, SYNTAX_ERROR, count};
+
+const FIELDS: &str = "key,[GET type offset|SET type offset value|INCRBY type offset amount|OVERFLOW WRAP|SAT|FAIL ...]";
+
+#[rustfmt::skip]
+pub(super) const COMMANDS: &[Command] = &[
+    reads("getbit", 3, "key,offset", get_bit),
+    writes("setbit", 4, "key,offset,bit", set_bit),
+    reads("bitcount", -2, "key,[start [end [BYTE|BIT]]]", count_bits),
+    reads("bitpos", -3, "key,bit,[start [end [BYTE|BIT]]]", find_bit),
+    writes("bitfield", -2, FIELDS, bit_field),
+    reads("bitfield_ro", -2, "key,[GET type offset ...]", bit_field),
+];
+
+/// An integer of up to 64 bits at any offset.
+#[derive(Clone, Copy)]
+struct Field {
+    offset: u64,
+    width: u64,
+    is_signed: bool,
+}
+
+impl Field {
+    fn bit(offset: &[u8]) -> Result<Field, Reply> {
+        Ok(Field {
+            offset: bit_offset(offset, 1)?,
+            width: 1,
+            is_signed: false,
+        })
+    }
+
+    fn parse(kind: &[u8], offset: &[u8]) -> Result<Field, Reply> {
+        let (width, is_signed) = match (kind.first(), kind.get(1..).and_then(parse_number)) {
+            (Some(b'i'), Some(width @ 1..=64)) => (width, true),
+            (Some(b'u'), Some(width @ 1..=63)) => (width, false),
+            _ => {
+                return Err(Reply::error(
+                    "ERR Invalid bitfield type. Use something like i16 u8. Note that u64 is not supported but i64 is.",
+                ));
+            }
+        };
+        let offset = match offset {
+            [b'#', index @ ..] => bit_offset(index, width)?,
+            _ => bit_offset(offset, 1)?,
+        };
+        Ok(Field {
+            offset,
+            width: width as u64,
+            is_signed,
+        })
+    }
+
+    fn bytes(self) -> Range<usize> {
+        (self.offset / 8) as usize..(self.offset + self.width).div_ceil(8) as usize
+    }
+
+    fn values(self) -> RangeInclusive<i128> {
+        let least = if self.is_signed {
+            -(1 << (self.width - 1))
+        } else {
+            0
+        };
+        least..=least + (1 << self.width) - 1
+    }
+
+    /// Returns the value that the lowest bits of `number` have in this field.
+    fn wrap(self, number: i128) -> i64 {
+        let least = *self.values().start();
+        (least + (number - least).rem_euclid(1 << self.width)) as i64
+    }
+
+    /// Returns the field's bytes as one number, and how many of its bits follow the field.
+    fn window(self, string: &[u8]) -> (i128, u64) {
+        let bytes = self.bytes().map(|at| *string.get(at).unwrap_or(&0));
+        let number = bytes.fold(0, |number, byte| number << 8 | i128::from(byte));
+        (
+            number,
+            8 * self.bytes().end as u64 - self.offset - self.width,
+        )
+    }
+
+    fn get(self, string: Option<&[u8]>) -> i64 {
+        let (window, shift) = self.window(string.unwrap_or_default());
+        self.wrap(window >> shift)
+    }
+
+    fn set(self, state: &mut KeyState, value: i64) -> Result<(), Reply> {
+        let (window, shift) = self.window(state.string()?.unwrap_or_default());
+        let mask = ((1 << self.width) - 1) << shift;
+        let bytes = ((window & !mask) | (i128::from(value) << shift & mask)).to_be_bytes();
+        state.overwrite(
+            self.bytes().start,
+            &bytes[bytes.len() - self.bytes().len()..],
+        )
+    }
+}
+
+/// Parses an offset that is counted in steps of this many bits.
+fn bit_offset(argument: &[u8], step: i64) -> Result<u64, Reply> {
+    match parse_number(argument).map(|steps| u32::try_from(steps.saturating_mul(step))) {
+        Some(Ok(offset)) => Ok(offset.into()),
+        _ => Err(Reply::error(
+            "ERR bit offset is not an integer or out of range",
+        )),
+    }
+}
+
+fn get_bit(call: &Call<'_>) -> Parsed {
+    let field = Field::bit(call.rest[0])?;
+    Operation::read(move |state| Ok(Reply::Integer(field.get(state.string()?))))
+}
+
+fn set_bit(call: &Call<'_>) -> Parsed {
+    let field = Field::bit(call.rest[0])?;
+    let Some(bit @ 0..=1) = parse_number(call.rest[1]) else {
+        return Err(Reply::error("ERR bit is not an integer or out of range"));
+    };
+    Operation::update(
+        Growth::To(field.bytes().end),
+        OnExpiry::Inherits,
+        move |state| {
+            let old = field.get(state.string()?);
+            field.set(state, bit)?;
+            Ok(Reply::Integer(old))
+        },
+    )
+}
+
+/// The range of `BITCOUNT` or `BITPOS`.
+struct Span {
+    first: i64,
+    last: i64,
+    /// The number of bits for which one position stands.
+    unit: usize,
+}
+
+impl Span {
+    fn parse(words: &[&[u8]]) -> Result<Span, Reply> {
+        if words.len() > 3 {
+            return Err(SYNTAX_ERROR);
+        }
+        let first = words.first().map_or(Ok(0), |first| integer(first))?;
+        let unit = match words.get(2) {
+            Some(unit) if is(unit, "bit") => 1,
+            Some(unit) if !is(unit, "byte") => return Err(SYNTAX_ERROR),
+            _ => 8,
+        };
+        let last = words.get(1).map_or(Ok(-1), |last| integer(last))?;
+        Ok(Span { first, last, unit })
+    }
+
+    fn bits(&self, string: &[u8], resolve: fn(usize, i64, i64) -> Range<usize>) -> Range<usize> {
+        let positions = resolve(string.len() * 8 / self.unit, self.first, self.last);
+        positions.start * self.unit..positions.end * self.unit
+    }
+}
+
+/// Divides bits into those before the first whole byte, the whole bytes, and the bits after them.
+fn split(bits: Range<usize>) -> [Range<usize>; 3] {
+    let start = bits.start.next_multiple_of(8).min(bits.end);
+    let end = (bits.end / 8 * 8).max(start);
+    [bits.start..start, start / 8..end / 8, end..bits.end]
+}
+
+fn is_set(string: &[u8], bit: usize) -> bool {
+    string[bit / 8] & (0x80 >> (bit % 8)) != 0
+}
+
+fn count_bits(call: &Call<'_>) -> Parsed {
+    let span = Span::parse(call.rest)?;
+    Operation::metered_read(move |state, meter| {
+        let string = state.string()?.unwrap_or_default();
+        let [head, bytes, tail] = split(span.bits(string, range_of));
+        meter.spend(bytes.len() / 8)?;
+        let (words, rest) = string[bytes].as_chunks();
+        let in_words = words
+            .iter()
+            .map(|word| u64::from_ne_bytes(*word).count_ones());
+        let in_bytes: u32 = in_words
+            .chain(rest.iter().map(|byte| byte.count_ones()))
+            .sum();
+        let at_ends = head.chain(tail).filter(|bit| is_set(string, *bit)).count();
+        Ok(count(in_bytes as usize + at_ends))
+    })
+}
+
+fn find_bit(call: &Call<'_>) -> Parsed {
+    let (wanted, byte_without) = match integer(call.rest[0])? {
+        0 => (false, 0xff),
+        1 => (true, 0),
+        _ => return Err(Reply::error("ERR The bit argument must be 1 or 0.")),
+    };
+    let (span, has_end) = (Span::parse(&call.rest[1..])?, call.rest.len() > 2);
+    Operation::metered_read(move |state, meter| {
+        let Some(string) = state.string()? else {
+            return Ok(Reply::Integer(-i64::from(wanted)));
+        };
+        let bits = span.bits(string, clamped_range);
+        let [head, bytes, _] = split(bits.clone());
+        meter.spend(bytes.len() / 8)?;
+        let skipped = string[bytes]
+            .iter()
+            .take_while(|byte| **byte == byte_without);
+        let rest = head.end + 8 * skipped.count()..bits.end;
+        Ok(
+            match head.chain(rest).find(|bit| is_set(string, *bit) == wanted) {
+                Some(bit) => count(bit),
+                // Without an end, the string counts as padded with zeros.
+                None if !wanted && !has_end && !bits.is_empty() => count(bits.end),
+                None => Reply::Integer(-1),
+            },
+        )
+    })
+}
+
+#[derive(Clone, Copy)]
+enum Overflow {
+    Wrap,
+    Saturate,
+    Fail,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Action {
+    Get,
+    Set(i64),
+    Add(i64),
+}
+
+/// One part of a `BITFIELD` command.
+struct Step {
+    field: Field,
+    action: Action,
+    overflow: Overflow,
+}
+
+impl Step {
+    fn parse_all(mut words: &[&[u8]]) -> Result<Vec<Step>, Reply> {
+        let (mut steps, mut overflow) = (Vec::new(), Overflow::Wrap);
+        while let [verb, arguments @ ..] = words {
+            let (field, action, rest) = match (verb.to_ascii_lowercase().as_slice(), arguments) {
+                (b"get", [kind, at, rest @ ..]) => (Field::parse(kind, at)?, Action::Get, rest),
+                (b"set", [kind, at, value, rest @ ..]) => {
+                    (Field::parse(kind, at)?, Action::Set(integer(value)?), rest)
+                }
+                (b"incrby", [kind, at, by, rest @ ..]) => {
+                    (Field::parse(kind, at)?, Action::Add(integer(by)?), rest)
+                }
+                (b"overflow", [mode, rest @ ..]) => {
+                    overflow = match mode.to_ascii_lowercase().as_slice() {
+                        b"wrap" => Overflow::Wrap,
+                        b"sat" => Overflow::Saturate,
+                        b"fail" => Overflow::Fail,
+                        _ => return Err(Reply::error("ERR Invalid OVERFLOW type specified")),
+                    };
+                    words = rest;
+                    continue;
+                }
+                _ => return Err(SYNTAX_ERROR),
+            };
+            steps.push(Step {
+                field,
+                action,
+                overflow,
+            });
+            words = rest;
+        }
+        Ok(steps)
+    }
+
+    fn run(&self, state: &mut KeyState) -> Outcome {
+        let (old, values) = (self.field.get(state.string()?), self.field.values());
+        let exact = match self.action {
+            Action::Get => return Ok(Reply::Integer(old)),
+            Action::Set(value) if self.field.is_signed => i128::from(value),
+            // For Redis, a negative value is too large for an unsigned field, and not too small.
+            Action::Set(value) => i128::from(value as u64),
+            Action::Add(amount) => i128::from(old) + i128::from(amount),
+        };
+        let new = match self.overflow {
+            Overflow::Fail if !values.contains(&exact) => return Ok(Reply::Nil),
+            Overflow::Saturate => exact.clamp(*values.start(), *values.end()) as i64,
+            Overflow::Wrap | Overflow::Fail => self.field.wrap(exact),
+        };
+        if new != old {
+            self.field.set(state, new)?;
+        }
+        Ok(Reply::Integer(if matches!(self.action, Action::Set(_)) {
+            old
+        } else {
+            new
+        }))
+    }
+}
+
+fn bit_field(call: &Call<'_>) -> Parsed {
+    let steps = Step::parse_all(call.rest)?;
+    let written = steps.iter().filter(|step| step.action != Action::Get);
+    let Some(end) = written.map(|step| step.field.bytes().end).max() else {
+        return Operation::metered_read(move |state, meter| {
+            let string = state.string()?;
+            let values = meter.collect(steps.iter(), |_, step| {
+                Ok(Reply::Integer(step.field.get(string)))
+            });
+            values.map(Reply::Array)
+        });
+    };
+    if call.name == "bitfield_ro" {
+        return Err(Reply::error(
+            "ERR BITFIELD_RO only supports the GET subcommand",
+        ));
+    }
+    Operation::update(Growth::To(end), OnExpiry::Inherits, move |state| {
+        // No step can fail once the string has its final length.
+        state.check_length(end)?;
+        if state.string()?.unwrap_or_default().len() < end {
+            state.overwrite(end, &[])?;
+        }
+        let replies = steps.iter().map(|step| step.run(state));
+        replies.collect::<Result<_, _>>().map(Reply::Array)
+    })
+}
