@@ -1,13 +1,13 @@
 //! `Gate`: turns a certificate or a password into a principal. All ports of a node share one gate.
 
 use std::fmt;
-use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock};
 
 use super::account::Login;
+use super::audit::Audit;
 use super::password::{Guess, Verdict};
 use super::policy::{Certificate, Credential, Purpose};
-use super::principal::{Audit, Principal};
+use super::principal::Principal;
 use super::right::{Right, shown};
 use super::users::Users;
 use crate::base::refusal::StoreError;
@@ -69,9 +69,6 @@ impl Gate {
         } else {
             "there is no such user".into()
         };
-        self.audit.failed_logins.fetch_add(1, Relaxed);
-        self.audit
-            .log
-            .warn(format_args!("failed login from {}: {why}", login.peer));
+        self.audit.fail_login(why, login);
     }
 }

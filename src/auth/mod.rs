@@ -10,7 +10,8 @@
 //! | file | job |
 //! |---|---|
 //! | `gate` | Turns a certificate or a password into a principal. |
-//! | `principal` | Checks the rights of one connection, and logs and counts the denials. |
+//! | `principal` | Checks the rights of one connection. |
+//! | `audit` | Logs and counts the denials. |
 //! | `users` | Follows the file, and keeps the accounts up to date. |
 //! | `account` | Holds the current entry and the open connections of one certificate or password. |
 //! | `policy` | Decides which entry a certificate or a password has, and who is a node. |
@@ -18,6 +19,7 @@
 //! | `right`, `password` | Define rights, and hash passwords. |
 
 mod account;
+mod audit;
 mod entry;
 mod gate;
 mod password;

@@ -1,13 +1,11 @@
 //! `Principal`: the node or user at the other end of one connection.
 
-use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use super::account::{Account, Login};
+use super::audit::Audit;
 use super::entry::Entry;
 use super::right::{Right, shown};
-use crate::base::log_limit::LogLimiter;
 use crate::base::refusal::StoreError;
 
 /// Cloning is cheap.
@@ -29,25 +27,6 @@ pub(crate) struct Restricted {
     account: Option<(Arc<Account>, Arc<Entry>)>,
     login: Arc<Login>,
     audit: Arc<Audit>,
-}
-
-/// Logs and counts what a node has turned away.
-#[derive(Default)]
-pub(crate) struct Audit {
-    pub denials: AtomicU64,
-    pub failed_logins: AtomicU64,
-    pub(super) log: LogLimiter,
-}
-
-impl Audit {
-    /// Logs and counts a denial, and returns the refusal.
-    pub(super) fn deny(&self, why: fmt::Arguments<'_>, login: &Login) -> StoreError {
-        let denial = StoreError::denied(why);
-        self.denials.fetch_add(1, Relaxed);
-        self.log
-            .warn(format_args!("request from {}: {denial}", login.peer));
-        denial
-    }
 }
 
 impl Principal {
@@ -121,6 +100,7 @@ impl Restricted {
             Some(_) if self.has(Right::User) => format!("the user \"{name}\""),
             Some(_) => format!("\"{name}\" is not in the file of users, and so"),
         };
+        self.audit.show_denial(operation, name, &self.login);
         let why = format_args!("{who} lacks {right} (for {operation})");
         self.audit.deny(why, &self.login)
     }

@@ -5,6 +5,7 @@ pub(crate) mod budget;
 pub(crate) mod closer;
 pub(crate) mod collector;
 pub mod error;
+pub(crate) mod incidents;
 pub mod location;
 pub(crate) mod log_limit;
 pub mod parallel;

@@ -218,6 +218,8 @@ impl BusTopic {
   /// such a node answers even if it does not serve, and adds these words: its state (`master`, `replica`, `minority` or
   /// `down`), the epoch of the last election, its location, its run id, and its Sentinel port or 0.
   pub const FIND_SENTINEL: BusTopic = BusTopic(13);
+  /// Counts the seconds since the node last read or wrote the value of the key `name`, if it holds one.
+  pub const IDLE_TIME: BusTopic = BusTopic(14);
   pub const ENUM_VALUES: &'static [Self] = &[
     Self::PUBLISH,
     Self::COUNT_RECEIVERS,
@@ -232,6 +234,7 @@ impl BusTopic {
     Self::END_ANNOUNCEMENT,
     Self::ABANDON_ANNOUNCEMENT,
     Self::FIND_SENTINEL,
+    Self::IDLE_TIME,
   ];
 }
 
@@ -262,6 +265,7 @@ impl From<i32> for BusTopic {
       11 => BusTopic::END_ANNOUNCEMENT,
       12 => BusTopic::ABANDON_ANNOUNCEMENT,
       13 => BusTopic::FIND_SENTINEL,
+      14 => BusTopic::IDLE_TIME,
       _ => BusTopic(i)
     }
   }
@@ -3176,6 +3180,8 @@ pub struct NodeStats {
   pub waiting: Option<String>,
   /// The `--cluster-size` that is in force, or before the first vote the node's own. It is 0 if there is none.
   pub cluster_size: Option<i32>,
+  /// A sentence for each kind of request or login that the node has denied within the last hour.
+  pub denials: Option<Vec<String>>,
 }
 
 impl NodeStats {
@@ -3220,6 +3226,7 @@ impl NodeStats {
       history: None,
       waiting: None,
       cluster_size: None,
+      denials: None,
     }
   }
 }
@@ -3266,6 +3273,7 @@ impl TSerializable for NodeStats {
     let mut f_49: Option<TrafficHistory> = None;
     let mut f_50: Option<String> = None;
     let mut f_51: Option<i32> = None;
+    let mut f_52: Option<Vec<String>> = None;
     loop {
       let field_ident = i_prot.read_field_begin()?;
       if field_ident.field_type == TType::Stop {
@@ -3478,6 +3486,16 @@ impl TSerializable for NodeStats {
           let val = i_prot.read_i32()?;
           f_51 = Some(val);
         },
+        52 => {
+          let list_ident = i_prot.read_list_begin()?;
+          let mut val: Vec<String> = Vec::with_capacity(list_ident.size as usize);
+          for _ in 0..list_ident.size {
+            let list_elem_19 = i_prot.read_string()?;
+            val.push(list_elem_19);
+          }
+          i_prot.read_list_end()?;
+          f_52 = Some(val);
+        },
         _ => {
           i_prot.skip(field_ident.field_type)?;
         },
@@ -3525,6 +3543,7 @@ impl TSerializable for NodeStats {
       history: f_49,
       waiting: f_50,
       cluster_size: f_51,
+      denials: f_52,
     };
     Ok(ret)
   }
@@ -3759,6 +3778,15 @@ impl TSerializable for NodeStats {
       o_prot.write_i32(fld_var)?;
       o_prot.write_field_end()?
     }
+    if let Some(ref fld_var) = self.denials {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 52))?;
+      o_prot.write_list_begin(&TListIdentifier::new(TType::String, fld_var.len() as i32))?;
+      for e in fld_var {
+        o_prot.write_string(e)?;
+      }
+      o_prot.write_list_end()?;
+      o_prot.write_field_end()?
+    }
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
   }
@@ -3806,6 +3834,7 @@ impl Default for NodeStats {
       history: None,
       waiting: Some("".to_owned()),
       cluster_size: Some(0),
+      denials: Some(Vec::new()),
     }
   }
 }
@@ -4140,8 +4169,8 @@ impl TSerializable for Copy {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Sum> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_19 = Sum::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_19);
+            let list_elem_20 = Sum::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_20);
           }
           i_prot.read_list_end()?;
           f_12 = Some(val);
@@ -4452,8 +4481,8 @@ impl TSerializable for ReplicateResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Rejection> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_20 = Rejection::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_20);
+            let list_elem_21 = Rejection::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_21);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -4566,8 +4595,8 @@ impl TSerializable for Saved {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_21 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_21);
+            let list_elem_22 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_22);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -4576,8 +4605,8 @@ impl TSerializable for Saved {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_22 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_22);
+            let list_elem_23 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_23);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -4771,8 +4800,8 @@ impl TSerializable for Gap {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_23 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_23);
+            let list_elem_24 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_24);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -4781,8 +4810,8 @@ impl TSerializable for Gap {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_24 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_24);
+            let list_elem_25 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_25);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -4791,8 +4820,8 @@ impl TSerializable for Gap {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_25 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_25);
+            let list_elem_26 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_26);
           }
           i_prot.read_list_end()?;
           f_3 = Some(val);
@@ -5156,8 +5185,8 @@ impl TSerializable for BaseTerm {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_26 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_26);
+            let list_elem_27 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_27);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -5344,8 +5373,8 @@ impl TSerializable for Branch {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Term> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_27 = Term::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_27);
+            let list_elem_28 = Term::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_28);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -5354,8 +5383,8 @@ impl TSerializable for Branch {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Gap> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_28 = Gap::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_28);
+            let list_elem_29 = Gap::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_29);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -5476,8 +5505,8 @@ impl TSerializable for Lineage {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Term> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_29 = Term::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_29);
+            let list_elem_30 = Term::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_30);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -5486,8 +5515,8 @@ impl TSerializable for Lineage {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Gap> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_30 = Gap::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_30);
+            let list_elem_31 = Gap::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_31);
           }
           i_prot.read_list_end()?;
           f_3 = Some(val);
@@ -5496,8 +5525,8 @@ impl TSerializable for Lineage {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<AbsentMember> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_31 = AbsentMember::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_31);
+            let list_elem_32 = AbsentMember::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_32);
           }
           i_prot.read_list_end()?;
           f_4 = Some(val);
@@ -5506,8 +5535,8 @@ impl TSerializable for Lineage {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_32 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_32);
+            let list_elem_33 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_33);
           }
           i_prot.read_list_end()?;
           f_5 = Some(val);
@@ -5516,8 +5545,8 @@ impl TSerializable for Lineage {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Branch> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_33 = Branch::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_33);
+            let list_elem_34 = Branch::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_34);
           }
           i_prot.read_list_end()?;
           f_6 = Some(val);
@@ -5530,8 +5559,8 @@ impl TSerializable for Lineage {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<TermId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_34 = TermId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_34);
+            let list_elem_35 = TermId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_35);
           }
           i_prot.read_list_end()?;
           f_8 = Some(val);
@@ -5540,8 +5569,8 @@ impl TSerializable for Lineage {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_35 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_35);
+            let list_elem_36 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_36);
           }
           i_prot.read_list_end()?;
           f_9 = Some(val);
@@ -5550,8 +5579,8 @@ impl TSerializable for Lineage {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_36 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_36);
+            let list_elem_37 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_37);
           }
           i_prot.read_list_end()?;
           f_10 = Some(val);
@@ -5974,8 +6003,8 @@ impl TSerializable for RebalanceStatus {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_37 = i_prot.read_i64()?;
-            val.push(list_elem_37);
+            let list_elem_38 = i_prot.read_i64()?;
+            val.push(list_elem_38);
           }
           i_prot.read_list_end()?;
           f_6 = Some(val);
@@ -6032,8 +6061,8 @@ impl TSerializable for RebalanceStatus {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_38 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_38);
+            let list_elem_39 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_39);
           }
           i_prot.read_list_end()?;
           f_19 = Some(val);
@@ -6046,8 +6075,8 @@ impl TSerializable for RebalanceStatus {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<MissingDirectory> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_39 = MissingDirectory::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_39);
+            let list_elem_40 = MissingDirectory::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_40);
           }
           i_prot.read_list_end()?;
           f_21 = Some(val);
@@ -6060,8 +6089,8 @@ impl TSerializable for RebalanceStatus {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_40 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_40);
+            let list_elem_41 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_41);
           }
           i_prot.read_list_end()?;
           f_23 = Some(val);
@@ -6439,13 +6468,13 @@ impl TSerializable for PlacementHistory {
           let mut val: Vec<Vec<NodeId>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
             let list_ident = i_prot.read_list_begin()?;
-            let mut list_elem_41: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
+            let mut list_elem_42: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
             for _ in 0..list_ident.size {
-              let list_elem_42 = NodeId::read_from_in_protocol(i_prot)?;
-              list_elem_41.push(list_elem_42);
+              let list_elem_43 = NodeId::read_from_in_protocol(i_prot)?;
+              list_elem_42.push(list_elem_43);
             }
             i_prot.read_list_end()?;
-            val.push(list_elem_41);
+            val.push(list_elem_42);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -6470,8 +6499,8 @@ impl TSerializable for PlacementHistory {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_43 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_43);
+            let list_elem_44 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_44);
           }
           i_prot.read_list_end()?;
           f_6 = Some(val);
@@ -6488,8 +6517,8 @@ impl TSerializable for PlacementHistory {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Gap> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_44 = Gap::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_44);
+            let list_elem_45 = Gap::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_45);
           }
           i_prot.read_list_end()?;
           f_9 = Some(val);
@@ -6842,9 +6871,9 @@ impl TSerializable for RangeDigests {
           let map_ident = i_prot.read_map_begin()?;
           let mut val: BTreeMap<i32, i64> = BTreeMap::new();
           for _ in 0..map_ident.size {
-            let map_key_45 = i_prot.read_i32()?;
-            let map_val_46 = i_prot.read_i64()?;
-            val.insert(map_key_45, map_val_46);
+            let map_key_46 = i_prot.read_i32()?;
+            let map_val_47 = i_prot.read_i64()?;
+            val.insert(map_key_46, map_val_47);
           }
           i_prot.read_map_end()?;
           f_2 = Some(val);
@@ -6961,8 +6990,8 @@ impl TSerializable for Pull {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_47 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_47);
+            let list_elem_48 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_48);
           }
           i_prot.read_list_end()?;
           f_4 = Some(val);
@@ -6975,8 +7004,8 @@ impl TSerializable for Pull {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_48 = i_prot.read_i64()?;
-            val.push(list_elem_48);
+            let list_elem_49 = i_prot.read_i64()?;
+            val.push(list_elem_49);
           }
           i_prot.read_list_end()?;
           f_6 = Some(val);
@@ -7117,8 +7146,8 @@ impl TSerializable for Page {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<KeyValue> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_49 = KeyValue::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_49);
+            let list_elem_50 = KeyValue::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_50);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -7135,8 +7164,8 @@ impl TSerializable for Page {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i32> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_50 = i_prot.read_i32()?;
-            val.push(list_elem_50);
+            let list_elem_51 = i_prot.read_i32()?;
+            val.push(list_elem_51);
           }
           i_prot.read_list_end()?;
           f_4 = Some(val);
@@ -7145,8 +7174,8 @@ impl TSerializable for Page {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i32> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_51 = i_prot.read_i32()?;
-            val.push(list_elem_51);
+            let list_elem_52 = i_prot.read_i32()?;
+            val.push(list_elem_52);
           }
           i_prot.read_list_end()?;
           f_5 = Some(val);
@@ -7441,8 +7470,8 @@ impl TSerializable for RecentWrites {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<RecentWrite> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_52 = RecentWrite::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_52);
+            let list_elem_53 = RecentWrite::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_53);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -7565,8 +7594,8 @@ impl TSerializable for CommittedKeys {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_53 = i_prot.read_bytes()?;
-            val.push(list_elem_53);
+            let list_elem_54 = i_prot.read_bytes()?;
+            val.push(list_elem_54);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -7901,8 +7930,8 @@ impl TSerializable for Configuration {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Seat> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_54 = Seat::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_54);
+            let list_elem_55 = Seat::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_55);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -7911,8 +7940,8 @@ impl TSerializable for Configuration {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Seat> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_55 = Seat::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_55);
+            let list_elem_56 = Seat::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_56);
           }
           i_prot.read_list_end()?;
           f_3 = Some(val);
@@ -7925,8 +7954,8 @@ impl TSerializable for Configuration {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Seat> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_56 = Seat::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_56);
+            let list_elem_57 = Seat::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_57);
           }
           i_prot.read_list_end()?;
           f_5 = Some(val);
@@ -8242,8 +8271,8 @@ impl TSerializable for Relayed {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_57 = i_prot.read_i64()?;
-            val.push(list_elem_57);
+            let list_elem_58 = i_prot.read_i64()?;
+            val.push(list_elem_58);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -8451,8 +8480,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_58 = i_prot.read_i64()?;
-            val.push(list_elem_58);
+            let list_elem_59 = i_prot.read_i64()?;
+            val.push(list_elem_59);
           }
           i_prot.read_list_end()?;
           f_9 = Some(val);
@@ -8461,8 +8490,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_59 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_59);
+            let list_elem_60 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_60);
           }
           i_prot.read_list_end()?;
           f_10 = Some(val);
@@ -8471,8 +8500,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_60 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_60);
+            let list_elem_61 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_61);
           }
           i_prot.read_list_end()?;
           f_11 = Some(val);
@@ -8481,8 +8510,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_61 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_61);
+            let list_elem_62 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_62);
           }
           i_prot.read_list_end()?;
           f_12 = Some(val);
@@ -8491,8 +8520,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_62 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_62);
+            let list_elem_63 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_63);
           }
           i_prot.read_list_end()?;
           f_13 = Some(val);
@@ -8791,8 +8820,8 @@ impl TSerializable for Promises {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_63 = i_prot.read_i64()?;
-            val.push(list_elem_63);
+            let list_elem_64 = i_prot.read_i64()?;
+            val.push(list_elem_64);
           }
           i_prot.read_list_end()?;
           f_6 = Some(val);
@@ -14908,8 +14937,8 @@ impl StoreWriteManyArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Write> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_64 = Write::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_64);
+            let list_elem_65 = Write::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_65);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -14984,8 +15013,8 @@ impl StoreWriteManyResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_65 = WriteResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_65);
+            let list_elem_66 = WriteResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_66);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -15053,8 +15082,8 @@ impl StoreUpdateManyArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Update> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_66 = Update::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_66);
+            let list_elem_67 = Update::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_67);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -15129,8 +15158,8 @@ impl StoreUpdateManyResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_67 = WriteResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_67);
+            let list_elem_68 = WriteResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_68);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -15198,8 +15227,8 @@ impl StoreFetchManyArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_68 = i_prot.read_bytes()?;
-            val.push(list_elem_68);
+            let list_elem_69 = i_prot.read_bytes()?;
+            val.push(list_elem_69);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -15274,8 +15303,8 @@ impl StoreFetchManyResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<ReadResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_69 = ReadResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_69);
+            let list_elem_70 = ReadResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_70);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -16373,8 +16402,8 @@ impl StoreWriteAsPrimaryArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Write> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_70 = Write::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_70);
+            let list_elem_71 = Write::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_71);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -16519,8 +16548,8 @@ impl StoreUpdateAsPrimaryArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Update> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_71 = Update::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_71);
+            let list_elem_72 = Update::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_72);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -16987,8 +17016,8 @@ impl StoreReplicateArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Copy> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_72 = Copy::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_72);
+            let list_elem_73 = Copy::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_73);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -17267,8 +17296,8 @@ impl StoreRecallWritesArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_73 = WriteId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_73);
+            let list_elem_74 = WriteId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_74);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -17343,8 +17372,8 @@ impl StoreRecallWritesResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_74 = WriteResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_74);
+            let list_elem_75 = WriteResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_75);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -17414,8 +17443,8 @@ impl StoreFetchAsOwnerArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_75 = i_prot.read_bytes()?;
-            val.push(list_elem_75);
+            let list_elem_76 = i_prot.read_bytes()?;
+            val.push(list_elem_76);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -17499,8 +17528,8 @@ impl StoreFetchAsOwnerResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<ReadResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_76 = ReadResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_76);
+            let list_elem_77 = ReadResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_77);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -18586,8 +18615,8 @@ impl StoreCountKeysResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<KeyCount> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_77 = KeyCount::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_77);
+            let list_elem_78 = KeyCount::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_78);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -19098,8 +19127,8 @@ impl StoreDeliverArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<BusMessage> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_78 = BusMessage::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_78);
+            let list_elem_79 = BusMessage::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_79);
           }
           i_prot.read_list_end()?;
           f_4 = Some(val);
@@ -19185,8 +19214,8 @@ impl StoreDeliverResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<BusAnswer> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_79 = BusAnswer::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_79);
+            let list_elem_80 = BusAnswer::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_80);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -19375,8 +19404,8 @@ impl StoreClearTombstonesArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_80 = i_prot.read_i64()?;
-            val.push(list_elem_80);
+            let list_elem_81 = i_prot.read_i64()?;
+            val.push(list_elem_81);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -19506,8 +19535,8 @@ impl StoreVetArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<KeyValue> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_81 = KeyValue::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_81);
+            let list_elem_82 = KeyValue::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_82);
           }
           i_prot.read_list_end()?;
           f_3 = Some(val);
@@ -19592,8 +19621,8 @@ impl StoreVetResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i32> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_82 = i_prot.read_i32()?;
-            val.push(list_elem_82);
+            let list_elem_83 = i_prot.read_i32()?;
+            val.push(list_elem_83);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -19783,8 +19812,8 @@ impl StoreIdleTimesArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_83 = i_prot.read_bytes()?;
-            val.push(list_elem_83);
+            let list_elem_84 = i_prot.read_bytes()?;
+            val.push(list_elem_84);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -19855,8 +19884,8 @@ impl StoreIdleTimesResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_84 = i_prot.read_i64()?;
-            val.push(list_elem_84);
+            let list_elem_85 = i_prot.read_i64()?;
+            val.push(list_elem_85);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);

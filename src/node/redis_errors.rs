@@ -3,28 +3,25 @@
 //! Many libraries swallow an error, and then serve stale data or admit every request. Only the server can tell the
 //! operator that such an application does not work.
 
-use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::fmt::Display;
-use std::time::Duration;
 
+use crate::base::incidents::{Incident, Incidents, MAX_KINDS};
 use crate::base::log_limit::LogLimiter;
 use crate::base::plural::counted;
-use crate::sys::{Instant, Mutex};
+use crate::sys::Mutex;
 
-/// The most error codes, and the most refused commands, that are counted separately. Clients can invent both.
-const MAX_NAMES: usize = 128;
+/// The longest error code or command that is counted by its name. Clients can invent both.
 const MAX_NAME_LEN: usize = 40;
 
 /// Stands for any further code, and for a name that is not fit for a log.
 const OTHER: &str = "OTHER";
 
-/// How often the same refusal is logged.
-const LOG_INTERVAL: Duration = Duration::from_secs(60);
-
-/// The status reports up to `MAX_REPORTED` refusals that are younger than this.
-const RECENT: Duration = Duration::from_secs(3600);
-const MAX_REPORTED: usize = 10;
+/// Tools and libraries try these commands to find out about a server, and work without them. A name without a
+/// subcommand covers all subcommands.
+const PROBES: &str = "acl client|capa client|getredir client|help client|maint_notifications \
+    client|no-evict client|no-touch client|trackinginfo cluster command commandlog config|help config|resetstat \
+    config|rewrite debug ft._list function|list function|stats lastsave latency lolwut memory module slowlog waitaof";
 
 /// Why the port has refused a command that Redis may have run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -58,18 +55,29 @@ impl Refusal {
     }
 }
 
-struct Tally {
-    count: u64,
-    last_time: Instant,
-    last_client: String,
-    next_log: Instant,
+/// A refusal, and the name of its command.
+impl Incident for (Refusal, String) {
+    fn describe(&self, times: &str) -> String {
+        let (reason, command) = (
+            self.0.texts().1,
+            self.1.to_ascii_uppercase().replace('|', " "),
+        );
+        format!("refused {command} {times} on the Redis port, because {reason}")
+    }
+
+    fn describe_others(count: usize) -> String {
+        format!(
+            "refused {}; see INFO errorstats",
+            counted(count, "other Redis command")
+        )
+    }
 }
 
-/// The locks are held only to count or to copy.
+/// The lock is held only to count or to copy.
 #[derive(Default)]
 pub(crate) struct RedisErrors {
     codes: Mutex<BTreeMap<String, u64>>,
-    refusals: Mutex<BTreeMap<(Refusal, String), Tally>>,
+    refusals: Incidents<(Refusal, String)>,
     log: LogLimiter,
 }
 
@@ -80,7 +88,7 @@ impl RedisErrors {
             self.codes.lock(),
             plain(error.split(' ').next().unwrap_or_default()),
         );
-        if codes.len() >= MAX_NAMES && !codes.contains_key(code) {
+        if codes.len() >= MAX_KINDS && !codes.contains_key(code) {
             code = OTHER;
         }
         *codes.entry(code.into()).or_default() += 1;
@@ -94,28 +102,11 @@ impl RedisErrors {
         } else {
             command
         };
-        let (key, now) = (
-            (refusal, plain(command).to_ascii_lowercase()),
-            Instant::now(),
-        );
-        let mut refusals = self.refusals.lock();
-        if refusals.len() >= MAX_NAMES && !refusals.contains_key(&key) {
-            let oldest = refusals.values().map(|tally| tally.last_time).min();
-            refusals.retain(|_, tally| Some(tally.last_time) != oldest);
+        let command = plain(command).to_ascii_lowercase();
+        if refusal == Refusal::Unsupported && is_probe(&command) {
+            return;
         }
-        let new = Tally {
-            count: 0,
-            last_time: now,
-            last_client: String::new(),
-            next_log: now,
-        };
-        let tally = refusals.entry(key.clone()).or_insert(new);
-        tally.count += 1;
-        (tally.last_time, tally.last_client) = (now, client.to_string());
-        if now >= tally.next_log {
-            tally.next_log = now + LOG_INTERVAL;
-            let sentence = describe(&key, tally);
-            drop(refusals);
+        if let Some(sentence) = self.refusals.record(&(refusal, command), client) {
             self.log.warn(format_args!("{sentence}"));
         }
     }
@@ -126,46 +117,23 @@ impl RedisErrors {
 
     /// Returns the label, the command and the count of each refusal.
     pub fn refusals(&self) -> Vec<(&'static str, String, u64)> {
-        let refusals = self.refusals.lock();
-        refusals
-            .iter()
-            .map(|((refusal, command), tally)| (refusal.texts().0, command.clone(), tally.count))
+        let counts = self.refusals.counts().into_iter();
+        counts
+            .map(|((refusal, command), count)| (refusal.texts().0, command, count))
             .collect()
     }
 
     /// Returns a sentence for each recent refusal, with the latest first.
     pub fn recent(&self) -> Vec<String> {
-        let refusals = self.refusals.lock();
-        let mut recent = Vec::from_iter(
-            refusals
-                .iter()
-                .filter(|(_, tally)| tally.last_time.elapsed() < RECENT),
-        );
-        recent.sort_by_key(|(_, tally)| Reverse(tally.last_time));
-        let mut sentences = Vec::new();
-        for (key, tally) in recent.iter().take(MAX_REPORTED) {
-            sentences.push(format!(
-                "{}, {} s ago",
-                describe(key, tally),
-                tally.last_time.elapsed().as_secs()
-            ));
-        }
-        if recent.len() > MAX_REPORTED {
-            let others = counted(recent.len() - MAX_REPORTED, "other Redis command");
-            sentences.push(format!("refused {others}; see INFO errorstats"));
-        }
-        sentences
+        self.refusals.recent()
     }
 }
 
-fn describe((refusal, command): &(Refusal, String), tally: &Tally) -> String {
-    format!(
-        "refused {} {} on the Redis port, because {}; last from {}",
-        command.to_ascii_uppercase().replace('|', " "),
-        counted(tally.count, "time"),
-        refusal.texts().1,
-        tally.last_client
-    )
+fn is_probe(command: &str) -> bool {
+    let parent = command.split('|').next();
+    PROBES
+        .split(' ')
+        .any(|probe| probe == command || Some(probe) == parent)
 }
 
 /// Returns a client's word if it looks like a command or a code, and so needs no escaping anywhere.
@@ -183,6 +151,7 @@ fn plain(name: &str) -> &str {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::incidents::MAX_REPORTED;
 
     #[test]
     fn invented_names_take_limited_room_and_do_not_hide_a_later_refusal() {
@@ -195,9 +164,9 @@ mod tests {
         }
         errors.refuse(Refusal::Unsupported, "BLPOP", "a client");
         errors.refuse(Refusal::Unsupported, "a\r\nb:c", "a client");
-        assert_eq!(errors.codes().len(), MAX_NAMES + 1);
+        assert_eq!(errors.codes().len(), MAX_KINDS + 1);
         assert_eq!(errors.codes().values().sum::<u64>(), 26 * 26);
-        assert!(errors.refusals().len() <= MAX_NAMES);
+        assert!(errors.refusals().len() <= MAX_KINDS);
         for command in ["blpop", "other"] {
             assert!(
                 errors

@@ -252,6 +252,20 @@ impl Store {
         held.map_or(0, |held| held.entry.value_len())
     }
 
+    /// Advances the clock by which [`idle_time`](Store::idle_time) dates reads. Call this several times a second.
+    pub(crate) fn tick(&self) {
+        self.storage.table.tick();
+    }
+
+    /// Returns the time since this node last read or wrote the value of `key`, if it is a replica. Never blocks.
+    pub(crate) fn idle_time(&self, key: &[u8]) -> Option<Duration> {
+        let key = Key::new(key);
+        if !self.view.routing().is_current_replica(key) {
+            return None;
+        }
+        self.storage.table.idle_time(key, self.view.node.time())
+    }
+
     /// Works like [`Calls::read`], but blocks until it has read all keys.
     pub(crate) fn read_some(
         &self,

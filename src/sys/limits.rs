@@ -170,7 +170,7 @@ fn is_listed(name: &str, list: &str) -> bool {
 }
 
 /// Returns the number that follows `label` at the start of a line, or None for a word such as `unlimited`.
-fn field(text: &str, label: &str) -> Option<usize> {
+pub(super) fn field(text: &str, label: &str) -> Option<usize> {
     let rest = text
         .lines()
         .find_map(|line| line.trim_start().strip_prefix(label))?;

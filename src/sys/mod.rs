@@ -21,6 +21,7 @@ mod shares;
 pub mod simulated;
 #[cfg(any(test, not(feature = "testing")))]
 mod unfair;
+mod usage;
 mod wait;
 
 pub(crate) use buffer::Buffer;
@@ -35,6 +36,7 @@ pub(crate) use random::random_bits;
 pub(crate) use recycled::Recycled;
 pub use shares::Shares;
 pub(crate) use shares::{Share, ThreadPermit, shares};
+pub(crate) use usage::{machine_memory, resident_memory, system_and_user_time};
 pub(crate) use wait::wait_while;
 
 #[cfg(feature = "testing")]

@@ -46,3 +46,22 @@ fn a_monitor_cannot_outlive_the_rights_of_its_user() {
     site.change(&node, &format!("{shop}\nops admin"));
     assert!(monitor.try_call("PING").is_err());
 }
+
+#[test]
+fn the_status_shows_denials_and_failed_logins_without_keys_or_passwords() {
+    let site = Site::new(&format!("shop read=* {}", password("right")));
+    let node = site.start();
+    let mut client = site.redis(&node, Some("shop"));
+    client.pipeline(&["SET secret 1"; 414]);
+    client.call("AUTH shop secret");
+    let status = site.status(&node).table();
+    for words in [
+        "denied set to \"shop\" 414 times",
+        "denied a login 1 time: wrong password",
+    ] {
+        assert!(
+            status.contains(words) && !status.contains("secret"),
+            "{status}"
+        );
+    }
+}

@@ -26,6 +26,7 @@ mod refusals;
 mod resp;
 mod safety;
 mod scripts;
+mod tools;
 mod traffic;
 
 use std::io;

@@ -18,6 +18,14 @@ fn each_kind_of_refusal_reaches_the_log_the_metrics_and_the_status() {
         "LPOP a",
         "GET",
     ]);
+    // Tools do without these.
+    client.pipeline(&[
+        "CLUSTER INFO",
+        "MODULE LIST",
+        "SENTINEL MASTERS",
+        "LATENCY HISTOGRAM",
+        "ACL WHOAMI",
+    ]);
     assert!(!status().contains("refused"));
 
     client.pipeline(&["BLPOP secret 0"; 100]);
@@ -72,7 +80,7 @@ fn each_kind_of_refusal_reaches_the_log_the_metrics_and_the_status() {
     );
     let info = client.call("INFO errorstats");
     for line in [
-        "errorstat_ERR:count=107",
+        "errorstat_ERR:count=112",
         "errorstat_CROSSSLOT:count=3",
         "refused_unsupported_blpop:count=100",
     ] {

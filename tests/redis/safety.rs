@@ -115,3 +115,30 @@ fn a_client_that_stalls_is_disconnected() {
     });
     assert_eq!(connect(&node).call("STRLEN k"), ":1000000");
 }
+
+#[test]
+fn a_contrived_pattern_is_refused_wherever_it_is_matched() {
+    let node = start(&[]);
+    let (mut client, mut subscriber) = (connect(&node), connect(&node));
+    let (name, pattern) = ("a".repeat(60_000), format!("*{}b", "a".repeat(4_000)));
+    client.call(&format!("SADD {name} {name}"));
+    for command in [&format!("SSCAN {name} 0 MATCH"), "SCAN 0 MATCH", "KEYS"] {
+        assert!(
+            client
+                .call(&format!("{command} {pattern}"))
+                .contains("takes too long")
+        );
+    }
+    subscriber.pipeline(&[
+        format!("SUBSCRIBE {name}a"),
+        format!("PSUBSCRIBE {pattern}"),
+    ]);
+    assert!(
+        client
+            .call(&format!("PUBSUB CHANNELS {pattern}"))
+            .starts_with("-ERR")
+    );
+    assert_eq!(client.call(&format!("PUBLISH {name} m")), ":0");
+    node.wait_for("a pattern that takes too long");
+    assert!(subscriber.receive().is_err());
+}

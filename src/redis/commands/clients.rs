@@ -1,25 +1,27 @@
-//! `CLIENT LIST` and `CLIENT KILL`, which cover the connections of this node.
+//! `CLIENT INFO`, `CLIENT LIST` and `CLIENT KILL`, which cover the connections of this node.
 
+use std::os::fd::AsRawFd;
 use std::sync::Arc;
 
 use log::info;
 
-use super::definition::Handler::Operator;
+use super::definition::Handler::{Connection, Operator};
 use super::definition::{Command, command};
 use super::rights::{ADMIN, MONITOR};
 use crate::base::plural::counted;
 use crate::protocol::updates::parse_number;
 use crate::redis::state::client::Client;
-use crate::redis::state::clients::{Activity, Entry};
+use crate::redis::state::clients::{Activity, Entry, Traffic};
 use crate::redis::wire::arguments::{at_least, is};
 use crate::redis::wire::reply::{OK, Outcome, Reply, SYNTAX_ERROR, count, quoted};
 
 pub(super) const SUBCOMMANDS: &[Command] = &[
+    command("client|info", 2, "", Connection(&[], describe_caller)),
     command("client|list", -2, "", Operator(&[], MONITOR, list)),
     command("client|kill", -3, "", Operator(&[], ADMIN, kill)),
 ];
 
-/// The most arguments of either command, each of which is compared with every connection.
+/// The most words of filters, each of which is compared with every connection.
 const MAX_ARGUMENTS: usize = 1024;
 
 /// The types of client in Redis. No client here is a primary or a replica.
@@ -32,6 +34,11 @@ struct Row {
 }
 
 impl Row {
+    fn of(entry: Arc<Entry>) -> Row {
+        let activity = entry.activity.lock().clone();
+        Row { entry, activity }
+    }
+
     fn age(&self) -> usize {
         self.entry.opened.elapsed().as_secs() as usize
     }
@@ -49,7 +56,7 @@ impl Row {
 
     fn flag(&self) -> char {
         match self.activity.subscriptions {
-            [0, 0, 0, 0] if self.activity.is_in_transaction => 'x',
+            [0, 0, 0, 0] if self.activity.backlog.queued.is_some() => 'x',
             [0, 0, 0, 0] => 'N',
             [0, 0, 0, _] => 'O',
             _ => 'P',
@@ -64,41 +71,69 @@ impl Row {
         }
     }
 
+    /// Returns the fields of Redis 7.2. All unsent bytes count as `omem`, because there is no fixed buffer for replies.
     fn line(&self) -> String {
         let Activity {
             profile,
             traffic,
+            backlog,
             subscriptions: [channels, patterns, shards, _],
             ..
         } = &self.activity;
+        let (input, commands, output) = (
+            traffic.bytes_waiting,
+            backlog.command_bytes,
+            self.activity.unsent_bytes(),
+        );
+        let (queued, running_bytes, queued_bytes) = match backlog.queued {
+            Some(count) => (count as i64, 0, commands),
+            None => (-1, commands, 0),
+        };
         format!(
-            "id={} addr={} laddr={} name={} age={} idle={} flags={} db={} sub={channels} psub={patterns} ssub={shards} \
-             omem={} cmd={} user={} resp={} lib-name={} lib-ver={} tot-net-in={} tot-net-out={} tot-cmds={}\n",
+            "id={} addr={} laddr={} fd={} name={} age={} idle={} flags={} db={} sub={channels} psub={patterns} \
+             ssub={shards} multi={queued} qbuf={input} qbuf-free=0 argv-mem={running_bytes} multi-mem={queued_bytes} \
+             obl=0 oll=0 omem={output} tot-mem={} events={} cmd={} user={} redir=-1 resp={} lib-name={} lib-ver={}",
             self.entry.id,
             profile.peer,
             self.local_address(),
+            self.entry.closer.tcp.as_raw_fd(),
             profile.name,
             self.age(),
             self.idle(),
             self.flag(),
             self.activity.database.number(),
-            self.activity.unsent_bytes(),
+            input + commands + output,
+            if output > 0 { "rw" } else { "r" },
             traffic.last_command,
             profile.user(),
             self.activity.resp as u8,
             profile.library,
             profile.library_version,
-            traffic.bytes_received,
-            traffic.bytes_sent,
-            traffic.commands,
         )
     }
+}
+
+/// Leaves out the totals of `CLIENT LIST`, because some clients reject a field that they do not know.
+fn describe_caller(client: &mut Client, _: &[&[u8]]) -> Outcome {
+    // An earlier command of the same transaction may have changed the settings.
+    let backlog = client.entry.activity.lock().backlog;
+    client.report(backlog);
+    Ok(Reply::text(Row::of(client.entry.clone()).line() + "\n"))
 }
 
 fn list(client: &mut Client, arguments: &[&[u8]]) -> Outcome {
     let mut text = String::new();
     for row in select(client, &arguments[1..])? {
-        let line = row.line();
+        let Traffic {
+            bytes_received,
+            bytes_sent,
+            commands,
+            ..
+        } = row.activity.traffic;
+        let line = format!(
+            "{} tot-net-in={bytes_received} tot-net-out={bytes_sent} tot-cmds={commands}\n",
+            row.line()
+        );
         client.cover_reply(line.len())?;
         text += &line;
     }
@@ -138,11 +173,8 @@ fn select(client: &Client, mut filters: &[&[u8]]) -> Result<Vec<Row>, Reply> {
             "the filters may have at most {MAX_ARGUMENTS} words"
         )));
     }
-    let (mut rows, mut skips_caller) = (Vec::new(), false);
-    for entry in client.service.clients.open() {
-        let activity = entry.activity.lock().clone();
-        rows.push(Row { entry, activity });
-    }
+    let mut rows = Vec::from_iter(client.service.clients.open().into_iter().map(Row::of));
+    let mut skips_caller = false;
     while let [name, value, ..] = *filters {
         let (equals, mut values) = (|text: &str| text.as_bytes() == value, 1);
         match name.to_ascii_lowercase().as_slice() {

@@ -14,7 +14,7 @@ use crate::protocol::collections::{Collection, Item, Kind};
 use crate::protocol::updates::parse_number;
 use crate::redis::wire::arguments::{at_least, cursor, integer, is, negatable};
 use crate::redis::wire::float::double_text;
-use crate::redis::wire::glob;
+use crate::redis::wire::glob::{self, Matcher};
 use crate::redis::wire::reply::{Outcome, Reply, SYNTAX_ERROR, count, flag};
 use crate::sys::random_bits;
 
@@ -323,12 +323,10 @@ impl ScanOptions {
         meter: &mut Meter<'_>,
         cursor: u64,
     ) -> Result<(u32, Vec<Reply>), Reply> {
-        let mut page = Vec::new();
+        let (mut page, mut matcher) = (Vec::new(), Matcher::new(&self.pattern));
         let mut visit = |item: Item<'_>| -> Result<(), Reply> {
-            // A long pattern can take many steps for each byte of a name.
-            meter
-                .spend(2 * size_of::<Reply>() + item.name.len() * (1 + self.pattern.len() / 64))?;
-            if glob::matches(&self.pattern, item.name) {
+            meter.spend(2 * size_of::<Reply>() + item.name.len())?;
+            if matcher.matches(item.name)? {
                 page.push(meter.copy(item.name)?);
                 match collection.kind() {
                     _ if !self.with_values => (),

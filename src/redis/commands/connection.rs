@@ -16,13 +16,16 @@ use crate::redis::wire::arguments::{integer, is};
 use crate::redis::wire::reply::{OK, Outcome, Reply, Resp, SYNTAX_ERROR, quoted};
 use crate::redis::workers::Effort;
 
-#[rustfmt::skip]
-pub(super) const COMMANDS: &[Command] = &[
+pub(super) const TRANSACTIONS: &[Command] = &[
     command("watch", -2, "key", Control(Verb::Watch)),
     command("unwatch", 1, "", Control(Verb::Unwatch)),
     command("multi", 1, "", Control(Verb::Multi)),
     command("exec", 1, "", Control(Verb::Exec)),
     command("discard", 1, "", Control(Verb::Discard)),
+];
+
+#[rustfmt::skip]
+pub(super) const COMMANDS: &[Command] = &[
     command("reset", 1, "", Control(Verb::Reset)),
     command("quit", -1, "", Control(Verb::Quit)),
     command("ping", -1, "[message]", Server(ServerCommand {
@@ -38,7 +41,7 @@ pub(super) const COMMANDS: &[Command] = &[
     command("auth", -2, "[user],password", Login(|arguments| guess_of(arguments).ok(), auth)),
     command("select", 2, "database", Select(select)),
     command("client", -2, "ID|INFO|GETNAME|SETNAME|SETINFO|LIST|KILL,[argument ...]", Connection(
-        &[("id", 0, 0), ("info", 0, 0), ("getname", 0, 0), ("setname", 1, 1), ("setinfo", 2, 2)], client,
+        &[("id", 0, 0), ("getname", 0, 0), ("setname", 1, 1), ("setinfo", 2, 2)], client,
     )).with_children(clients::SUBCOMMANDS),
     command("readonly", 1, "", Connection(&[], |_, _| Ok(OK))),
     command("readwrite", 1, "", Connection(&[], |_, _| Ok(OK))),
@@ -173,7 +176,6 @@ fn client(client: &mut Client, arguments: &[&[u8]]) -> Outcome {
     let subcommand = quoted(arguments[0]).to_ascii_lowercase();
     match (subcommand.as_str(), &arguments[1..]) {
         ("id", []) => return Ok(Reply::Integer(client.id)),
-        ("info", []) => return Ok(Reply::text(client.describe())),
         ("getname", []) if client.profile.name.is_empty() => return Ok(Reply::Nil),
         ("getname", []) => return Ok(Reply::string(&client.profile.name)),
         ("setname", [name]) => client.profile_mut().name = checked_name(name, "Client names")?,

@@ -36,6 +36,7 @@ pub(crate) enum Handler {
     Key(Access, usize, Parse),
     Keys(EachKey),
     Script(Eval),
+    /// Asks all members about their keys. It may block.
     AllKeys(Access, Requirement, fn(&Client, &[&[u8]]) -> Outcome),
     Publish(Kind),
     Subscribe(Kind),
@@ -104,9 +105,6 @@ pub(crate) struct ServerCommand {
 
 /// A subcommand, with the least and the most arguments after it.
 type Subcommand = (&'static str, usize, usize);
-
-/// Libraries try these subcommands of `CLIENT` whenever they connect, and work without them. Redis 7.2 lacks them too.
-const PROBES: [&str; 2] = ["capa", "maint_notifications"];
 
 pub(super) const ANY: usize = usize::MAX;
 
@@ -254,9 +252,6 @@ impl Command {
                 );
                 let message =
                     format!("unknown subcommand '{given}'. This server supports only {supported}.");
-                if PROBES.iter().any(|probe| given.eq_ignore_ascii_case(probe)) {
-                    return Err(Reply::failure(message));
-                }
                 Err(Reply::refused(Refusal::Unsupported, message))
             }
         }

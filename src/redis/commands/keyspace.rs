@@ -18,7 +18,7 @@ use crate::redis::state::client::Client;
 use crate::redis::state::cursors;
 use crate::redis::state::service::Service;
 use crate::redis::wire::arguments::{cursor, integer, is};
-use crate::redis::wire::glob;
+use crate::redis::wire::glob::{self, Matcher};
 use crate::redis::wire::reply::{
     MAX_WORKING_BYTES, Outcome, Reply, SYNTAX_ERROR, TOO_MUCH_DATA, quoted,
 };
@@ -85,13 +85,11 @@ fn scan(client: &Client, arguments: &[&[u8]]) -> Outcome {
     if let Some(prefix) = client.database.stored(glob::prefix(pattern)) {
         (keys, next) = scan_page(&client.service, &prefix, cursor, count)?;
     }
+    keys = select(client.database, &mut Matcher::new(pattern), keys)?;
     if let Some(wanted) = wanted_type {
-        keys.retain(|key| matching_name(client.database, pattern, key).is_some());
         keys = of_type(client, &keys, wanted)?;
     }
-    let names = keys
-        .iter()
-        .filter_map(|key| matching_name(client.database, pattern, key));
+    let names = keys.iter().map(|key| name_of(client, key));
     Ok(Reply::Array(vec![
         Reply::string(&next.to_string()),
         Reply::Array(names.collect()),
@@ -173,12 +171,23 @@ fn scan_page(
     Ok((page.keys, next))
 }
 
-/// Returns the name of a stored key, if the key is in the database and its name matches the pattern.
-fn matching_name(database: Database, pattern: &[u8], key: &[u8]) -> Option<Reply> {
-    if Database::of(key) != Some(database) || !glob::matches(pattern, database.name(key)) {
-        return None;
+/// Returns the stored keys that are in the database, and whose names match.
+fn select(
+    database: Database,
+    matcher: &mut Matcher<'_>,
+    keys: impl IntoIterator<Item = Vec<u8>>,
+) -> Result<Vec<Vec<u8>>, Reply> {
+    let mut selected = Vec::new();
+    for key in keys {
+        if Database::of(&key) == Some(database) && matcher.matches(database.name(&key))? {
+            selected.push(key);
+        }
     }
-    Some(Reply::Bytes(database.name(key).into()))
+    Ok(selected)
+}
+
+fn name_of(client: &Client, key: &[u8]) -> Reply {
+    Reply::Bytes(client.database.name(key).into())
 }
 
 fn keys(client: &Client, arguments: &[&[u8]]) -> Outcome {
@@ -188,11 +197,11 @@ fn keys(client: &Client, arguments: &[&[u8]]) -> Outcome {
     };
     let mut memory = reserve_page(client, usize::MAX)?;
     let mut walk = client.service.store.walk(&prefix, Priority::Low)?;
+    let mut matcher = Matcher::new(pattern);
     while let Some(part) = walk.next_part()? {
-        for name in part
-            .iter()
-            .filter_map(|listed| matching_name(client.database, pattern, &listed.key))
-        {
+        let keys = part.into_iter().map(|listed| listed.key);
+        for key in select(client.database, &mut matcher, keys)? {
+            let name = name_of(client, &key);
             bytes += name.stored_bytes() + size_of::<Reply>();
             names.push(name);
         }
@@ -212,12 +221,9 @@ fn random_key(client: &Client, _: &[&[u8]]) -> Outcome {
         loop {
             let keys;
             (keys, cursor) = scan_page(&client.service, &prefix, cursor, None)?;
-            let mut names: Vec<Reply> = keys
-                .iter()
-                .filter_map(|key| matching_name(client.database, b"*", key))
-                .collect();
-            if !names.is_empty() {
-                return Ok(names.swap_remove((random >> 32) as usize % names.len()));
+            let keys = select(client.database, &mut Matcher::new(b"*"), keys)?;
+            if !keys.is_empty() {
+                return Ok(name_of(client, &keys[(random >> 32) as usize % keys.len()]));
             }
             if cursor == 0 {
                 break;

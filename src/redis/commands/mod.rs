@@ -5,9 +5,9 @@
 //! | `table` | Finds a command by its name. |
 //! | `strings`, `hashes`, `sets`, `sorted_sets`, `lists` | Hold the commands of each type. |
 //! | `bitmaps`, `hyperloglog`, `geo` | Hold the commands that give strings and sorted sets another meaning. |
-//! | `keys`, `expiry`, `sort`, `keyspace`, `flush` | Hold the commands on keys of several types. |
+//! | `keys`, `expiry`, `object`, `sort`, `keyspace`, `flush` | Hold the commands on keys of several types. |
 //! | `clients`, `diagnostics` | Hold the commands that show what the clients do. |
-//! | `connection`, `server`, `role`, `sentinel`, `scripts`, `pubsub` | Hold the other commands. |
+//! | `connection`, `server`, `info`, `role`, `sentinel`, `scripts`, `pubsub` | Hold the other commands. |
 //! | `collections` | Holds what the four types of collection share. |
 //! | `definition`, `rights` | Say what a command must declare. |
 //! | `operation`, `key_state`, `meter` | Say what a command can do to a key, and what that may cost. |
@@ -23,11 +23,13 @@ pub(super) mod flush;
 pub(super) mod geo;
 pub(super) mod hashes;
 pub(super) mod hyperloglog;
+pub(super) mod info;
 pub(super) mod key_state;
 pub(super) mod keys;
 pub(super) mod keyspace;
 pub(super) mod lists;
 pub(super) mod meter;
+pub(super) mod object;
 pub(super) mod operation;
 pub(super) mod pubsub;
 pub(super) mod rights;

@@ -6,8 +6,8 @@ use super::connection::{self, SERVER_NAME};
 use super::definition::{ANY, Access, Command, Context, Handler, ServerCommand, command};
 use super::rights::NO_RIGHT;
 use super::{
-    bitmaps, diagnostics, expiry, flush, geo, hashes, hyperloglog, keys, keyspace, lists, pubsub,
-    role, scripts, sentinel, server, sets, sort, sorted_sets, strings,
+    bitmaps, diagnostics, expiry, flush, geo, hashes, hyperloglog, info, keys, keyspace, lists,
+    object, pubsub, role, scripts, sentinel, server, sets, sort, sorted_sets, strings,
 };
 use crate::node::redis_errors::Refusal;
 use crate::redis::sentinel::Port;
@@ -23,29 +23,32 @@ const DESCRIBE: &[Command] = &[
     })),
 ];
 
-/// The commands of each file. The most frequent ones come first, and are found fastest.
-static FILES: [&[Command]; 21] = [
-    strings::COMMANDS,
-    keys::COMMANDS,
-    expiry::COMMANDS,
-    scripts::COMMANDS,
-    hashes::COMMANDS,
-    sets::COMMANDS,
-    sorted_sets::COMMANDS,
-    lists::COMMANDS,
-    bitmaps::COMMANDS,
-    hyperloglog::COMMANDS,
-    geo::COMMANDS,
-    sort::COMMANDS,
-    pubsub::COMMANDS,
-    connection::COMMANDS,
-    keyspace::COMMANDS,
-    flush::COMMANDS,
-    server::COMMANDS,
-    diagnostics::COMMANDS,
-    role::COMMANDS,
-    sentinel::COMMANDS,
-    DESCRIBE,
+/// The lists of commands, each with its group in the help. The most frequent ones come first, and are found fastest.
+static GROUPS: &[(&str, &[Command])] = &[
+    ("string", strings::COMMANDS),
+    ("generic", keys::COMMANDS),
+    ("generic", expiry::COMMANDS),
+    ("scripting", scripts::COMMANDS),
+    ("hash", hashes::COMMANDS),
+    ("set", sets::COMMANDS),
+    ("sorted-set", sorted_sets::COMMANDS),
+    ("list", lists::COMMANDS),
+    ("bitmap", bitmaps::COMMANDS),
+    ("hyperloglog", hyperloglog::COMMANDS),
+    ("geo", geo::COMMANDS),
+    ("generic", sort::COMMANDS),
+    ("pubsub", pubsub::COMMANDS),
+    ("transactions", connection::TRANSACTIONS),
+    ("connection", connection::COMMANDS),
+    ("generic", keyspace::COMMANDS),
+    ("generic", object::COMMANDS),
+    ("server", flush::COMMANDS),
+    ("server", info::COMMANDS),
+    ("server", server::COMMANDS),
+    ("server", diagnostics::COMMANDS),
+    ("server", role::COMMANDS),
+    ("sentinel", sentinel::COMMANDS),
+    ("server", DESCRIBE),
 ];
 
 /// The commands of Redis that this server lacks, each group with the reason.
@@ -76,13 +79,13 @@ const UNSUPPORTED: [(&str, &str); 7] = [
     ),
     (
         "this command is not supported",
-        "acl bgrewriteaof bgsave debug dump failover lastsave migrate module object psync replicaof restore save \
+        "acl bgrewriteaof bgsave debug dump failover lastsave migrate module psync replicaof restore save \
          shutdown slaveof sync waitaof",
     ),
 ];
 
 fn all() -> impl Iterator<Item = &'static Command> {
-    FILES.iter().copied().flatten()
+    GROUPS.iter().flat_map(|(_, commands)| *commands)
 }
 
 /// Returns the command that runs a request with these words, of which only the first two matter.
@@ -170,11 +173,16 @@ fn documentation(command: &Command) -> (&'static str, Reply) {
         Reply::fields(vec![("name", Reply::string(name)), kind])
     };
     let arguments = command.syntax.split_terminator(',').map(argument);
+    let has_it = |list: &[Command]| list.iter().any(|other| other.name == command.name);
+    let (group, _) = GROUPS
+        .iter()
+        .find(|(_, list)| has_it(list))
+        .expect("every command is in a group");
     let summary = format!("Supported by {}.", SERVER_NAME);
     let fields = vec![
         ("summary", Reply::string(&summary)),
         ("since", Reply::string("1.0.0")),
-        ("group", Reply::string("generic")),
+        ("group", Reply::string(group)),
         ("arguments", Reply::Array(arguments.collect())),
     ];
     (command.name, Reply::fields(fields))

@@ -22,6 +22,7 @@ use crate::redis::execution::pipeline::{Handled, MAX_PIPELINE, Pipeline};
 use crate::redis::execution::transaction::Transaction;
 use crate::redis::execution::updater::Updater;
 use crate::redis::state::client::Client;
+use crate::redis::state::clients::Backlog;
 use crate::redis::wire::input::Input;
 use crate::redis::wire::output::Output;
 use crate::redis::wire::reply::Reply;
@@ -132,8 +133,11 @@ impl Session {
 
     /// Updates what `CLIENT LIST` shows about this connection.
     pub fn report(&self) {
-        self.client
-            .report(self.transaction.has_begun(), self.output.len());
+        self.client.report(Backlog {
+            queued: self.transaction.queued(),
+            command_bytes: self.command_bytes,
+            output_bytes: self.output.len(),
+        });
     }
 
     fn take_time(&mut self) -> Duration {
@@ -241,11 +245,35 @@ impl Session {
     }
 
     fn answer(&mut self, name: &'static str, reply: &Reply) {
+        if self.client.is_closing {
+            self.end = Some(Ok(()));
+            if !self.end_subscriptions() {
+                return;
+            }
+        }
         self.client.record_error(name, reply);
         self.output.reply(name, reply, self.client.resp);
-        if self.client.is_closing {
-            (self.end, self.client.subscriber) = (Some(Ok(())), None);
+    }
+
+    /// Ends all subscriptions, and moves the messages that publishers have counted to the output. If some are lost, it
+    /// ends the session and returns false, because a reply would tell the client that it has them all.
+    fn end_subscriptions(&mut self) -> bool {
+        let Some(inbox) = self
+            .client
+            .subscriber
+            .take()
+            .map(|subscriber| subscriber.inbox.clone())
+        else {
+            return true;
+        };
+        for message in inbox.take(usize::MAX) {
+            message.add_to(&mut self.output, self.client.resp);
         }
+        if let Err(loss) = inbox.waiting_bytes() {
+            self.end = Some(Err(Closing::new(loss.reason, loss.text)));
+            return false;
+        }
+        true
     }
 
     /// Answers the commands for which the batch has replies. The first of them has `count` tasks.

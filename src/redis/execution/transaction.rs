@@ -77,6 +77,15 @@ impl Transaction {
         !matches!(self.stage, Stage::Closed)
     }
 
+    /// Returns the number of commands that wait for `EXEC`, or None before `MULTI`.
+    pub fn queued(&self) -> Option<usize> {
+        match &self.stage {
+            Stage::Closed => None,
+            Stage::Open(queue) => Some(queue.commands.len()),
+            Stage::Failed(_) => Some(0),
+        }
+    }
+
     pub fn begin(&mut self, database: Database) {
         self.database = database;
         self.stage = Stage::Open(Queue::default());

@@ -11,10 +11,10 @@ use std::time::Duration;
 
 use smallvec::SmallVec;
 
-use super::inbox::{Element, Inbox, MISSED, Message, TOO_SLOW};
+use super::inbox::{Element, Inbox, MISSED, Message, SLOW_PATTERN, TOO_SLOW};
 use super::names::{Kind, pack};
 use crate::base::budget::{Budget, Reservation};
-use crate::redis::wire::glob;
+use crate::redis::wire::glob::Matcher;
 use crate::redis::wire::reply::Reply;
 use crate::store::Value;
 use crate::sys::Mutex;
@@ -185,14 +185,16 @@ impl Hub {
     /// Returns the number of names that match a pattern, and a list of as many as fit into `max_bytes`.
     pub fn list(&self, pattern: &[u8], max_bytes: usize) -> (usize, Vec<u8>) {
         let (mut count, mut packed) = (0, Vec::new());
-        for name in self
-            .subscriptions
-            .lock()
-            .keys()
-            .filter(|name| glob::matches(pattern, name))
-        {
-            count += 1;
-            pack(name, &mut packed, max_bytes);
+        let mut matcher = Matcher::new(pattern);
+        for name in self.subscriptions.lock().keys() {
+            let Ok(is_match) = matcher.matches(name) else {
+                // A list that is shorter than its count tells the caller that it is incomplete.
+                return (count + 1, packed);
+            };
+            if is_match {
+                count += 1;
+                pack(name, &mut packed, max_bytes);
+            }
         }
         (count, packed)
     }
@@ -210,9 +212,16 @@ impl Hub {
         let (first, end) = ([Kind::Pattern as u8], [Kind::Shard as u8]);
         let patterns = (Bound::Included(&first[..]), Bound::Excluded(&end[..]));
         for (pattern, audience) in subscriptions.range_mut::<[u8], _>(patterns) {
-            if glob::matches(&pattern[1..], channel) {
-                visit(pattern, audience);
-                count += audience.inboxes.len();
+            match Matcher::new(&pattern[1..]).matches(channel) {
+                Ok(true) => {
+                    visit(pattern, audience);
+                    count += audience.inboxes.len();
+                }
+                Ok(false) => (),
+                Err(_) => audience
+                    .inboxes
+                    .iter()
+                    .for_each(|inbox| inbox.close(SLOW_PATTERN)),
             }
         }
         count

@@ -26,6 +26,11 @@ pub(super) const MISSED: Loss = Loss {
     text: "it is a subscriber that may have missed messages from another node",
 };
 
+pub(super) const SLOW_PATTERN: Loss = Loss {
+    reason: CloseReason::TooLarge,
+    text: "it has subscribed to a pattern that takes too long to match",
+};
+
 /// Why a subscriber must be disconnected.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Loss {

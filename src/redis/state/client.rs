@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::task::Poll;
 use std::time::Duration;
 
-use super::clients::{Entry, Traffic};
+use super::clients::{Backlog, Entry, Traffic};
 use super::logins::Attempt;
 use super::service::Service;
 use crate::auth::{Certificate, Guess, Login, Principal, Right};
@@ -44,7 +44,7 @@ pub(crate) struct Client {
     pub traffic: Traffic,
     /// True if the connection must end after the reply to the present command.
     pub is_closing: bool,
-    entry: Arc<Entry>,
+    pub entry: Arc<Entry>,
 }
 
 impl Drop for Client {
@@ -79,7 +79,7 @@ impl Client {
     }
 
     /// Updates what `CLIENT LIST` shows about this connection.
-    pub fn report(&self, is_in_transaction: bool, output_bytes: usize) {
+    pub fn report(&self, backlog: Backlog) {
         let mut activity = self.entry.activity.lock();
         if !Arc::ptr_eq(&activity.profile, &self.profile) {
             activity.profile = self.profile.clone();
@@ -92,8 +92,7 @@ impl Client {
             .as_deref()
             .map(Subscriber::counts)
             .unwrap_or_default();
-        activity.is_in_transaction = is_in_transaction;
-        activity.output_bytes = output_bytes;
+        activity.backlog = backlog;
         activity.inbox = self
             .subscriber
             .as_ref()
@@ -135,7 +134,6 @@ impl Client {
         self.log_out();
         self.profile_mut().name.clear();
         self.database = Database::default();
-        self.subscriber = None;
         self.seat.set_pinned(false);
     }
 
@@ -247,6 +245,10 @@ impl Client {
         {
             Some(Principal::Unrestricted)
         } else {
+            self.service
+                .gate()
+                .audit
+                .fail_login("wrong user or password".into(), &self.login);
             None
         };
         let wrong = Reply::error("WRONGPASS invalid username-password pair or user is disabled.");
@@ -277,19 +279,5 @@ impl Client {
                     .refuse(*refusal, command, &self.profile);
             }
         }
-    }
-
-    pub fn describe(&self) -> String {
-        format!(
-            "id={} addr={} name={} db={} user={} resp={} lib-name={} lib-ver={}\n",
-            self.id,
-            self.login.peer,
-            self.profile.name,
-            self.database.number(),
-            self.profile.user(),
-            self.resp as u8,
-            self.profile.library,
-            self.profile.library_version
-        )
     }
 }

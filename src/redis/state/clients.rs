@@ -36,10 +36,18 @@ pub(crate) struct Activity {
     pub traffic: Traffic,
     /// The number of subscriptions of each kind.
     pub subscriptions: [usize; 4],
-    pub is_in_transaction: bool,
-    pub output_bytes: usize,
+    pub backlog: Backlog,
     /// Messages keep arriving while the connection has no slice.
     pub inbox: Option<Arc<Inbox>>,
+}
+
+/// What a connection has yet to run or to send.
+#[derive(Default, Clone, Copy)]
+pub(crate) struct Backlog {
+    /// The number of commands in its transaction, if one has begun.
+    pub queued: Option<usize>,
+    pub command_bytes: usize,
+    pub output_bytes: usize,
 }
 
 impl Activity {
@@ -48,7 +56,7 @@ impl Activity {
             .inbox
             .as_ref()
             .and_then(|inbox| inbox.waiting_bytes().ok());
-        self.output_bytes + waiting.unwrap_or(0)
+        self.backlog.output_bytes + waiting.unwrap_or(0)
     }
 }
 
@@ -59,6 +67,8 @@ pub(crate) struct Traffic {
     pub last_received: Instant,
     pub bytes_received: u64,
     pub bytes_sent: u64,
+    /// The bytes that have been received, but not handled yet.
+    pub bytes_waiting: usize,
 }
 
 impl Traffic {
@@ -69,6 +79,7 @@ impl Traffic {
             last_received: now,
             bytes_received: 0,
             bytes_sent: 0,
+            bytes_waiting: 0,
         }
     }
 }
@@ -82,8 +93,7 @@ impl Clients {
             resp: Resp::default(),
             traffic: Traffic::new(opened),
             subscriptions: Default::default(),
-            is_in_transaction: false,
-            output_bytes: 0,
+            backlog: Backlog::default(),
             inbox: None,
         };
         let entry = Arc::new(Entry {

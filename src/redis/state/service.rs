@@ -1,9 +1,8 @@
 //! `Service`: what all connections of one port share.
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicI64, AtomicU64};
 
 use super::clients::Clients;
 use super::cursors::Cursors;
@@ -11,13 +10,12 @@ use super::logins::Logins;
 use super::password::Password;
 use super::slow_keys::SlowKeys;
 use super::slow_log::SlowLog;
+use super::statistics::Statistics;
 use crate::auth::Gate;
 use crate::base::budget::Budget;
 use crate::base::location::Location;
 use crate::diststore::{BusAnswer, BusMessage, BusTopic};
-use crate::node::endpoint::RedisLookups;
 use crate::node::redis_errors::RedisErrors;
-use crate::protocol::databases::DATABASES;
 use crate::redis::pubsub::board::Board;
 use crate::redis::pubsub::broadcast;
 use crate::redis::pubsub::hub::Hub;
@@ -26,10 +24,9 @@ use crate::redis::scripts::interpreters::Interpreters;
 use crate::redis::sentinel::{self, Port, Sentinel};
 use crate::rpc::server::{Server, ServerHandle};
 use crate::rpc::tls::identity::ClientCertificates;
-use crate::store::access::Count;
 use crate::store::bus::receiver::{Delivery, Listener};
 use crate::store::thrift_port::StoreHandler;
-use crate::sys::{Instant, Mutex, random_bits};
+use crate::sys::{Instant, random_bits};
 
 /// The memory for the requests at the Sentinel port, and again for its subscriptions. Anonymous clients must not be
 /// able to take memory from the Redis port.
@@ -90,31 +87,6 @@ pub(crate) struct Service {
     pub slow_log: SlowLog,
     pub clients: Clients,
     pub sentinel: Option<Arc<Sentinel>>,
-}
-
-/// The figures that `INFO` reports.
-#[derive(Default)]
-pub(crate) struct Statistics {
-    pub lookups: Arc<RedisLookups>,
-    pub bytes_received: AtomicU64,
-    pub bytes_sent: AtomicU64,
-    /// How often each command was refused before it ran. The lock is held only to count or to copy.
-    pub rejected: Mutex<BTreeMap<&'static str, u64>>,
-    /// The last counts of the keys. The lock is held only to copy them.
-    pub keys: Mutex<Option<[Count; DATABASES]>>,
-}
-
-impl Statistics {
-    pub fn record_read(&self, is_hit: bool) {
-        let RedisLookups { hits, misses } = &*self.lookups;
-        let counter = if is_hit { hits } else { misses };
-        counter.fetch_add(1, Relaxed);
-    }
-
-    pub fn record_reads(&self, hits: u64, misses: u64) {
-        self.lookups.hits.fetch_add(hits, Relaxed);
-        self.lookups.misses.fetch_add(misses, Relaxed);
-    }
 }
 
 impl Service {
@@ -267,8 +239,10 @@ impl Service {
         self.sentinel.is_some() && sentinel::is_event(text)
     }
 
-    /// Disconnects the subscribers that may have missed messages. It must be called several times a second.
+    /// Takes samples, and disconnects the subscribers that may have missed messages. Call it several times a second.
     pub fn review(&self) {
+        self.store.tick();
+        self.statistics.sample(&self.server, self.store.memory().0);
         self.store.bus.receiver.review();
         self.board.expire(&self.store.bus);
     }
@@ -316,6 +290,7 @@ impl Listener for Service {
                     .answer(&self.store, name, body)?
                     .into(),
             ),
+            BusTopic::IDLE_TIME => count(self.store.idle_time(name)?.as_secs() as usize),
             BusTopic::ANNOUNCE if is_new => count(self.board.add(name, body)),
             BusTopic::CHECK_ANNOUNCEMENT if is_new => count(self.board.check(name, body)),
             BusTopic::ANNOUNCE | BusTopic::CHECK_ANNOUNCEMENT => {

@@ -30,7 +30,8 @@ impl StoreStatus {
         let warnings: String = self
             .access_warnings()
             .into_iter()
-            .chain(self.redis_refusals())
+            .chain(self.incidents(|stats| &stats.denials))
+            .chain(self.incidents(|stats| &stats.redis_refusals))
             .map(|warning| warning + "\n")
             .collect();
         let notes = self.redis_traffic()
@@ -50,15 +51,11 @@ impl StoreStatus {
         sizes.max().filter(|size| *size > 0)
     }
 
-    /// Returns a sentence for each Redis command that a node has recently refused.
-    fn redis_refusals(&self) -> Vec<String> {
+    /// Returns the sentences about the requests that the nodes have recently turned away, each after its node.
+    fn incidents(&self, of: fn(&NodeStats) -> &Option<Vec<String>>) -> Vec<String> {
         let mut sentences = Vec::new();
         for node in &self.nodes {
-            let refusals = node
-                .stats
-                .iter()
-                .flat_map(|stats| &stats.redis_refusals)
-                .flatten();
+            let refusals = node.stats.iter().flat_map(of).flatten();
             sentences.extend(
                 refusals.map(|refusal| format!("{} {}", node.location, printable(refusal))),
             );
@@ -137,7 +134,8 @@ impl StoreStatus {
             "down": self.down.iter().map(Location::name).collect::<Vec<_>>(),
             "out_of_service": self.out_of_service(),
             "access_warnings": self.access_warnings(),
-            "redis_refusals": self.redis_refusals(),
+            "denials": self.incidents(|stats| &stats.denials),
+            "redis_refusals": self.incidents(|stats| &stats.redis_refusals),
             "nodes": self.nodes.iter().map(NodeStatus::json).collect::<Vec<_>>(),
         })
     }

@@ -30,7 +30,7 @@ mod sweep;
 use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicBool, AtomicI64};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32};
 use std::time::Duration;
 
 use self::recency::Stamp;
@@ -103,6 +103,8 @@ pub struct Table {
     created: Instant,
     /// True if a lookup renews the time stamp of a value.
     tracks_reads: AtomicBool,
+    /// Otherwise a lookup sets this stamp, unless it is 0.
+    coarse_stamp: AtomicU32,
     /// Only [`sweep`](Table::sweep) takes this lock.
     sweep_ages: Mutex<released::Ages>,
 }
@@ -120,6 +122,7 @@ impl Default for Table {
             tombstone_bytes: AtomicI64::new(0),
             created: Instant::now(),
             tracks_reads: AtomicBool::new(false),
+            coarse_stamp: AtomicU32::new(0),
             sweep_ages: Mutex::default(),
         }
     }
@@ -143,10 +146,9 @@ impl Table {
         copy: impl FnOnce(&Row<'_>) -> Entry,
     ) -> Option<Held> {
         let mut stripe = self.stripe(stripe_of(key));
-        let row = if self.tracks_reads.load(Relaxed) {
-            stripe.find_and_restamp(key, self.stamp())
-        } else {
-            stripe.find(key)
+        let row = match self.stamp_for_read() {
+            Some(stamp) => stripe.find_and_restamp(key, stamp),
+            None => stripe.find(key),
         };
         row.map(|row| Held {
             entry: copy(&row),

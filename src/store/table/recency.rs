@@ -25,6 +25,27 @@ impl Table {
         self.tracks_reads.store(true, Relaxed);
     }
 
+    /// Lets later lookups count as uses at this moment. Calling this regularly tracks reads roughly, and spares each of
+    /// them a look at the clock.
+    pub(crate) fn tick(&self) {
+        self.coarse_stamp.store(self.stamp(), Relaxed);
+    }
+
+    pub(super) fn stamp_for_read(&self) -> Option<Stamp> {
+        if self.tracks_reads.load(Relaxed) {
+            return Some(self.stamp());
+        }
+        Some(self.coarse_stamp.load(Relaxed)).filter(|stamp| *stamp != 0)
+    }
+
+    /// Returns the time since the value of `key` was last used, if there is a value at the cluster time `now`.
+    pub(crate) fn idle_time(&self, key: Key<'_>, now: i64) -> Option<Duration> {
+        let stripe = self.stripe(stripe_of(key));
+        let row = stripe.find(key)?;
+        let has_value = !row.is_tombstone && row.expires_at().is_none_or(|time| now < time);
+        has_value.then(|| time_between(row.stamp, self.stamp()))
+    }
+
     /// Returns the time since the present value of `key` was last looked up, if it has been. Storing the value does not
     /// count, because all keys would then seem to be in use after a rebalance.
     pub(crate) fn time_since_read(&self, key: Key<'_>) -> Option<Duration> {

@@ -210,6 +210,7 @@ pub(super) fn node_stats(store: &Store, count_primary: bool) -> wire::NodeStats 
                 .chain(endpoint.access_warnings())
                 .collect(),
         ),
+        denials: Some(endpoint.gate.audit.recent()),
         redis_refusals: Some(endpoint.redis_errors.recent()),
         redis: if count_primary {
             redis_stats(endpoint)

@@ -4,6 +4,7 @@
 
 use std::io::{self, IoSlice, Read, Write};
 use std::net::{self, Shutdown, SocketAddr};
+use std::os::fd::{AsRawFd, RawFd};
 use std::time::Duration;
 
 use super::kernel::{KERNEL, Kernel, SocketId};
@@ -22,6 +23,15 @@ impl<T> Drop for Socket<T> {
     fn drop(&mut self) {
         if let Simulated(kernel, id) = self {
             kernel.close(*id);
+        }
+    }
+}
+
+impl AsRawFd for TcpStream {
+    fn as_raw_fd(&self) -> RawFd {
+        match self {
+            Real(stream) => stream.as_raw_fd(),
+            Simulated(..) => -1,
         }
     }
 }

@@ -36,7 +36,7 @@ const REDIS: Table = &[
     (WRITERS, "lmove a:q a:q left left"),
     (READERS, "bitcount a:k, bitpos a:k 1, bitfield_ro a:k, pfcount a:p, geopos a:z m, geohash a:z m, geodist a:z m m"),
     (READERS, "geosearch a:z frommember m byradius 1 m, georadius a:z 0 0 1 m, georadius_ro a:z 0 0 1 m"),
-    (READERS, "georadiusbymember a:z m 1 m, georadiusbymember_ro a:z m 1 m"),
+    (READERS, "georadiusbymember a:z m 1 m, georadiusbymember_ro a:z m 1 m, object encoding a:k, object idletime a:k"),
     (WRITERS, "bitfield a:k set u1 0 0, pfadd a:p e, pfmerge a:p, geoadd a:z 0 0 m"),
     (WRITERS, "hgetdel a:h fields 1 f"),
     ("owner backup", "dbsize, randomkey, keys *, keys a*, keys ?:*, scan 0, scan 0 match a:* match *, mget a:k c:k"),

@@ -220,3 +220,22 @@ fn a_flush_empties_only_its_database_although_a_node_is_killed_meanwhile() {
         );
     });
 }
+
+#[test]
+fn the_idle_time_of_a_key_ends_with_a_read_at_any_node() {
+    simulate(1, || {
+        let _cluster = Cluster::of(4, OPTIONS);
+        let call = |host, command| Resp::new(&connect(host)).call(command);
+        call(1, "SET k v EX 20");
+        for reader in 1..=4 {
+            sleep(ms(3_100));
+            assert_eq!(
+                [1, 2, 3, 4].map(|host| call(host, "OBJECT IDLETIME k")),
+                [":3"; 4]
+            );
+            call(reader, "GET k");
+        }
+        sleep(ms(8_000));
+        assert_eq!(call(1, "OBJECT IDLETIME k"), "$-1");
+    });
+}

@@ -256,3 +256,25 @@ fn a_publishing_node_that_leaves_and_joins_again_closes_no_other_subscriber() {
         assert_receives(&mut subscriber, 2);
     });
 }
+
+#[test]
+fn a_subscriber_that_is_behind_gets_all_counted_messages_before_the_reply_to_quit_or_reset() {
+    simulate_seeds(4, |seed| {
+        let _cluster = cluster_of(2, seed, "");
+        let (command, reply) = [("QUIT", "+OK"), ("RESET", "+RESET")][seed as usize / 2 % 2];
+        let streams = [1, 2].map(connect);
+        let [mut subscriber, mut publisher] = streams.each_ref().map(Resp::new);
+        subscriber.call("SUBSCRIBE news");
+        for _ in 0..600 {
+            assert_eq!(
+                publisher.call(&format!("PUBLISH news {}", "x".repeat(20_000))),
+                ":1"
+            );
+        }
+        let (mut next, mut messages) = (subscriber.call(command), 0);
+        while next != reply {
+            (next, messages) = (subscriber.receive().unwrap(), messages + 1);
+        }
+        assert_eq!(messages, 600);
+    });
+}

@@ -333,6 +333,8 @@ enum BusTopic {
      * `down`), the epoch of the last election, its location, its run id, and its Sentinel port or 0.
      */
     FIND_SENTINEL = 13,
+    /** Counts the seconds since the node last read or wrote the value of the key `name`, if it holds one. */
+    IDLE_TIME = 14,
 }
 
 struct BusMessage {
@@ -522,6 +524,8 @@ struct NodeStats {
     50: optional string waiting,
     /** The `--cluster-size` that is in force, or before the first vote the node's own. It is 0 if there is none. */
     51: optional i32 cluster_size,
+    /** A sentence for each kind of request or login that the node has denied within the last hour. */
+    52: optional list<string> denials,
 }
 
 /** What one node holds for a key. */

@@ -263,6 +263,10 @@ impl Session {
         effort: Effort,
     ) -> Result<Option<Reply>, Reply> {
         let has_begun = self.transaction.has_begun();
+        if matches!(command.handler, Handler::Connection(..)) {
+            // `CLIENT INFO` must see the effects of the requests that have arrived with it.
+            self.report();
+        }
         if !has_begun && let Some(outcome) = command.run(&mut self.client, arguments) {
             return outcome.map(Some);
         }
@@ -272,6 +276,9 @@ impl Session {
                 Ok(OK)
             }
             Handler::Control(Verb::Reset) => {
+                if !self.end_subscriptions() {
+                    return Ok(None);
+                }
                 self.transaction = Transaction::default();
                 self.client.reset();
                 Ok(Reply::status("RESET"))

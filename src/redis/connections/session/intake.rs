@@ -37,6 +37,7 @@ impl Session {
             need = self.run_commands(input, effort);
         }
         self.is_suspended = matches!(need, Some(Need::Memory | Need::Login));
+        self.client.traffic.bytes_waiting = input.len();
         self.report();
         need
     }

@@ -109,6 +109,7 @@ class BusTopic(TBase):
     END_ANNOUNCEMENT = 11
     ABANDON_ANNOUNCEMENT = 12
     FIND_SENTINEL = 13
+    IDLE_TIME = 14
 
     _VALUES_TO_NAMES = {
         1: "PUBLISH",
@@ -124,6 +125,7 @@ class BusTopic(TBase):
         11: "END_ANNOUNCEMENT",
         12: "ABANDON_ANNOUNCEMENT",
         13: "FIND_SENTINEL",
+        14: "IDLE_TIME",
     }
 
     _NAMES_TO_VALUES = {
@@ -140,6 +142,7 @@ class BusTopic(TBase):
         "END_ANNOUNCEMENT": 11,
         "ABANDON_ANNOUNCEMENT": 12,
         "FIND_SENTINEL": 13,
+        "IDLE_TIME": 14,
     }
 
 
@@ -931,6 +934,7 @@ class NodeStats(TBase):
      - history: It is set along with `primary_keys`, if the node has a Redis port or an HTTP port.
      - waiting: If the node is waiting for other nodes, the reason and the step that ends the wait.
      - cluster_size: The `--cluster-size` that is in force, or before the first vote the node's own. It is 0 if there is none.
+     - denials: A sentence for each kind of request or login that the node has denied within the last hour.
 
     """
 
@@ -974,10 +978,11 @@ class NodeStats(TBase):
         'history',
         'waiting',
         'cluster_size',
+        'denials',
     )
 
 
-    def __init__(self, keys=None, primary_keys=None, bytes=None, replicas=None, phase=None, serving=None, keys_received=None, placement_id=None, server=None, silent=None, silent_for=None, superseded=None, cut_links=None, is_stopped=None, stops_on_split=None, program=None, missing=None, full_disk=None, out_of_service=None, fault=None, stalled_by=None, certificate_expires_at=None, tls_warnings=None, full_memory=None, node_id=None, node_age=None, outdated=None, side_keys=None, lacks_keys=None, evicted_keys=None, is_making_room=None, keeps_tombstones_for=None, users_digest=None, access_warnings=None, redis_refusals=None, redis=None, history=None, waiting=None, cluster_size=None,):
+    def __init__(self, keys=None, primary_keys=None, bytes=None, replicas=None, phase=None, serving=None, keys_received=None, placement_id=None, server=None, silent=None, silent_for=None, superseded=None, cut_links=None, is_stopped=None, stops_on_split=None, program=None, missing=None, full_disk=None, out_of_service=None, fault=None, stalled_by=None, certificate_expires_at=None, tls_warnings=None, full_memory=None, node_id=None, node_age=None, outdated=None, side_keys=None, lacks_keys=None, evicted_keys=None, is_making_room=None, keeps_tombstones_for=None, users_digest=None, access_warnings=None, redis_refusals=None, redis=None, history=None, waiting=None, cluster_size=None, denials=None,):
         self.keys = keys
         self.primary_keys = primary_keys
         self.bytes = bytes
@@ -1017,6 +1022,7 @@ class NodeStats(TBase):
         self.history = history
         self.waiting = waiting
         self.cluster_size = cluster_size
+        self.denials = denials
 
 
 class HeldCopy(TBase):
@@ -2372,6 +2378,7 @@ NodeStats.thrift_spec = (
     (49, TType.STRUCT, 'history', [TrafficHistory, None], None, ),  # 49
     (50, TType.STRING, 'waiting', 'UTF8', None, ),  # 50
     (51, TType.I32, 'cluster_size', None, None, ),  # 51
+    (52, TType.LIST, 'denials', (TType.STRING, 'UTF8', False), None, ),  # 52
 )
 all_structs.append(HeldCopy)
 HeldCopy.thrift_spec = (

@@ -1,0 +1,109 @@
+//! `OBJECT`, with which tools describe a key.
+
+use super::collections::sorted_integers;
+use super::definition::Handler::{AllKeys, Connection, Key};
+use super::definition::{Access, Command, command};
+use super::key_state::KeyState;
+use super::operation::{Operation, Parsed};
+use super::rights::Requirement;
+use crate::auth::Names;
+use crate::diststore::BusTopic;
+use crate::protocol::collections::{Collection, Kind};
+use crate::protocol::limits::MAX_KEY;
+use crate::protocol::updates::parse_number;
+use crate::redis::pubsub::broadcast;
+use crate::redis::state::client::Client;
+use crate::redis::wire::arguments::stored_key;
+use crate::redis::wire::reply::{Outcome, Reply};
+use crate::store::access::{Found, OPERATION_TIMEOUT, Purpose};
+use crate::sys::Instant;
+
+const TO_READ: Requirement = |rights, arguments| rights.need_keys(Names::Exactly(arguments[1]));
+
+#[rustfmt::skip]
+pub(super) const COMMANDS: &[Command] = &[
+    command("object", -2, "ENCODING|REFCOUNT|IDLETIME|FREQ,key", Connection(&[("help", 0, 0)], help)).with_children(&[
+        command("object|encoding", 3, "", Key(Access::Read, 1, |_| describe(encoding))),
+        command("object|refcount", 3, "", Key(Access::Read, 1, |_| describe(|_| Ok(Reply::Integer(1))))),
+        command("object|freq", 3, "", Key(Access::Read, 1, |_| describe(|_| Err(NO_FREQUENCY)))),
+        command("object|idletime", 3, "", AllKeys(Access::Read, TO_READ, idle_time)),
+    ]),
+];
+
+/// `redis-cli --hotkeys` shows this text.
+const NO_FREQUENCY: Reply = Reply::error(
+    "ERR An LFU maxmemory policy is not selected, access frequency not tracked. Use MONITOR to find hot keys.",
+);
+
+fn help(_: &mut Client, _: &[&[u8]]) -> Outcome {
+    let lines = [
+        "OBJECT ENCODING <key> returns the encoding that Redis would choose for the value.",
+        "OBJECT IDLETIME <key> returns the seconds since the key was last read or written.",
+        "OBJECT REFCOUNT <key> returns 1, because keys share no values.",
+    ];
+    Ok(Reply::Array(lines.map(Reply::status).into()))
+}
+
+fn describe(value: fn(&KeyState) -> Outcome) -> Parsed {
+    Operation::read(move |state| {
+        if state.exists() {
+            value(state)
+        } else {
+            Ok(Reply::Nil)
+        }
+    })
+}
+
+/// The store has one encoding for each type, but tools know only the names of Redis. These are its default thresholds.
+fn encoding(state: &KeyState) -> Outcome {
+    if let Some(kind) = state.kind() {
+        return state.query(kind, |collection| {
+            Ok(Reply::string(encoding_of(collection)))
+        });
+    }
+    Ok(Reply::string(match state.string()?.unwrap_or_default() {
+        string if string.len() > 44 => "raw",
+        string if parse_number(string).is_some() => "int",
+        _ => "embstr",
+    }))
+}
+
+fn encoding_of(collection: &Collection<'_>) -> &'static str {
+    let is_compact = |most: usize| {
+        collection.len() <= most
+            && collection
+                .iter()
+                .all(|item| item.name.len().max(item.value.len()) <= 64)
+    };
+    match collection.kind() {
+        Kind::List if collection.encoded_len() > 8192 => "quicklist",
+        Kind::Set if sorted_integers(collection).is_some() => "intset",
+        Kind::Set if !is_compact(128) => "hashtable",
+        Kind::Hash if !is_compact(512) => "hashtable",
+        Kind::SortedSet if !is_compact(128) => "skiplist",
+        _ => "listpack",
+    }
+}
+
+/// Asks all members, because each replica serves reads by itself, and because reading the key would end its idle time.
+fn idle_time(client: &Client, arguments: &[&[u8]]) -> Outcome {
+    let (store, key) = (
+        &client.service.store,
+        stored_key(client.database, arguments[1])?,
+    );
+    if key.len() > MAX_KEY {
+        return Ok(Reply::Nil);
+    }
+    let answers = broadcast::ask(&store.bus, BusTopic::IDLE_TIME, &key)?;
+    if let Some(seconds) = answers.iter().filter_map(|answer| answer.count).min() {
+        return Ok(Reply::Integer(seconds));
+    }
+    // The replicas may be nodes that have no Redis port.
+    let deadline = Instant::now() + OPERATION_TIMEOUT;
+    Ok(
+        match &store.read_some(&[key], Purpose::Value, |_| true, deadline)?[..] {
+            [Found::Entry(Some(entry))] if !entry.is_tombstone() => Reply::Integer(0),
+            _ => Reply::Nil,
+        },
+    )
+}
