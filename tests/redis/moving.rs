@@ -87,7 +87,7 @@ fn all_types_databases_and_expiries_survive_the_way_there_and_back() {
     let digest = scene.redis("debug digest");
 
     scene.says(0, "storeload --check redis://$AT", "can copy 1508 keys");
-    scene.says(0, "storeload redis://$AT/15", "copied 1 key\n");
+    scene.says(0, "storeload redis://$AT?db=15", "copied 1 key\n");
     assert_eq!(connect(&scene.node).call("dbsize"), ":0");
     scene.says(0, LOAD, "copied 1508 keys");
     let replies = connect(&scene.node).pipeline(&["type fake", "zscore zset a", "llen list"]);
@@ -280,40 +280,196 @@ fn a_server_that_may_lack_keys_is_refused() {
     }
 }
 
-/// Returns a line that loads through a proxy, which sends `changes` to Redis just before the first `trigger`.
-fn load_with_changes(scene: &Move, trigger: &'static str, changes: &'static [&str]) -> String {
-    let (proxy, port) = (TcpListener::bind("127.0.0.1:0").unwrap(), scene.server.port);
+#[test]
+fn a_replica_that_has_never_synced_is_refused_even_if_it_hides_its_state() {
+    let Some(scene) = Move::new(&format!("--replicaof 127.0.0.1 {}", free_high_port())) else {
+        return;
+    };
+    for right in ["+role", "-role"] {
+        scene.redis(&format!(
+            "acl setuser me on >secret ~* +@read +select {right}"
+        ));
+        scene.says(2, "storeload redis://me:secret@$AT", "not in sync");
+    }
+}
+
+#[test]
+fn the_certificates_of_plain_openssl_are_accepted_but_only_from_the_given_issuer() {
+    let Some(scene) = Move::new("") else { return };
+    scene.redis("set a 1");
+    let script = "key='-nodes -newkey ec -pkeyopt ec_paramgen_curve:P-256'
+        for name in ca twin; do openssl req -x509 $key -subj /CN=ca -keyout $name.key -out $name.crt; done
+        openssl req -x509 $key -subj /CN=localhost -CA ca.crt -CAkey ca.key -keyout sub.key -out sub.crt
+        openssl req -new -nodes -newkey rsa:2048 -subj /CN=localhost -keyout plain.key -out request
+        openssl x509 -req -in request -CA ca.crt -CAkey ca.key -out plain.crt
+        openssl x509 -req -in request -CA ca.crt -CAkey ca.key -days -1 -out old.crt; cp plain.key old.key";
+    scene.says(0, script, "");
+    let port = free_high_port();
+    for protocol in ["TLSv1.2", "TLSv1.3"] {
+        for (server, host, ca, status, words) in [
+            ("ca", "127.0.0.1", "ca.crt", 0, "copied 1 key"),
+            (
+                "ca",
+                "localhost",
+                "twin.crt --source-any-name",
+                3,
+                "must hold the CA",
+            ),
+            ("sub", "localhost", "ca.crt", 0, "copied 1 key"),
+            ("plain", "localhost", "ca.crt", 0, "copied 1 key"),
+            ("plain", "localhost", "plain.crt", 0, "copied 1 key"),
+            ("plain", "127.0.0.1", "ca.crt", 3, "--source-any-name"),
+            (
+                "plain",
+                "127.0.0.1",
+                "ca.crt --source-any-name",
+                0,
+                "copied 1 key",
+            ),
+            ("plain", "localhost", "twin.crt", 3, "must hold the CA"),
+            ("old", "localhost", "ca.crt", 3, "renew"),
+        ] {
+            scene.redis(&format!(
+                "config set tls-cert-file {server}.crt tls-key-file {server}.key tls-ca-cert-file ca.crt \
+                 tls-protocols {protocol} tls-port {port}"
+            ));
+            let me = "--source-cert plain.crt --source-key plain.key";
+            scene.says(
+                status,
+                &format!("storeload rediss://{host}:{port} {me} --source-ca {ca}"),
+                words,
+            );
+        }
+    }
+}
+
+#[test]
+fn the_keys_of_a_database_that_the_server_lacks_land_in_no_other() {
+    let Some(scene) = Move::new("--databases 2") else {
+        return;
+    };
+    let mut store = connect(&scene.node);
+    for database in 0..3 {
+        store.call(&format!("select {database}"));
+        store.pipeline(&Vec::from_iter(
+            (0..20).map(|key| format!("set {key} {database}")),
+        ));
+        store.call(&format!("rpush list{database}{}", " x".repeat(10_000)));
+    }
+    scene.says(1, BACK, "DB index is out of range");
+    for database in 0..2 {
+        let ask = |command: &str| scene.redis(&format!("select {database}, {command}"));
+        assert!((0..20).all(|key| ask(&format!("get {key}")) == format!("\"{database}")));
+        assert_eq!(
+            [ask("dbsize"), ask(&format!("llen list{database}"))],
+            [":21", ":10000"]
+        );
+    }
+    let other = start(&[]);
+    scene.says(
+        0,
+        &format!("AT=127.0.0.1:{}; {BACK}", port_of(&other)),
+        "errors: 0",
+    );
+    assert_eq!(
+        connect(&other).pipeline(&["select 2", "llen list2"])[1],
+        ":10000"
+    );
+}
+
+/// Returns a line that loads through a proxy. Its connections go to these ports in turn, and each is dropped when
+/// `passes` returns false for a command.
+fn load_through_proxy(
+    ports: Vec<u16>,
+    mut passes: impl FnMut(&str) -> bool + Send + 'static,
+) -> String {
+    let proxy = TcpListener::bind("127.0.0.1:0").unwrap();
     let line = format!("storeload redis://{}", proxy.local_addr().unwrap());
     thread::spawn(move || -> io::Result<()> {
-        let (mut client, mut server) =
-            (proxy.accept()?.0, TcpStream::connect(("127.0.0.1", port))?);
-        let (mut requests, mut replies) = (Resp::new(client.try_clone()?), server.try_clone()?);
-        thread::spawn(move || {
-            let _ = io::copy(&mut replies, &mut client);
-            client.shutdown(Shutdown::Both)
-        });
-        let mut changes = Some(changes);
-        loop {
-            let command = requests.receive()?.replace(['[', ']', '"', ','], "");
-            if let Some(changes) = changes.take_if(|_| command.starts_with(trigger)) {
-                connect_to(port)?.pipeline(changes);
+        for port in ports {
+            let (mut client, mut server) =
+                (proxy.accept()?.0, TcpStream::connect(("127.0.0.1", port))?);
+            let (mut requests, mut replies) = (Resp::new(client.try_clone()?), server.try_clone()?);
+            thread::spawn(move || {
+                let _ = io::copy(&mut replies, &mut client);
+                client.shutdown(Shutdown::Both)
+            });
+            loop {
+                let command = requests.receive()?.replace(['[', ']', '"', ','], "");
+                if !passes(&command) {
+                    break;
+                }
+                server.write_all(&encode(&command))?;
             }
-            server.write_all(&encode(&command))?;
+            server.shutdown(Shutdown::Both)?;
         }
+        Ok(())
     });
     line
 }
 
 #[test]
-fn keys_may_change_at_every_step_but_a_lost_server_is_a_failure() {
+fn keys_may_change_at_every_step() {
     let Some(scene) = Move::new("") else { return };
     for step in ["TYPE", "STRLEN", "GET"] {
         scene.redis("mset gone 1 changed 2");
-        let line = load_with_changes(&scene, step, &["del gone changed", "sadd changed a"]);
+        let (port, mut changes) = (
+            scene.server.port,
+            Some(["del gone changed", "sadd changed a"]),
+        );
+        let line = load_through_proxy(vec![port], move |command| {
+            if let Some(changes) = changes.take_if(|_| command.starts_with(step)) {
+                connect_to(port).unwrap().pipeline(&changes);
+            }
+            true
+        });
         scene.says(0, &line, "copied 1 key\n");
         assert_eq!(connect(&scene.node).call("spop changed"), "\"a");
     }
-    let line = load_with_changes(&scene, "SMEMBERS", &["client kill type normal"]);
+}
+
+#[test]
+fn a_copy_goes_on_after_a_dropped_connection_but_only_with_the_same_server() {
+    for options in ["", "--rename-command info hidden"] {
+        let (Some(scene), Some(other)) = (Move::new(options), Move::new(options)) else {
+            return;
+        };
+        let fill = eval("for i = 1,1500 do redis.call('set',i,i) end", "0");
+        for server in [&scene, &other] {
+            server.redis(&format!("{fill}, select 2, {fill}"));
+        }
+        let (port, mut steps) = (
+            scene.server.port,
+            "TYPE,GET,PTTL,SELECT 2,SCAN,STRLEN,GET,HELLO"
+                .split(',')
+                .peekable(),
+        );
+        let line = load_through_proxy(vec![port; 9], move |command| {
+            steps.next_if(|step| command.starts_with(step)).is_none()
+        });
+        scene.says(0, &line, "copied 3000 keys");
+        assert_eq!(
+            connect(&scene.node).pipeline(&["dbsize", "select 2", "dbsize"]),
+            [":1500", "+OK", ":1500"]
+        );
+        for (next, words) in [(other.server.port, "restarted"), (port, "stopped early")] {
+            let ports = [vec![port], vec![next; 9]].concat();
+            scene.says(
+                4,
+                &load_through_proxy(ports, |command| !command.starts_with("GET")),
+                words,
+            );
+        }
+    }
+}
+
+#[test]
+fn a_server_that_stays_away_ends_the_copy() {
+    long_test!();
+    let Some(scene) = Move::new("") else { return };
+    let line = load_through_proxy(vec![scene.server.port], |command| {
+        !command.starts_with("SCAN")
+    });
     scene.says(4, &line, "stopped early");
 }
 

@@ -3,6 +3,9 @@
 //! A shell reports only the status of the last command of a pipe, so a failed dump must make `redis-cli` fail too.
 //! The output therefore always ends with the first byte of the next command, until [`END`] completes it. If the dump
 //! stops early, the server answers with a protocol error.
+//!
+//! A pipe goes on after an error. If a server refused a `SELECT`, the next keys would therefore overwrite those of
+//! another database. The commands for the databases 1 to 15 run in a script, which stops if it cannot select its own.
 
 use std::borrow::Cow;
 use std::io::Write;
@@ -16,8 +19,11 @@ pub(crate) const BEGIN: &str = "*";
 /// The rest of a command that has no effect.
 pub(crate) const END: &str = "1\r\n$4\r\nPING\r\n";
 
-/// The most items that one command adds to a collection. Servers limit the number of arguments.
-const MAX_ITEMS: usize = 10_000;
+/// The most items that one command adds to a collection. A script can pass on only about 7,000 arguments.
+const MAX_ITEMS: usize = 3_000;
+
+const IN_DATABASE: &[u8] =
+    b"redis.call('SELECT',ARGV[1]) redis.call(ARGV[2],KEYS[1],unpack(ARGV,3))";
 
 /// A pair that Redis cannot hold: a damaged collection, a value of a later release, or a key in no database.
 pub(super) struct Untranslatable;
@@ -45,24 +51,48 @@ impl Commands {
             );
         }
         let key = database.name(key);
+        let mut write =
+            |name: &str, arguments: &[&[u8]]| append_write(database, name, key, arguments, output);
         match Contents::of(value.into()) {
-            Contents::String(string) => append(&[b"SET", key, &string], output),
+            Contents::String(string) => write("SET", &[&string]),
             Contents::Collection(mut collection) => {
                 collection.unpack().or(Err(Untranslatable))?;
-                append(&[b"DEL", key], output);
-                append_items(key, &collection, output);
+                write("DEL", &[]);
+                write_items(&collection, &mut write);
             }
             Contents::Unreadable(_) => return Err(Untranslatable),
         }
         // `SET` takes a date only from Redis 6.2 on.
         if let Some(date) = expires_at {
-            append(&[b"PEXPIREAT", key, date.to_string().as_bytes()], output);
+            write("PEXPIREAT", &[date.to_string().as_bytes()]);
         }
         Ok(())
     }
 }
 
-fn append_items(key: &[u8], collection: &Collection<'_>, output: &mut Vec<u8>) {
+fn append_write(
+    database: Database,
+    name: &str,
+    key: &[u8],
+    arguments: &[&[u8]],
+    output: &mut Vec<u8>,
+) {
+    let number = database.number().to_string();
+    let start: &[&[u8]] = match database.number() {
+        0 => &[name.as_bytes(), key],
+        _ => &[
+            b"EVAL",
+            IN_DATABASE,
+            b"1",
+            key,
+            number.as_bytes(),
+            name.as_bytes(),
+        ],
+    };
+    append(&[start, arguments].concat(), output);
+}
+
+fn write_items(collection: &Collection<'_>, mut write: impl FnMut(&str, &[&[u8]])) {
     let kind = collection.kind();
     let name = match kind {
         Kind::Hash => "HSET",
@@ -71,7 +101,7 @@ fn append_items(key: &[u8], collection: &Collection<'_>, output: &mut Vec<u8>) {
         Kind::List => "RPUSH",
     };
     for start in (0..collection.len()).step_by(MAX_ITEMS) {
-        let mut words: Vec<Cow<'_, [u8]>> = vec![name.as_bytes().into(), key.into()];
+        let mut words: Vec<Cow<'_, [u8]>> = Vec::new();
         for item in collection.items(start..collection.len().min(start + MAX_ITEMS)) {
             if kind == Kind::SortedSet {
                 words.push(format!("{:?}", item.score()).into_bytes().into());
@@ -81,7 +111,7 @@ fn append_items(key: &[u8], collection: &Collection<'_>, output: &mut Vec<u8>) {
                 words.push(item.value.into());
             }
         }
-        append(&Vec::from_iter(words.iter().map(AsRef::as_ref)), output);
+        write(name, &Vec::from_iter(words.iter().map(AsRef::as_ref)));
     }
 }
 

@@ -290,7 +290,7 @@ fn server_config(
 
 /// Accepts every node with a certificate of the CA, whatever its name (see [`identity`](super::identity)).
 #[derive(Debug, Clone)]
-pub(crate) struct AnyNodeOfCa(pub Arc<WebPkiServerVerifier>);
+struct AnyNodeOfCa(Arc<WebPkiServerVerifier>);
 
 impl AnyNodeOfCa {
     /// Checks that a node could serve with this certificate now.

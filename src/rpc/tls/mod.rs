@@ -5,9 +5,10 @@ mod credentials;
 pub(crate) mod errors;
 mod expiry;
 mod files;
+mod homemade;
 pub mod identity;
 pub(crate) mod stream;
 mod x509;
 
-pub(crate) use credentials::AnyNodeOfCa;
 pub(crate) use files::{certificates, private_key};
+pub(crate) use homemade::Homemade;

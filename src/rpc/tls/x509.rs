@@ -1,14 +1,17 @@
-//! `X509`: reads the fields of a certificate. Whether the certificate can be trusted is for `rustls` to decide.
+//! `X509`: reads the fields of a certificate. Whether the certificate can be trusted is for a verifier to decide.
 
 use std::net::IpAddr;
 
-use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::pki_types::{
+    CertificateDer, SignatureVerificationAlgorithm, SubjectPublicKeyInfoDer, UnixTime,
+};
 use x509_cert::certificate::{CertificateInner, Raw, TbsCertificateInner, Version};
-use x509_cert::der::Decode;
 use x509_cert::der::oid::ObjectIdentifier;
 use x509_cert::der::oid::db::{rfc4519::COMMON_NAME, rfc5280};
+use x509_cert::der::{Any, Decode, Encode};
 use x509_cert::ext::pkix::name::GeneralName;
-use x509_cert::ext::pkix::{BasicConstraints, ExtendedKeyUsage, SubjectAltName};
+use x509_cert::ext::pkix::{BasicConstraints, ExtendedKeyUsage, NameConstraints, SubjectAltName};
+use x509_cert::spki::AlgorithmIdentifierOwned;
 
 use super::expiry::Lifetime;
 
@@ -61,6 +64,70 @@ impl X509 {
         )
     }
 
+    pub fn may_serve(&self) -> bool {
+        match self.fields().get_extension() {
+            Ok(Some((_, ExtendedKeyUsage(uses)))) => uses.contains(&rfc5280::ID_KP_SERVER_AUTH),
+            other => other.is_ok(),
+        }
+    }
+
+    pub fn has_alternative_names(&self) -> bool {
+        !matches!(self.fields().get_extension::<SubjectAltName>(), Ok(None))
+    }
+
+    pub fn is_version_1(&self) -> bool {
+        self.fields().version() == Version::V1
+    }
+
+    pub fn is_authority(&self) -> bool {
+        matches!(
+            self.fields().get_extension(),
+            Ok(Some((_, BasicConstraints { ca: true, .. })))
+        )
+    }
+
+    pub fn public_key(&self) -> Option<SubjectPublicKeyInfoDer<'static>> {
+        Some(
+            self.fields()
+                .subject_public_key_info()
+                .to_der()
+                .ok()?
+                .into(),
+        )
+    }
+
+    /// Returns true if this certificate's key has made the signature.
+    pub fn has_signed(
+        &self,
+        message: &[u8],
+        signature: &[u8],
+        algorithm: &dyn SignatureVerificationAlgorithm,
+    ) -> bool {
+        let key = self.fields().subject_public_key_info();
+        is_algorithm(&key.algorithm, &algorithm.public_key_alg_id())
+            && algorithm
+                .verify_signature(key.subject_public_key.raw_bytes(), message, signature)
+                .is_ok()
+    }
+
+    /// Returns true if this certificate has signed `other`, and puts no constraints on the names in it.
+    pub fn has_issued(
+        &self,
+        other: &X509,
+        algorithms: &[&dyn SignatureVerificationAlgorithm],
+    ) -> bool {
+        let (Ok(None), Ok(signed)) = (
+            self.fields().get_extension::<NameConstraints>(),
+            other.fields().to_der(),
+        ) else {
+            return false;
+        };
+        algorithms.iter().any(|algorithm| {
+            is_algorithm(other.0.signature_algorithm(), &algorithm.signature_alg_id())
+                && self.has_signed(&signed, other.0.signature().raw_bytes(), *algorithm)
+        })
+    }
+
     pub fn lifetime(&self) -> Lifetime {
         let validity = self.fields().validity();
         Lifetime {
@@ -80,20 +147,19 @@ impl X509 {
     /// Describes a reason for a rejection for which `rustls` has no error of its own, as a phrase that can follow
     /// "the certificate".
     pub fn flaw(&self) -> Option<String> {
-        let fields = self.fields();
-        if fields.version() == Version::V1 {
+        if self.is_version_1() {
             return Some(
                 "uses X.509 version 1, but version 3 is required: reissue it with an extension, for example with \
                  `openssl x509 -req -extfile`"
                     .into(),
             );
         }
-        if let Ok(Some((_, BasicConstraints { ca: true, .. }))) = fields.get_extension() {
+        if self.is_authority() {
             return Some(
                 "belongs to a CA: the file must start with a certificate that has CA:FALSE".into(),
             );
         }
-        let mut extensions = fields.extensions()?.iter();
+        let mut extensions = self.fields().extensions()?.iter();
         let unknown =
             extensions.find(|it| it.critical && !KNOWN_EXTENSIONS.contains(&it.extn_id))?;
         Some(format!(
@@ -119,6 +185,11 @@ pub(super) fn first_to_end(
         .take(chain.len())
         .map(|certificate| certificate.lifetime());
     lifetimes.min_by_key(|lifetime| lifetime.end)
+}
+
+/// Compares an identifier with one of rustls, which lacks the header of its sequence.
+fn is_algorithm(identifier: &AlgorithmIdentifierOwned, contents: &[u8]) -> bool {
+    Any::encode_from(identifier).is_ok_and(|encoded| encoded.value() == contents)
 }
 
 fn text_of(name: &GeneralName) -> Option<String> {

@@ -72,6 +72,10 @@ impl<S: Read + Write> Stream for S {}
 
 pub(super) struct Connection {
     pub location: Location,
+    /// The selected database.
+    pub database: u32,
+    /// True if the connection has broken, so that a new one may do better.
+    pub is_lost: bool,
     stream: BufReader<Box<dyn Stream>>,
     unsent: Vec<u8>,
     has_answered: bool,
@@ -91,6 +95,8 @@ impl Connection {
         Ok(Connection {
             location: location.clone(),
             stream: BufReader::new(stream),
+            database: 0,
+            is_lost: false,
             unsent: Vec::new(),
             has_answered: false,
         })
@@ -111,6 +117,9 @@ impl Connection {
         let reply = self
             .flush()
             .and_then(|()| read_reply(&mut self.stream, limit));
+        self.is_lost = reply
+            .as_ref()
+            .is_err_and(|e| e.kind() != ErrorKind::InvalidData);
         let reply = reply.map_err(|e| self.failure(&e))?;
         self.has_answered = true;
         match &reply {
@@ -124,6 +133,28 @@ impl Connection {
     pub fn call(&mut self, command: &[&[u8]]) -> Result<Reply, Error> {
         self.send(command);
         self.receive()
+    }
+
+    /// Returns the text of `INFO`, which is empty if the server refuses the command.
+    pub fn info(&mut self) -> Result<String, Error> {
+        Ok(match self.call(&[b"INFO"])? {
+            Reply::Words(words) => {
+                String::from_utf8_lossy(words.first().unwrap_or_default()).into()
+            }
+            _ => String::new(),
+        })
+    }
+
+    /// Sends `SELECT` only if that changes the database, because some servers forbid the command. The inner error is
+    /// the server's refusal.
+    pub fn select(&mut self, database: u32) -> Result<Result<(), String>, Error> {
+        if database != self.database
+            && let Reply::Refused(why) = self.call(&[b"SELECT", database.to_string().as_bytes()])?
+        {
+            return Ok(Err(why));
+        }
+        self.database = database;
+        Ok(Ok(()))
     }
 
     /// Returns the error for a refusal that ends the copy.

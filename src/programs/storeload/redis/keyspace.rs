@@ -19,6 +19,10 @@ const SENTINEL: &str =
     "is a Sentinel, which has no keys: use the address that `SENTINEL MASTERS` shows there";
 const STALE: &str = "is a replica that is not in sync with its primary: copy the primary, or promote the replica \
     with `REPLICAOF NO ONE` if the primary is gone";
+const UNCHECKED: &str = "is a replica, and the copy may be incomplete or outdated: only a user who may run INFO or \
+    ROLE can check that it is in sync";
+const NEVER_SYNCED: &str =
+    "is a replica without keys, so it is probably not in sync: copy its primary";
 
 pub(super) enum Page {
     /// Some keys of the database with this number, which is now selected.
@@ -31,36 +35,40 @@ pub(super) enum Page {
     },
 }
 
-#[derive(Default)]
+#[derive(Default, Clone, Copy, PartialEq, Eq)]
+enum Role {
+    #[default]
+    Primary,
+    Replica,
+    /// The user may not ask whether the replica is in sync.
+    UncheckedReplica,
+}
+
+#[derive(Default, Clone)]
 pub(super) struct Keyspace {
     /// The only database to list, if the user has chosen one.
     only: Option<u32>,
     /// The databases that remain to be listed, with the numbers of their keys.
     remaining: BTreeMap<u32, u64>,
     begun: Vec<u32>,
-    selected: u32,
+    role: Role,
+    has_found_keys: bool,
     /// The position in the selected database, while it is being listed.
     cursor: Option<Vec<u8>>,
 }
 
 impl Keyspace {
     pub fn open(server: &mut Connection, only: Option<u32>) -> Result<Keyspace, Error> {
-        // Unlike `INFO`, `HELLO` is open to every user. It does not exist before Redis 6.
-        if let Reply::Words(hello) = server.call(&[b"HELLO", b"2"])? {
-            match field(&hello, "mode") {
-                Some(b"cluster") => return Err(unsuitable(server, CLUSTER)),
-                Some(b"sentinel") => return Err(unsuitable(server, SENTINEL)),
-                _ => (),
-            }
-            if field(&hello, "role") == Some(b"replica") {
-                warn!("{} is a replica, which may lag behind", server.location);
-            }
-        }
         let mut keyspace = Keyspace {
             only,
             ..Keyspace::default()
         };
         keyspace.survey(server)?;
+        match keyspace.role {
+            Role::Primary => (),
+            Role::Replica => warn!("{} is a replica, which may lag behind", server.location),
+            Role::UncheckedReplica => warn!("{} {UNCHECKED}", server.location),
+        }
         Ok(keyspace)
     }
 
@@ -80,10 +88,13 @@ impl Keyspace {
             self.survey(server)?;
         }
         let Some((database, keys)) = self.remaining.pop_first() else {
+            if self.role == Role::UncheckedReplica && !self.has_found_keys {
+                return Err(unsuitable(server, NEVER_SYNCED));
+            }
             return Ok(None);
         };
         self.begun.push(database);
-        match self.select(server, database)? {
+        match server.select(database)? {
             Ok(()) => self.scan(server, b"0").map(Some),
             Err(why) => Ok(Some(Page::Closed {
                 database,
@@ -103,27 +114,17 @@ impl Keyspace {
             if page.number::<u64>().ok_or_else(|| server.nonsense())? != 0 {
                 self.cursor = page.first().map(Vec::from);
             }
-            let keys = page.iter().skip(1).map(Vec::from).collect();
-            return Ok(Page::Keys(self.selected, keys));
+            let keys = Vec::from_iter(page.iter().skip(1).map(Vec::from));
+            self.has_found_keys |= !keys.is_empty();
+            return Ok(Page::Keys(server.database, keys));
         }
         Err(unsuitable(server, "has a key that is too long to list"))
     }
 
     /// Checks the state of the server, and finds the databases that have not been listed yet.
     fn survey(&mut self, server: &mut Connection) -> Result<(), Error> {
-        let info = match server.call(&[b"INFO"])? {
-            Reply::Words(words) => {
-                String::from_utf8_lossy(words.first().unwrap_or_default()).into()
-            }
-            _ => String::new(),
-        };
-        for line in info.lines() {
-            match line {
-                "cluster_enabled:1" => return Err(unsuitable(server, CLUSTER)),
-                "master_link_status:down" => return Err(unsuitable(server, STALE)),
-                _ => (),
-            }
-        }
+        let info = server.info()?;
+        self.role = check_role(server, &info)?;
         if let Some(database) = self.only {
             self.probe(server, database)?
                 .map_err(|why| server.refusal(&why))?;
@@ -161,7 +162,7 @@ impl Keyspace {
         server: &mut Connection,
         database: u32,
     ) -> Result<Result<(), String>, Error> {
-        let selected = self.select(server, database)?;
+        let selected = server.select(database)?;
         if selected.is_ok() {
             let keys = match server.call(&[b"DBSIZE"])? {
                 Reply::Words(keys) => keys.number(),
@@ -171,21 +172,39 @@ impl Keyspace {
         }
         Ok(selected)
     }
+}
 
-    /// Sends `SELECT` only if that changes the database, because some servers forbid the command.
-    fn select(
-        &mut self,
-        server: &mut Connection,
-        database: u32,
-    ) -> Result<Result<(), String>, Error> {
-        if database != self.selected
-            && let Reply::Refused(why) =
-                server.call(&[b"SELECT", database.to_string().as_bytes()])?
-        {
-            return Ok(Err(why));
+/// Fails if the server is known to lack keys. `info` is empty if the user may not run `INFO`.
+fn check_role(server: &mut Connection, info: &str) -> Result<Role, Error> {
+    // Unlike `INFO`, `HELLO` is open to every user. It does not exist before Redis 6.
+    let hello = match server.call(&[b"HELLO", b"2"])? {
+        Reply::Words(hello) => hello,
+        _ => Words::default(),
+    };
+    match field(&hello, "mode") {
+        Some(b"cluster") => return Err(unsuitable(server, CLUSTER)),
+        Some(b"sentinel") => return Err(unsuitable(server, SENTINEL)),
+        _ if info.contains("\ncluster_enabled:1") => return Err(unsuitable(server, CLUSTER)),
+        _ => (),
+    }
+    for line in info.lines() {
+        match line {
+            "role:master" => return Ok(Role::Primary),
+            "master_link_status:up" => return Ok(Role::Replica),
+            "master_link_status:down" => return Err(unsuitable(server, STALE)),
+            _ => (),
         }
-        self.selected = database;
-        Ok(Ok(()))
+    }
+    if field(&hello, "role") == Some(b"master") {
+        return Ok(Role::Primary);
+    }
+    match server.call(&[b"ROLE"])? {
+        Reply::Words(role) if role.first() == Some(b"slave") => match role.iter().nth(3) {
+            Some(b"connected") => Ok(Role::Replica),
+            _ => Err(unsuitable(server, STALE)),
+        },
+        _ if field(&hello, "role") == Some(b"replica") => Ok(Role::UncheckedReplica),
+        _ => Ok(Role::Primary),
     }
 }
 

@@ -4,6 +4,7 @@
 //! | part | job |
 //! |---|---|
 //! | `source` | Turns the keys into writes, and names the keys that cannot be copied. |
+//! | `resumption` | Replaces a connection that has dropped. |
 //! | `keyspace` | Checks the server, and lists its keys. |
 //! | `values`, `types` | Read the values, and convert them. |
 //! | `login`, `connection`, `tls`, `url` | Talk to the server. |
@@ -11,6 +12,7 @@
 mod connection;
 mod keyspace;
 mod login;
+mod resumption;
 mod source;
 mod tls;
 mod types;
@@ -42,7 +44,7 @@ pub(super) fn run(
     skips_bad: bool,
 ) -> Result<ExitCode, Error> {
     let url = Url::parse(url)?;
-    let mut source = Source::open(login.connect(&url)?, url.database)?;
+    let mut source = Source::open(login, &url)?;
     let verb = if client.is_none() {
         "can copy"
     } else {
@@ -67,14 +69,14 @@ pub(super) fn run(
     Ok(ExitCode::SUCCESS)
 }
 
-fn check(source: &mut Source) -> Result<(), Error> {
+fn check(source: &mut Source<'_>) -> Result<(), Error> {
     while let Some(line) = source.next()? {
         source.progress.add(1, line.size());
     }
     Ok(())
 }
 
-fn copy(source: &mut Source, client: &RingClient) -> Result<(), Failure> {
+fn copy(source: &mut Source<'_>, client: &RingClient) -> Result<(), Failure> {
     let progress = source.progress.clone();
     let next = || {
         let Some(line) = source.next()? else {

@@ -61,6 +61,11 @@ impl Values {
         self.inspect(server, keys.collect())
     }
 
+    /// Forgets the keys that have not been returned yet.
+    pub fn clear(&mut self) {
+        (self.sized, self.again, self.done) = Default::default();
+    }
+
     pub fn next(&mut self, server: &mut Connection) -> Result<Option<Outcome>, Error> {
         while self.done.is_empty() {
             if !self.sized.is_empty() {
