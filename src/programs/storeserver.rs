@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use crate::base::error::Error;
 use crate::diststore::StoreSyncProcessor;
 use crate::node::Node;
-use crate::programs::cli::{self, NodeOptions, RedisOptions, UserOptions};
+use crate::programs::cli::{self, MemoryPlan, NodeOptions, RedisOptions, UserOptions};
 use crate::protocol::SERVICE;
 use crate::protocol::databases::DATABASES;
 use crate::protocol::limits::{MAX_KEY, MAX_VALUE, StoreLimits};
@@ -17,12 +17,15 @@ use crate::store::durable::directory::Directory;
 use crate::store::durable::engine::SyncMode;
 use crate::store::store::Store;
 use crate::store::thrift_port::StoreHandler;
-use crate::sys::processors;
+use crate::sys::{memory_limit, processors};
 use clap::{ArgGroup, Parser};
 use log::{info, warn};
 
 /// The number of ports that the node tries, from 9900 upward. The legacy `storeserver` tries as many.
 const PORTS: u16 = 25;
+
+/// Each arena of the allocator keeps some freed memory, so a small container on a large host gets only a few.
+const MEMORY_PER_ARENA: u64 = 128 << 20;
 
 const EXAMPLES: &[&str] = &[
     "storeserver                           # on one host, in several terminals",
@@ -121,15 +124,17 @@ struct Options {
     #[arg(long, value_name = "SIZE", default_value_t = MAX_VALUE, help_heading = "Limits", value_parser = cli::size)]
     max_value: usize,
 
-    /// Memory for this node's keys and values [default: no limit]
+    /// Memory for keys and values, or 0 for no limit [default: what its cgroup allows]
     ///
     /// At the limit, the node evicts the keys that --evict-prefix and --evict-db name. If there are none, it refuses
-    /// writes until keys are deleted or expire. The whole process can take 1.6 times this limit, plus
-    /// --max-work-memory, 350 MiB, 8 MiB for each processor and 128 KiB for each connection.
+    /// writes until keys are deleted or expire. In a container or service with a memory limit (a cgroup), the node also
+    /// counts as full when the process nears that limit. Elsewhere there is no default, and in the worst case the
+    /// process takes 1.6 times this limit, plus --max-work-memory, 350 MiB, 8 MiB for each processor and 128 KiB for
+    /// each connection.
     ///
     /// Every size can have a unit, as in 2gb. As in Redis, kb, mb and gb are powers of 1024, and k, m and g are
     /// powers of 1000. You can also write 2GiB or 2Gi.
-    #[arg(long, value_name = "SIZE", help_heading = "Limits", value_parser = memory_limit)]
+    #[arg(long, value_name = "SIZE", help_heading = "Limits", value_parser = cli::size)]
     max_memory: Option<usize>,
 
     /// Treat the keys with this prefix as a cache
@@ -137,14 +142,14 @@ struct Options {
     /// The least recently used keys are evicted first. When a replica nears its --max-memory, such keys are deleted
     /// on all replicas. The prefix applies to the keys of Thrift clients and of the Redis database 0. You can
     /// repeat this option. Use the same values on all nodes.
-    #[arg(long, value_name = "PREFIX", requires = "max_memory", group = "cache", help_heading = "Limits",
+    #[arg(long, value_name = "PREFIX", group = "cache", help_heading = "Limits",
         value_parser = cache_prefix)]
     evict_prefix: Vec<String>,
 
     /// Treat this Redis database as a cache
     ///
     /// This works like --evict-prefix. Database 0 also has the keys of Thrift clients.
-    #[arg(long, value_name = "N", requires = "max_memory", group = "cache", help_heading = "Limits",
+    #[arg(long, value_name = "N", group = "cache", help_heading = "Limits",
         value_parser = clap::value_parser!(u8).range(0..DATABASES as i64))]
     evict_db: Vec<u8>,
 
@@ -159,7 +164,8 @@ struct Options {
     /// Memory for requests in progress [default: 320 MiB plus an eighth of --max-memory, or no limit without it]
     ///
     /// Large requests wait while this memory is in use, and a request that could never fit is refused. The limit
-    /// must be at least 20 times --max-value, and at least 64 MiB.
+    /// must be at least 20 times --max-value, and at least 64 MiB. The default is at most a third of a cgroup's memory,
+    /// so a container below 1 GiB may refuse the largest values.
     #[arg(long, value_name = "SIZE", help_heading = "Limits", value_parser = cli::size)]
     max_work_memory: Option<usize>,
 
@@ -200,16 +206,6 @@ impl Options {
     }
 }
 
-/// Refuses a limit of 0, which means "no limit" in Redis.
-fn memory_limit(text: &str) -> Result<usize, String> {
-    match cli::size(text)? {
-        0 => Err(
-            "a limit of 0 would refuse every write; for no limit, leave out --max-memory".into(),
-        ),
-        bytes => Ok(bytes),
-    }
-}
-
 /// Refuses an empty prefix, which is what a shell makes of a variable that is not set.
 fn cache_prefix(text: &str) -> Result<String, &'static str> {
     if text.is_empty() {
@@ -222,7 +218,8 @@ fn cache_prefix(text: &str) -> Result<String, &'static str> {
 
 /// Runs the command and returns its exit status.
 pub fn main() -> ExitCode {
-    cli::allocator::tune(2 * processors());
+    let affordable = memory_limit().map_or(usize::MAX, |bytes| (bytes / MEMORY_PER_ARENA) as usize);
+    cli::allocator::tune(affordable.clamp(2, 2 * processors()));
     cli::run(false, |options: Options| {
         if options.hash_password {
             return cli::print_password_hash();
@@ -267,6 +264,17 @@ fn run(
     open: impl FnOnce(&Path, SyncMode, Option<&str>) -> Result<Directory, Error>,
 ) -> Result<(), Error> {
     cli::end_while_starting();
+    let memory = MemoryPlan::new(
+        options.max_memory,
+        options.max_work_memory,
+        options.data.is_some(),
+    );
+    let has_cache = !options.evict_prefix.is_empty() || !options.evict_db.is_empty();
+    if has_cache && memory.limit.is_none() {
+        return Err(Error::Usage(
+            "--evict-prefix and --evict-db need a limit on memory; set --max-memory".into(),
+        ));
+    }
     let mut bind = options.node.bind_options_for_any_threads(PORTS)?;
     refuse_to_convert_original(options)?;
     let users = options.users.load()?;
@@ -323,7 +331,7 @@ fn run(
     let limits = StoreLimits {
         key: options.max_key,
         value: options.max_value,
-        memory: options.max_memory.unwrap_or(usize::MAX),
+        memory: memory.limit.unwrap_or(usize::MAX),
     };
     let limits = limits.within(options.node.limits.max_message());
     let mut store = Store::new(node.clone(), options.replicas.map(usize::from), limits);
@@ -331,7 +339,9 @@ fn run(
     if let Some(bytes) = options.max_work_memory {
         store.limit_work_memory(bytes)?;
     }
-    cli::warn_about_memory(store.max_resident_memory());
+    if let Some(container) = memory.container {
+        store.fit_into(container);
+    }
     if let Some(choice) = &options.on_split {
         store.require_stop_on_split(choice == "stop");
     }

@@ -45,6 +45,7 @@
 //! | `rebalance` | Decides the steps from one placement to the next, without making calls or starting threads. |
 //! | `table`, `replicated_write` | Define the in-memory table, and a write on its way to the replicas. |
 //! | `lineage`, `state_file` | Record which writes a node has seen, and keep such a record in a file. |
+//! | `container` | Derives the limits on memory from the size of a container. |
 //! | `work_memory` | Limits the memory for the requests of clients. |
 
 // A thread that needs several locks takes them in this order:
@@ -68,6 +69,7 @@ mod client_reads;
 mod cluster;
 #[doc(hidden)]
 pub mod consensus;
+pub(crate) mod container;
 #[doc(hidden)]
 pub mod dedup;
 mod directory_claim;

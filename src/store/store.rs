@@ -13,6 +13,7 @@ use super::cluster::releases::Releases;
 use super::cluster::throttle::Throttle;
 use super::cluster::view::View;
 use super::consensus::Consensus;
+use super::container::Container;
 use super::dedup::deduplicator::Deduplicator;
 use super::durable::directory::Directory;
 use super::eviction::{CacheKeys, Evictor};
@@ -50,7 +51,6 @@ use crate::protocol::request::{Terms, WriteOutcome};
 use crate::protocol::types::{Mutation, Refusal, call_deadline};
 use crate::protocol::versions::Entry;
 use crate::store::client_reads::lister::Lister;
-use crate::sys::processors;
 
 /// One node's part of the key-value store: its table of keys, its rebalance state, and its connections to
 /// other nodes.
@@ -202,16 +202,13 @@ impl Store {
         &self.work_memory
     }
 
-    /// Returns the resident memory that a `storeserver` with these limits can reach, without its connections. This is
-    /// the formula of `guide/memory.md`.
-    pub(crate) fn max_resident_memory(&self) -> Option<usize> {
-        let table = (self.storage.memory.limit()? / 5).saturating_mul(8);
-        let fixed = (350 + 8 * processors()) << 20;
-        Some(
-            table
-                .saturating_add(self.work_memory.limit()?)
-                .saturating_add(fixed),
-        )
+    /// Keeps the process within the memory of its container. The store must have a memory limit, and must not have
+    /// joined yet.
+    pub(crate) fn fit_into(&mut self, container: Container) {
+        self.work_memory = Arc::new(WorkMemory::new(Some(container.work_memory)));
+        self.storage.memory.fit_into(container);
+        self.dedup.recent.halve_capacity(container.halvings());
+        self.dedup.sums.halve_capacity(container.halvings());
     }
 
     /// Makes the store persist its entries in `directory`, and recovers the entries that are already there.

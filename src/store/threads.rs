@@ -17,7 +17,7 @@ use super::traffic::Traffic;
 use super::writing::expiry::ExpiryScan;
 use crate::base::error::Error;
 use crate::protocol::placement::ProcessId;
-use crate::sys::{Instant, Mutex, thread};
+use crate::sys::{Instant, Mutex, anonymous_memory, thread};
 
 /// How long the mover thread waits for a change when the cluster is settled.
 const IDLE_INTERVAL: Duration = Duration::from_secs(2);
@@ -27,6 +27,9 @@ const ROOM_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The same while writes wait for a replica that is making room.
 const BUSY_ROOM_INTERVAL: Duration = Duration::from_millis(20);
+
+/// How often a node in a container measures its memory.
+const GAUGE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The main function of a background thread. It returns when the store stops.
 type Run = fn(&Store);
@@ -58,6 +61,8 @@ const SAMPLER: (&str, Run) = ("traffic", |store| {
     store.traffic.run(&store.view, &store.storage)
 });
 
+const GAUGE: (&str, Run) = ("memory", measure_memory);
+
 /// The handles of the running threads. The lock is only held to add a handle or to take them all.
 #[derive(Default)]
 pub(super) struct Threads(Mutex<Vec<thread::JoinHandle<()>>>);
@@ -66,7 +71,8 @@ impl Threads {
     /// Starts all background threads. If a thread cannot be started or panics, the store fails.
     pub fn start(&self, store: &Arc<Store>) {
         let sampler = Traffic::is_sampled(store.view.node.endpoint()).then_some(SAMPLER);
-        for (name, run) in THREADS.into_iter().chain(sampler) {
+        let gauge = store.storage.memory.is_in_container().then_some(GAUGE);
+        for (name, run) in THREADS.into_iter().chain(sampler).chain(gauge) {
             let shared = store.clone();
             let thread = thread::Builder::new().name(name.into());
             let run_or_fail = move || {
@@ -177,6 +183,19 @@ fn make_room(store: &Store) {
         store
             .view
             .wait_for_change(changes, pause.unwrap_or(interval));
+    }
+}
+
+/// Runs the memory thread, which adapts the memory limit to the room in the node's container.
+fn measure_memory(store: &Store) {
+    while !store.view.is_stopped() {
+        // Requests reserve memory for their worst case, so only a part of it is resident.
+        let lasting = anonymous_memory().saturating_sub(store.work_memory.used() / 2);
+        store
+            .storage
+            .memory
+            .adapt(store.storage.table.usage(), lasting);
+        store.view.rest(GAUGE_INTERVAL);
     }
 }
 

@@ -40,8 +40,12 @@ impl WorkMemory {
 
     /// Returns the default for a node whose keys and values may take `max_memory`, which is `usize::MAX` for no limit.
     pub(crate) fn beside(max_memory: usize) -> WorkMemory {
-        let limit = WorkMemory::least_limit(MAX_VALUE) + max_memory / 8;
+        let limit = WorkMemory::usual_limit(max_memory);
         WorkMemory::new((max_memory != usize::MAX).then_some(limit))
+    }
+
+    pub(crate) fn usual_limit(max_memory: usize) -> usize {
+        WorkMemory::least_limit(MAX_VALUE) + max_memory / 8
     }
 
     /// Returns the lowest limit at which each share has room for a value of this length and its copies.

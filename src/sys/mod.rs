@@ -36,7 +36,7 @@ pub(crate) use random::random_bits;
 pub(crate) use recycled::Recycled;
 pub use shares::Shares;
 pub(crate) use shares::{Share, ThreadPermit, shares};
-pub(crate) use usage::{machine_memory, resident_memory, system_and_user_time};
+pub(crate) use usage::{anonymous_memory, machine_memory, resident_memory, system_and_user_time};
 pub(crate) use wait::wait_while;
 
 #[cfg(feature = "testing")]

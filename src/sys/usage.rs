@@ -30,6 +30,11 @@ pub(crate) fn resident_memory() -> usize {
     bytes("/proc/self/status", "VmRSS:")
 }
 
+/// Returns the resident memory that the kernel cannot simply read from a file again.
+pub(crate) fn anonymous_memory() -> usize {
+    bytes("/proc/self/status", "RssAnon:")
+}
+
 pub(crate) fn machine_memory() -> usize {
     bytes("/proc/meminfo", "MemTotal:")
 }

@@ -178,8 +178,7 @@ fn a_wrong_time_to_live_gets_an_example() {
 fn every_size_takes_a_unit_and_a_wrong_size_is_explained() {
     let shell = Shell::new();
     for (line, words) in [
-        ("storeserver --max-memory 0", "for no limit, leave out"),
-        ("storeserver --max-memory 0gb", "for no limit, leave out"),
+        ("storeserver --max-memory 0 --evict-db 1", "need a limit"),
         ("storeserver --max-memory 2gigs", "such as 512mb"),
         ("storeserver --max-key 1Mi", "but is 1048576"),
         ("location --max-message-size 1m", "but is 1000000"),

@@ -1,10 +1,10 @@
-//! Adapts a node to its host's limits on threads and memory. File descriptors are handled in `limits`.
+//! Adapts a node to its host's limits on threads. File descriptors are handled in `limits`.
 
 use log::{Level, log, warn};
 
 use crate::node::endpoint::BindOptions;
 use crate::rpc::limits::http_limits;
-use crate::sys::{ThreadLimit, memory_limit, raise_thread_limit, shares};
+use crate::sys::{ThreadLimit, raise_thread_limit, shares};
 
 /// The threads that a store node has without any peers or clients, rounded up.
 const FIXED_THREADS: usize = 32;
@@ -141,27 +141,6 @@ pub(crate) fn fit_to_threads(options: &mut BindOptions, has_redis: bool) {
     }
 }
 
-/// Warns if a store node can outgrow its container. `worst_case` is the most resident memory that the node can have,
-/// or None without `--max-memory`.
-pub(crate) fn warn_about_memory(worst_case: Option<usize>) {
-    if let Some(warning) = memory_limit().and_then(|limit| memory_warning(limit, worst_case)) {
-        warn!("{warning}");
-    }
-}
-
-fn memory_warning(limit: u64, worst_case: Option<usize>) -> Option<String> {
-    let problem = match worst_case {
-        None => "the node has no limit of its own; set --max-memory".into(),
-        Some(worst) if worst as u64 > limit => format!(
-            "the node can take {worst} bytes; lower --max-memory or --max-work-memory, or raise the container's limit"
-        ),
-        Some(_) => return None,
-    };
-    Some(format!(
-        "this node is killed if its container (cgroup) exceeds {limit} bytes of memory, and {problem}"
-    ))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -204,13 +183,5 @@ mod tests {
             division.connections >= 10_000 && division.followers >= 3 * 400,
             "{division:?}"
         );
-    }
-
-    #[test]
-    fn only_a_node_that_can_outgrow_its_container_gets_a_warning() {
-        let warning = |worst| memory_warning(1000, worst);
-        assert!(warning(None).unwrap().ends_with("set --max-memory"));
-        assert!(warning(Some(1001)).unwrap().contains("can take 1001 bytes"));
-        assert_eq!(warning(Some(1000)), None);
     }
 }

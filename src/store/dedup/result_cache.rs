@@ -81,9 +81,17 @@ struct Shard {
     /// A full shard evicts writes before they expire. This is the time when the newest of those writes was
     /// cached.
     evicted_early_until: Option<u64>,
+    halvings: u32,
 }
 
 impl ResultCache {
+    /// Halves the capacity this many times, for a node with little memory.
+    pub(crate) fn halve_capacity(&self, times: u32) {
+        self.shards
+            .iter()
+            .for_each(|shard| shard.lock().halvings = times);
+    }
+
     /// Marks a write as running on this node, and returns true if the node may execute it. `point` is the
     /// point of the write's key.
     ///
@@ -224,7 +232,8 @@ impl ResultCache {
     /// Removes all writes from the cache.
     pub fn clear(&self) {
         for shard in &self.shards {
-            *shard.lock() = Shard::default();
+            let mut shard = shard.lock();
+            (shard.records, shard.evicted_early_until) = Default::default();
         }
     }
 
@@ -286,7 +295,7 @@ impl Shard {
     fn evict(&mut self, now_ms: u64) {
         while let Some(Record { at, .. }) = self.records.oldest() {
             let has_expired = at + RETENTION_MS < now_ms;
-            if !has_expired && self.records.len() < MAX_IN_SHARD {
+            if !has_expired && self.records.len() < MAX_IN_SHARD >> self.halvings {
                 break;
             }
             // A retry of this write may still arrive. It must find `Forgotten` instead of `Unknown`, or the

@@ -34,13 +34,21 @@ struct Shard {
     older: HashMap<(WriteId, i64), i64>,
     /// When `newer` was started. Every number in `older` was recorded before that time.
     started_ms: u64,
+    halvings: u32,
 }
 
 impl Sums {
+    /// Halves the capacity this many times, for a node with little memory.
+    pub(crate) fn halve_capacity(&self, times: u32) {
+        self.shards
+            .iter()
+            .for_each(|shard| shard.lock().halvings = times);
+    }
+
     /// Records the number that an increment produces if it takes effect with `version`.
     pub fn record(&self, sum: Sum, version: i64, now_ms: u64) {
         let mut shard = self.shard(sum.id);
-        if shard.newer.len() >= MAX_IN_GENERATION {
+        if shard.newer.len() >= MAX_IN_GENERATION >> shard.halvings {
             shard.start_generation(now_ms);
         }
         shard.newer.insert((sum.id, version), sum.number);

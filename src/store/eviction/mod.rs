@@ -112,7 +112,9 @@ impl Evictor {
     /// `failing_since` is the time of the first of the rounds in a row that have found nothing to evict.
     pub fn make_room(&self, failing_since: &mut Option<Instant>) -> Option<Duration> {
         let memory = &self.storage.memory;
-        let limit = memory.limit().filter(|_| !self.cache.is_empty())?;
+        if memory.limit().is_none() || self.cache.is_empty() {
+            return None;
+        }
         let mut report = |expects_room: bool| {
             if expects_room {
                 *failing_since = None;
@@ -132,7 +134,7 @@ impl Evictor {
             return None;
         }
         let routing = self.view.routing().clone();
-        let shares = self.shares(&routing, limit / ROUND_DIVISOR + 1);
+        let shares = self.shares(&routing, memory.present_limit() / ROUND_DIVISOR + 1);
         let counts = parallel_map(&shares, PARALLEL, |(primary, bytes)| {
             self.ask(primary, routing.me(), *bytes)
         });

@@ -9,6 +9,7 @@
 //! [`Relief`], the node refuses nothing. It accepts the writes that take it over the limit, and then says that it is
 //! *making room*. The primaries hold further writes back until it is below the limit again.
 
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
@@ -16,6 +17,7 @@ use log::warn;
 
 use crate::base::refusal::{RefusalKind, StoreError};
 use crate::protocol::limits::StoreLimits;
+use crate::store::container::Container;
 use crate::store::table::Usage;
 use crate::sys::{Instant, Mutex};
 
@@ -47,6 +49,9 @@ pub(crate) enum Relief {
 #[derive(Default)]
 pub(crate) struct MemoryBudget {
     limits: StoreLimits,
+    container: OnceLock<Container>,
+    /// The part of the limit for which the container has no room at the moment.
+    shortfall: AtomicUsize,
     /// The bytes that the last refused write needed, or 0 if a write has been given memory since then.
     refused: AtomicUsize,
     /// For each kind of relief, until when it is promised. The lock is held only to read or set a time.
@@ -70,6 +75,29 @@ impl MemoryBudget {
         (self.limits.memory != usize::MAX).then_some(self.limits.memory)
     }
 
+    pub fn fit_into(&self, container: Container) {
+        self.container.get_or_init(|| container);
+        self.adapt(Usage::default(), container.overhead());
+    }
+
+    pub fn is_in_container(&self) -> bool {
+        self.container.get().is_some()
+    }
+
+    /// Lowers or restores the limit, given the resident memory of the process without its requests.
+    pub fn adapt(&self, usage: Usage, resident: usize) {
+        if let Some(container) = self.container.get() {
+            let safe = container.safe_limit(self.counted(usage), resident);
+            self.shortfall
+                .store(self.limits.memory.saturating_sub(safe), Relaxed);
+        }
+    }
+
+    /// Returns the limit, or as much of it as the container has room for.
+    pub fn present_limit(&self) -> usize {
+        self.limits.memory - self.shortfall.load(Relaxed)
+    }
+
     /// Returns how many bytes of `usage` count towards the limit.
     pub fn counted(&self, usage: Usage) -> usize {
         usage.values + self.beyond_allowance(usage.tombstones)
@@ -91,7 +119,7 @@ impl MemoryBudget {
     /// Returns true if writes should wait for this many bytes to become free. If they waited for a trickle, a node that
     /// is full would stall its clients instead of telling them.
     pub fn is_worth_a_wait(&self, bytes: usize) -> bool {
-        bytes > self.limits.memory / TRICKLE_DIVISOR
+        bytes > self.present_limit() / TRICKLE_DIVISOR
     }
 
     pub fn is_promised(&self, relief: Relief) -> bool {
@@ -100,7 +128,7 @@ impl MemoryBudget {
 
     /// Returns true if the limit is exceeded, but not for long.
     pub fn is_making_room(&self, usage: Usage) -> bool {
-        self.counted(usage) > self.limits.memory && self.expects_room(usage)
+        self.counted(usage) > self.present_limit() && self.expects_room(usage)
     }
 
     fn expects_room(&self, usage: Usage) -> bool {
@@ -119,7 +147,8 @@ impl MemoryBudget {
         } else {
             self.counted(usage)
         };
-        lasting > self.limits.memory - self.limits.memory / HEADROOM_DIVISOR
+        let limit = self.present_limit();
+        lasting > limit - limit / HEADROOM_DIVISOR
     }
 
     /// Makes [`take_alarm`](MemoryBudget::take_alarm) return true once, when the memory is tight.
@@ -145,7 +174,7 @@ impl MemoryBudget {
             // A write that is huge compared with the limit must not make a mostly empty node report that it is
             // full.
             self.refused
-                .store(growth.min(self.limits.memory / 2), Relaxed);
+                .store(growth.min(self.present_limit() / 2), Relaxed);
             return Err(refusal);
         }
         if growth > 0 {
@@ -166,12 +195,26 @@ impl MemoryBudget {
     }
 
     fn check(&self, growth: usize, usage: Usage) -> Result<(), StoreError> {
-        let Err(refusal) = self.limits.check_memory(growth, self.counted(usage)) else {
+        let (memory, used) = (self.present_limit(), self.counted(usage));
+        let limits = StoreLimits {
+            memory,
+            ..self.limits
+        };
+        let Err(mut refusal) = limits.check_memory(growth, used) else {
             return Ok(());
         };
         // A huge value is not worth most of the cache.
-        if growth <= self.limits.memory / 2 && self.expects_room(usage) {
+        if growth <= memory / 2 && self.expects_room(usage) {
             return Ok(());
+        }
+        if let Some(container) = self.container.get()
+            && self.limits.memory >= container.default_limit()
+        {
+            refusal = RefusalKind::OutOfSpace.because(format!(
+                "the memory for keys and values is full ({used} bytes are used in a container of {} MiB); delete \
+                 keys, add nodes, or raise the container's limit and any --max-memory",
+                container.bytes >> 20
+            ));
         }
         match self.beyond_allowance(usage.tombstones) {
             0 => Err(refusal),
@@ -193,7 +236,14 @@ impl MemoryBudget {
     }
 
     fn allowance(&self) -> usize {
-        (self.limits.memory / ALLOWANCE_DIVISOR).max(MIN_ALLOWANCE)
+        let (limit, least) = match self.container.get() {
+            Some(container) => (
+                self.limits.memory.min(container.default_limit()),
+                MIN_ALLOWANCE >> container.halvings(),
+            ),
+            None => (self.limits.memory, MIN_ALLOWANCE),
+        };
+        (limit / ALLOWANCE_DIVISOR).max(least)
     }
 }
 
@@ -276,6 +326,18 @@ mod tests {
         assert!(budget.is_making_room(held) && budget.full(held).is_none());
         budget.set_can_evict(false);
         assert!(!budget.is_making_room(held) && budget.full(held).is_some());
+    }
+
+    #[test]
+    fn the_limit_follows_the_memory_that_is_left_in_a_container() {
+        let (budget, held) = (budget(100 << 20), usage(50 << 20, 0));
+        budget.fit_into(Container::new(256 << 20, false, None, None));
+        budget.adapt(held, 220 << 20);
+        assert!(budget.full(held).is_some() && budget.is_tight(held));
+        budget.adapt(NOTHING, 220 << 20);
+        assert!(budget.full(NOTHING).is_none());
+        budget.adapt(held, 80 << 20);
+        assert!(budget.full(held).is_none() && budget.full(usage(100 << 20, 0)).is_some());
     }
 
     #[test]

@@ -1,0 +1,108 @@
+//! `Container`: fits a node into the memory limit of its cgroup, at which the kernel would kill it.
+//!
+//! The worst cases of all buffers add up to more than a small container has, but they hardly ever occur together. The
+//! limits here are therefore meant for usual loads. For all others, the node measures its memory, and lowers the limit
+//! for keys and values while it is short.
+
+use super::work_memory::WorkMemory;
+
+const MIB: usize = 1 << 20;
+
+/// What the program and some hundred connections take, and what the buffers of a busy data directory add.
+const PROGRAM: usize = 16 * MIB;
+const DISK_BUFFERS: usize = 48 * MIB;
+
+/// A smaller container gets smaller caches for the results of writes, and a smaller allowance for tombstones.
+const ROOMY: usize = 1024 * MIB;
+
+/// What the results of writes take in a roomy container.
+const RESULTS: usize = 48 * MIB;
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Container {
+    pub bytes: usize,
+    has_disk: bool,
+    /// The limit for the requests in progress.
+    pub work_memory: usize,
+}
+
+/// Returns the counted bytes of the keys and values that fit into this much resident memory.
+fn counted_in(resident: usize) -> usize {
+    resident / 5 * 4
+}
+
+impl Container {
+    /// `max_memory` and `work_memory` are the operator's limits, if there are any.
+    pub fn new(
+        bytes: usize,
+        has_disk: bool,
+        max_memory: Option<usize>,
+        work_memory: Option<usize>,
+    ) -> Container {
+        let usual = WorkMemory::usual_limit(max_memory.unwrap_or(bytes / 2));
+        Container {
+            bytes,
+            has_disk,
+            work_memory: work_memory.unwrap_or(usual.min(bytes / 3)),
+        }
+    }
+
+    /// Returns how often the sizes that suit a roomy container must be halved.
+    pub fn halvings(self) -> u32 {
+        ROOMY
+            .div_ceil(self.bytes.max(32 * MIB))
+            .next_power_of_two()
+            .ilog2()
+    }
+
+    /// Returns the memory that a busy node takes without keys and requests.
+    pub fn overhead(self) -> usize {
+        PROGRAM + (RESULTS >> self.halvings()) + if self.has_disk { DISK_BUFFERS } else { 0 }
+    }
+
+    /// Returns the memory that may stay in use. The rest is for requests and for the kernel.
+    fn lasting(self) -> usize {
+        self.bytes - (self.work_memory / 4 * 3).min(self.bytes / 2)
+    }
+
+    /// Keys and values may always take this much, or memory that the allocator keeps could stop an empty store.
+    fn floor(self) -> usize {
+        self.bytes / 16
+    }
+
+    pub fn default_limit(self) -> usize {
+        counted_in(self.lasting().saturating_sub(self.overhead())).max(self.floor())
+    }
+
+    /// Returns true if a node can hold this many counted bytes.
+    pub fn fits(self, counted: usize) -> bool {
+        counted <= counted_in(self.bytes.saturating_sub(self.overhead()))
+    }
+
+    /// Returns the counted bytes that are safe, given the present ones and the resident memory without requests.
+    pub fn safe_limit(self, counted: usize, resident: usize) -> usize {
+        let limit = (counted + counted_in(self.lasting())).saturating_sub(counted_in(resident));
+        limit.max(self.floor())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_guide_has_the_default_limits() {
+        for mebibytes in [128, 256, 512, 1024, 4096] {
+            let [plain, durable] =
+                [false, true].map(|has_disk| Container::new(mebibytes * MIB, has_disk, None, None));
+            let [plain, durable, work] = [
+                plain.default_limit(),
+                durable.default_limit(),
+                plain.work_memory,
+            ]
+            .map(|bytes| bytes / MIB);
+            let row = format!("| {mebibytes} | {plain} | {durable} | {work} |");
+            assert!(include_str!("../guide/memory.md").contains(&row), "{row}");
+        }
+    }
+}
