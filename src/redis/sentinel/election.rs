@@ -1,8 +1,9 @@
 //! `Election`: finds the master in the members' reports, and decides when this node takes over.
 //!
 //! Every node can take writes, so two masters endanger no data, and the election needs no votes. If no member claims
-//! the latest epoch, the replica with the lowest address claims the next one. A former master that returns has an
-//! earlier epoch, and gives up its claim.
+//! the latest epoch, the replica with the lowest address claims a later one. A former master that returns has an
+//! earlier epoch, and gives up its claim. Epochs follow the cluster's clock, so that this holds even if the former
+//! master was cut off before anybody had heard of its claim.
 
 use std::time::Duration;
 
@@ -33,6 +34,7 @@ impl Election {
         own: &Location,
         is_member: impl Fn(&Location) -> bool,
         now: Instant,
+        cluster_seconds: u64,
     ) -> Option<&'a Report> {
         let latest = reports.iter().map(|report| report.epoch).max()?;
         if latest > self.epoch {
@@ -55,7 +57,7 @@ impl Election {
         let is_outnumbered = with(State::Minority).next().is_some();
         let successor = with(State::Replica).map(|report| &report.address).min();
         if successor == Some(own) && !may_resume && !is_outnumbered {
-            (self.epoch, self.has_claim) = (latest.saturating_add(1), true);
+            (self.epoch, self.has_claim) = (latest.saturating_add(1).max(cluster_seconds), true);
         }
         None
     }
@@ -74,7 +76,7 @@ mod tests {
         let parse =
             |(report, node)| Report::parse(format!("a:{node} {report} b:{node} id 0").as_bytes());
         let reports = Vec::from_iter(reports.iter().zip(1..).filter_map(parse));
-        let master = election.on_survey(&reports, &"a:2".parse().unwrap(), |_| true, now);
+        let master = election.on_survey(&reports, &"a:2".parse().unwrap(), |_| true, now, 0);
         master.map(|master| master.address.port())
     }
 

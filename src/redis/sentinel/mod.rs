@@ -27,7 +27,7 @@ use super::pubsub::names::Kind;
 use crate::base::location::Location;
 use crate::diststore::BusTopic;
 use crate::store::store::Store;
-use crate::sys::{Condvar, Instant, Mutex};
+use crate::sys::{Instant, Mutex, thread};
 
 pub(crate) use self::election::DOWN_AFTER;
 pub(crate) use self::report::Report;
@@ -57,7 +57,6 @@ pub(crate) struct Sentinel {
     sentinel_port: Option<u16>,
     /// The lock is never held while the bus is used, because the bus asks for reports under its own lock.
     knowledge: Mutex<Knowledge>,
-    surveyed: Condvar,
 }
 
 #[derive(Default)]
@@ -67,8 +66,9 @@ struct Knowledge {
     health: Health,
     /// The result of the last survey that found a master.
     topology: Option<Arc<Topology>>,
-    /// This node's generation during that survey. None if the node has been cut off since then.
+    /// This node's generation during that survey. None if the node has been cut off for a while since then.
     generation: Option<i64>,
+    cut_off_since: Option<Instant>,
     /// True if another node has taken over since the last review.
     is_deposed: bool,
 }
@@ -86,14 +86,6 @@ impl Knowledge {
     fn is_minority(&self, store: &Store) -> bool {
         store.may_have_other_side() && self.electorate.is_minority(store.local_node())
     }
-
-    fn current_topology(&self, store: &Store) -> Option<Arc<Topology>> {
-        // A node that the others have given up on may have missed an election.
-        if self.generation != Some(store.local_node().generation()) {
-            return None;
-        }
-        self.topology.clone()
-    }
 }
 
 impl Sentinel {
@@ -109,24 +101,30 @@ impl Sentinel {
             run_id,
             sentinel_port,
             knowledge: Mutex::default(),
-            surveyed: Condvar::new(),
         }
     }
 
-    /// Returns what this node may tell clients, if anything. A node that has just begun to serve waits up to `patience`
-    /// for its survey.
+    /// Returns what this node may tell clients, if anything. A node that has just begun to serve, or has just lost
+    /// contact, waits for up to `patience`.
     pub fn topology(&self, store: &Store, patience: Duration) -> Option<Arc<Topology>> {
-        if !store.serves_clients() || !store.bus.receiver.review() {
-            return None;
+        let deadline = Instant::now() + patience;
+        loop {
+            let (serves, has_contact) = (store.serves_clients(), store.bus.receiver.review());
+            let known = self.knowledge.lock();
+            if known.is_minority(store) || (!serves && known.health == Health::Down) {
+                return None;
+            }
+            // A node that the others have given up on may have missed an election.
+            let is_current = known.generation == Some(store.local_node().generation());
+            if serves && has_contact && is_current {
+                return known.topology.clone();
+            }
+            drop(known);
+            if Instant::now() >= deadline {
+                return None;
+            }
+            thread::sleep(ELECTION_INTERVAL);
         }
-        let mut known = self.knowledge.lock();
-        if known.is_minority(store) {
-            return None;
-        }
-        let is_unknown = |known: &mut Knowledge| known.current_topology(store).is_none();
-        self.surveyed
-            .wait_while_for(&mut known, is_unknown, patience);
-        known.current_topology(store)
     }
 
     /// Returns this node's answer to a member's survey. A member of 0.1.3 sends an empty body.
@@ -204,14 +202,27 @@ impl Sentinel {
         let (reports, mut known) = (self.collect_reports(store), self.knowledge.lock());
         let Some(reports) = reports else {
             known.election.on_failed_survey();
-            known.generation = None;
+            if known
+                .cut_off_since
+                .get_or_insert_with(Instant::now)
+                .elapsed()
+                >= GRACE
+            {
+                known.generation = None;
+            }
             return ELECTION_INTERVAL;
         };
-        let (ring, now) = (node.ring(), Instant::now());
+        known.cut_off_since = None;
+        let (ring, now, seconds) = (
+            node.ring(),
+            Instant::now(),
+            node.time().unsigned_abs() / 1000,
+        );
         let is_member = |member: &Location| ring.contains(member);
-        let Some(master) = known
-            .election
-            .on_survey(&reports, &self.address, is_member, now)
+        let Some(master) =
+            known
+                .election
+                .on_survey(&reports, &self.address, is_member, now, seconds)
         else {
             return ELECTION_INTERVAL;
         };
@@ -221,7 +232,6 @@ impl Sentinel {
         known.generation = Some(generation);
         known.is_deposed |= former == Some(&self.address) && master.address != self.address;
         drop(known);
-        self.surveyed.notify_all();
         if former != Some(&master.address) {
             info!("the master for Sentinel clients is {}", master.address);
         }

@@ -151,7 +151,9 @@ fn the_sentinels_of_a_minority_attract_no_client() {
             throughout(|| assert!(master_at(minority[0]).is_none_or(|named| named == first)));
         }
         assert_closed(&mut Resp::new(&stream));
-        sleep(ms(70_000));
+        if !cluster.stops_on_split() && hosts.len() == 3 {
+            sleep(ms(50_000));
+        }
         for host in minority {
             assert_eq!((master_at(*host), &*role(*host)), (None, "unavailable"));
         }
