@@ -164,9 +164,14 @@ pub fn stats(location: &Location) -> Option<NodeStats> {
 
 /// Returns the Redis port that a node has logged.
 pub fn redis_port(node: &NodeProcess) -> u16 {
-    const LOGGED: &str = " is the Redis port of this node";
-    node.wait_for(LOGGED);
+    logged_port(node, "Redis")
+}
+
+/// Returns the number of the port that a node's log calls by this name.
+pub fn logged_port(node: &NodeProcess, name: &str) -> u16 {
+    let logged = &format!(" is the {name} port of this node");
+    node.wait_for(logged);
     let lines = node.lines();
-    let start = lines.iter().find_map(|line| line.strip_suffix(LOGGED));
+    let start = lines.iter().find_map(|line| line.strip_suffix(logged));
     start.unwrap().rsplit(':').next().unwrap().parse().unwrap()
 }

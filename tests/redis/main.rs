@@ -11,6 +11,7 @@ mod cache;
 mod clients;
 mod collections;
 mod commands;
+mod container;
 mod crowds;
 mod diagnostics;
 mod differential;
@@ -26,6 +27,7 @@ mod refusals;
 mod resp;
 mod safety;
 mod scripts;
+mod sentinel;
 mod tools;
 mod traffic;
 

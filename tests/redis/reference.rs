@@ -22,19 +22,19 @@ pub fn program() -> String {
 impl Reference {
     /// Starts a server with these options, or reports that the test is skipped.
     pub fn start(options: &str) -> Option<Reference> {
+        Reference::with_file("save ''", options)
+    }
+
+    /// Works like `start`, with these lines in its configuration file.
+    pub fn with_file(lines: &str, options: &str) -> Option<Reference> {
         if !is_installed(&program(), Command::new(program()).arg("--version")) {
             return None;
         }
         let (port, directory) = (free_high_port(), tempfile::tempdir().unwrap());
+        std::fs::write(directory.path().join("conf"), lines).unwrap();
         let process = Command::new(program())
-            .args([
-                "--bind",
-                "127.0.0.1",
-                "--save",
-                "",
-                "--port",
-                &port.to_string(),
-            ])
+            .arg("conf")
+            .args(["--bind", "127.0.0.1", "--port", &port.to_string()])
             .args(options.split_whitespace())
             .current_dir(&directory)
             .stdout(Stdio::null())

@@ -37,6 +37,7 @@ macro_rules! in_both_modes {
 
 in_both_modes!(
     no_increment_is_lost_or_repeated,
+    the_sentinels_of_both_versions_count_each_other,
     both_versions_agree_on_values_and_expiries,
     lock_holders_exclude_each_other_with_growing_tokens
 );
@@ -57,6 +58,7 @@ impl MixedCluster {
             let ports = [free_high_port(), free_high_port()];
             let [port, redis] = ports.map(|port| port.to_string());
             let mut options = vec!["--port", &port, "--redis", &redis, "--on-split", on_split];
+            options.push("--redis-sentinel=shop");
             match nodes.first() {
                 Some(peer) => options.extend(["-h", peer.at()]),
                 None => options.push("--bootstrap"),
@@ -99,6 +101,25 @@ impl MixedCluster {
         command.stderr(Stdio::piped());
         command
     }
+}
+
+fn the_sentinels_of_both_versions_count_each_other(on_split: &str) {
+    let Some(cluster) = MixedCluster::start(on_split) else {
+        return;
+    };
+    eventually("the Sentinels have met", SOON, || {
+        let answers = Vec::from_iter(
+            cluster
+                .clients()
+                .iter_mut()
+                .map(|client| client.call("SENTINEL MASTER shop")),
+        );
+        answers
+            .iter()
+            .all(|answer| answer.contains("\"num-other-sentinels, \"3"))
+            && answers[1] == answers[3]
+            && answers[1].contains("\"num-slaves, \"1")
+    });
 }
 
 fn no_increment_is_lost_or_repeated(on_split: &str) {

@@ -1,0 +1,124 @@
+//! Tests that a node stays within the memory limit of its cgroup.
+//!
+//! The node reads the limit from files in a mount namespace of its own. The kernel does not enforce it, so the tests
+//! compare it with the peak of the resident memory.
+
+use std::process::Command;
+
+use crate::common::load::machine;
+use crate::common::{NodeProcess, SOON, command_path, eventually, peak_kilobytes};
+use crate::{connect, is_installed, start};
+
+/// Takes the limit in bytes, and a command.
+const IN_CGROUP: &str = r#"mount -t tmpfs none /sys/fs/cgroup && mkdir /sys/fs/cgroup/memory &&
+    echo "$0" | tee /sys/fs/cgroup/memory.max >/sys/fs/cgroup/memory/memory.limit_in_bytes && exec "$@""#;
+
+fn start_within(mebibytes: u64, options: &str) -> Option<NodeProcess> {
+    let limited = |program: &str| {
+        let mut command = Command::new("unshare");
+        command.args([
+            "--mount",
+            "sh",
+            "-c",
+            IN_CGROUP,
+            &(mebibytes << 20).to_string(),
+            program,
+        ]);
+        command
+    };
+    if !is_installed("an unshare that may mount", &mut limited("true")) {
+        return None;
+    }
+    let mut command = limited(command_path("storeserver"));
+    command.args([
+        "--bootstrap",
+        "--advertise=127.0.0.1",
+        "--port=0",
+        "--redis=0",
+        "--max-connections=100",
+    ]);
+    command.args(options.split_whitespace());
+    let mut node = NodeProcess::spawn_command(command, format!("a node in {mebibytes} MiB"));
+    node.wait_until_it_serves();
+    Some(node)
+}
+
+/// Writes up to 300 MB, and returns the first error.
+fn fill(node: &NodeProcess) -> Option<String> {
+    let mut client = connect(node);
+    (0..300).find_map(|round| {
+        let commands = Vec::from_iter((0..50).map(|key| format!("SETRANGE {round}:{key} 19999 x")));
+        client
+            .pipeline(&commands)
+            .into_iter()
+            .find(|reply| reply != ":20000")
+    })
+}
+
+#[track_caller]
+fn assert_has_fitted(node: &NodeProcess, mebibytes: u64) {
+    let peak = peak_kilobytes(node) / 1024;
+    assert!(peak < mebibytes, "the node took {peak} MiB");
+}
+
+#[test]
+fn a_node_without_options_fills_up_restarts_in_less_memory_and_can_be_emptied() {
+    long_test!();
+    let (_machine, directory) = (machine(), tempfile::tempdir().unwrap());
+    let data = format!("--data={}", directory.path().display());
+    let Some(mut node) = start_within(200, &data) else {
+        return;
+    };
+    assert!(fill(&node).unwrap().contains("in a container of 200 MiB"));
+    let keys = connect(&node).call("DBSIZE");
+    assert_has_fitted(&node, 200);
+    node.kill();
+
+    let node = start_within(170, &data).unwrap();
+    let mut client = connect(&node);
+    assert_eq!(client.call("DBSIZE"), keys);
+    assert!(client.call("SET k v").starts_with("-OOM"));
+    assert_eq!(client.call("FLUSHALL"), "+OK");
+    eventually("there is room", SOON, || client.call("SET k v") == "+OK");
+    assert_has_fitted(&node, 170);
+}
+
+#[test]
+fn a_limit_beyond_the_container_gives_way_to_the_measured_memory() {
+    long_test!();
+    let _machine = machine();
+    for (options, is_refused) in [
+        ("--max-memory=2gb", true),
+        ("--max-memory=2gb --evict-db=0", false),
+    ] {
+        let Some(node) = start_within(200, options) else {
+            return;
+        };
+        assert!(node.says("more than the 200 MiB of the container"));
+        assert_eq!(
+            fill(&node).map(|error| error.starts_with("-OOM")),
+            is_refused.then_some(true)
+        );
+        assert_has_fitted(&node, 200);
+    }
+}
+
+#[test]
+fn only_a_limit_that_cannot_be_met_gets_a_warning() {
+    for (options, limit) in [
+        ("--evict-db=1", "131.20M"),
+        ("--max-memory=128mb", "128.00M"),
+        ("--max-memory=0", "0B"),
+    ] {
+        let Some(node) = start_within(256, options) else {
+            return;
+        };
+        assert!(
+            connect(&node)
+                .call("INFO memory")
+                .contains(&format!("maxmemory_human:{limit}"))
+        );
+        assert!(!node.says("WARN"));
+    }
+    assert!(start(&["--max-memory=1000tb"]).says("needs more than"));
+}
