@@ -4,8 +4,8 @@
 #   docker compose up --wait
 #   docker compose exec store1 storestatus
 #
-# Give a Redis client the Sentinels store1:6381, store2:6382 and store3:6383, the master name "store", and the
-# password for both. If the client runs on the host, export STORE_HOST=127.0.0.1 first, and use that address.
+# Give a Redis client the Sentinels store1:26381, store2:26382 and store3:26383, the master name "store", and the
+# password for the master. If the client runs on the host, export STORE_HOST=127.0.0.1 first, and use that address.
 #
 # The password protects only the Redis ports. Every container on this network, and on Linux every user of the host,
 # can reach all keys through the Thrift ports.
@@ -46,18 +46,18 @@ x-node: &node
 services:
   store1:
     <<: *node
-    command: ["--redis=0.0.0.0:6381", "--redis-advertise=${STORE_HOST:-store1}:6381"]
-    ports: ["127.0.0.1:6381:6381"]
+    command: ["--redis=0.0.0.0:6381", "--redis-advertise=${STORE_HOST:-store1}:6381", "--redis-sentinel-port=26381"]
+    ports: ["127.0.0.1:26381:26381", "127.0.0.1:6381:6381"]
     volumes: ["data1:/data"]
   store2:
     <<: *node
-    command: ["--redis=0.0.0.0:6382", "--redis-advertise=${STORE_HOST:-store2}:6382"]
-    ports: ["127.0.0.1:6382:6382"]
+    command: ["--redis=0.0.0.0:6382", "--redis-advertise=${STORE_HOST:-store2}:6382", "--redis-sentinel-port=26382"]
+    ports: ["127.0.0.1:26382:26382", "127.0.0.1:6382:6382"]
     volumes: ["data2:/data"]
   store3:
     <<: *node
-    command: ["--redis=0.0.0.0:6383", "--redis-advertise=${STORE_HOST:-store3}:6383"]
-    ports: ["127.0.0.1:6383:6383"]
+    command: ["--redis=0.0.0.0:6383", "--redis-advertise=${STORE_HOST:-store3}:6383", "--redis-sentinel-port=26383"]
+    ports: ["127.0.0.1:26383:26383", "127.0.0.1:6383:6383"]
     volumes: ["data3:/data"]
 
 volumes:

@@ -16,8 +16,8 @@
 #   kubectl rollout status statefulset/store
 #   kubectl exec store-0 -- storestatus
 #
-# Give a Redis client the Sentinels store-0.store.default.svc:6379, store-1... and store-2..., and the master name
-# "store". For both, it needs ca.crt, the user "shop" and the password. The nodes reread changed secrets by themselves.
+# Give a Redis client the Sentinel store-redis.default.svc:26379, the master name "store" and ca.crt. For the master, it
+# also needs the user "shop" and the password. The nodes reread changed secrets by themselves.
 
 # Gives each pod a name.
 apiVersion: v1
@@ -32,9 +32,11 @@ spec:
   ports:
     - {name: thrift, port: 9900}
     - {name: redis, port: 6379}
+    - {name: sentinel, port: 26379}
     - {name: https, port: 9980}
 ---
-# One address for Redis clients without Sentinel support. It includes a dead machine until Kubernetes notices the loss.
+# One address for all Sentinels, and for Redis clients without Sentinel support.
+# It includes a dead machine until Kubernetes notices the loss.
 apiVersion: v1
 kind: Service
 metadata:
@@ -43,6 +45,7 @@ spec:
   selector: {app: store}
   ports:
     - {name: redis, port: 6379}
+    - {name: sentinel, port: 26379}
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -94,13 +97,13 @@ spec:
             - --wait-for-peers
             - --on-split=stop
             - --cluster-size=3
-            - --max-memory=512Mi
             - --users=/etc/store/users
             # If your pods have IPv6 addresses, write [::] for 0.0.0.0.
             - --http=0.0.0.0:9980
             - --redis=0.0.0.0:6379
             - --redis-client-certs=optional
             - --redis-sentinel=store
+            - --redis-sentinel-port=26379
             # Clients compare this name with the certificate, which cannot list the changing addresses.
             - --redis-advertise=$(POD).store.$(NAMESPACE).svc:6379
           env:
@@ -108,14 +111,17 @@ spec:
             - {name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
             - {name: ADVERTISE, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
             # The service's own name may list just one pod at first, and that pod would start a cluster alone.
-            # More replicas can use the same list.
-            - {name: THRIFTY_PEER, value: "store-0.store,store-1.store,store-2.store"}
+            # More replicas can use the same list. Keep the names complete, with your cluster's domain, or a missing pod
+            # is looked up on the internet.
+            - name: THRIFTY_PEER
+              value: "store-0.store.$(NAMESPACE).svc.cluster.local,store-1.store.$(NAMESPACE).svc.cluster.local,store-2.store.$(NAMESPACE).svc.cluster.local"
             - {name: THRIFTY_TLS_CERT, value: /etc/store/tls.crt}
             - {name: THRIFTY_TLS_KEY, value: /etc/store/tls.key}
             - {name: THRIFTY_TLS_CA, value: /etc/store/ca.crt}
           ports:
             - {name: thrift, containerPort: 9900}
             - {name: redis, containerPort: 6379}
+            - {name: sentinel, containerPort: 26379}
             - {name: https, containerPort: 9980}
           # The health checks need no client certificate. A node answers them once it has read its data directory.
           startupProbe:
@@ -133,7 +139,7 @@ spec:
             httpGet: {scheme: HTTPS, port: 9980, path: /servingz}
             periodSeconds: 2
             timeoutSeconds: 2
-          # `storeserver --help-all` says how much memory --max-memory needs. A CPU limit would delay all writes.
+          # Keys and values may take about half of the memory limit. A CPU limit would delay all writes.
           resources:
             requests: {cpu: 500m, memory: 2Gi}
             limits: {memory: 2Gi}

@@ -26,13 +26,14 @@ const PERIOD: Duration = Duration::from_millis(500);
 const CLIENT: &str = r#"
 import os, sys, redis
 now = int(sys.argv[1])
-login = dict(password=open("shop.password").read().strip(), socket_timeout=20)
+login, link = dict(password=open("shop.password").read().strip()), dict(socket_timeout=20)
 if os.path.exists("ca.crt"):
-    login.update(username="shop", ssl=True, ssl_ca_certs="ca.crt", ssl_check_hostname=True)
+    login.update(username="shop")
+    link.update(ssl=True, ssl_ca_certs="ca.crt", ssl_check_hostname=True)
 for host, port in zip(sys.argv[2::2], map(int, sys.argv[3::2])):
-    sentinel = redis.Sentinel([(host, port)], sentinel_kwargs=login)
-    assert sentinel.discover_master("store") == (host, port)
-    store = sentinel.master_for("store", **login)
+    sentinel = redis.Sentinel([(host, port)], sentinel_kwargs=link)
+    assert sentinel.discover_master("store")[0] in sys.argv[2::2]
+    store = sentinel.master_for("store", **login, **link)
     for earlier in range(now):
         assert store.mget(f"{host}/{earlier}/{key}" for key in range(10)) == [b"kept"] * 10
     store.mset({f"{host}/{now}/{key}": "kept" for key in range(10)})
@@ -109,7 +110,7 @@ impl Trial {
             let mut client = self.runtime.client(&self.python);
             client.args(["-c", CLIENT, &self.rounds.to_string()]);
             for container in &self.runtime.containers {
-                client.args([&container.names[0], &container.redis_port.to_string()]);
+                client.args([&container.names[0], &container.sentinel_port.to_string()]);
             }
             let (status, errors) = ended(&client.output().unwrap());
             assert!(!errors.contains("AssertionError"), "{errors}");

@@ -30,7 +30,8 @@ const ADMIN: usize = 3;
 const DEADLINE: Duration = Duration::from_secs(120);
 
 /// The files that the page needs from Debian's packages.
-const TOOLS: [&str; 5] = [
+const TOOLS: [&str; 6] = [
+    "/usr/bin/curl",
     "/usr/sbin/haproxy",
     "/usr/bin/prometheus",
     "/usr/bin/promtool",
@@ -281,6 +282,17 @@ fn set_up_admin_host(site: &mut Site) {
     let [haproxy] = blocks("Connect your applications");
     site.run(ADMIN, &haproxy);
     site.wait_for_reply("set fruit apple", "OK");
+
+    let [pack] = blocks("Open the web page");
+    site.run(ADMIN, &pack);
+    let browser = "curl -so /dev/null -w '%{http_code}' --cacert ca.pem --cert-type P12";
+    site.wait_for(
+        &format!(
+            "{browser} --cert viewer.p12:$(cat viewer.password) https://{}:9980/",
+            address(0)
+        ),
+        "200",
+    );
 
     let [backup] = blocks("Back up every day");
     site.wait_for(&backup, "");

@@ -16,7 +16,7 @@ pub struct Deployment {
 pub struct Container {
     /// The host names. Clients use the first.
     pub names: Vec<String>,
-    pub redis_port: i64,
+    pub sentinel_port: i64,
     /// Arguments for `env`: the variables, and then the command. `POD_IP` stands for the container's address.
     pub command: Vec<String>,
     /// Where the persistent volume is mounted.
@@ -83,7 +83,7 @@ fn compose_container(name: String, service: &Yaml) -> Container {
     assert_eq!(check.remove(0), "CMD");
     Container {
         names: vec![name],
-        redis_port: target("ports").parse().unwrap(),
+        sentinel_port: target("ports").parse().unwrap(),
         command: command.map(interpolate).collect(),
         volume: target("volumes"),
         liveness: Vec::new(),
@@ -157,10 +157,13 @@ fn pod_container(set: &Yaml, ordinal: i64) -> Container {
         );
         Probe::Get(format!("{scheme}://POD_IP:{port}{path}"))
     };
-    let redis = named(&container["ports"], &Yaml::from_str("redis"));
+    let sentinel = named(&container["ports"], &Yaml::from_str("sentinel"));
     Container {
-        names: vec![format!("{name}.default.svc"), name],
-        redis_port: redis["containerPort"].as_i64().unwrap(),
+        names: vec![
+            format!("{name}.default.svc"),
+            format!("{name}.default.svc.cluster.local"),
+        ],
+        sentinel_port: sentinel["containerPort"].as_i64().unwrap(),
         command: pod_command(container, &pod),
         volume: mount_path(
             container,
@@ -178,7 +181,8 @@ fn pod_command(container: &Yaml, pod: &str) -> Vec<String> {
         .find_map(|line| line.strip_prefix("ENTRYPOINT "));
     let mut command: Vec<String> = serde_json::from_str(entry_point.unwrap()).unwrap();
     command.extend(texts(&container["args"]));
-    for variable in container["env"].as_vec().unwrap() {
+    // A variable may refer to earlier ones.
+    for variable in container["env"].as_vec().unwrap().iter().rev() {
         let name = text(&variable["name"]);
         let value = match variable["valueFrom"]["fieldRef"]["fieldPath"].as_str() {
             Some("metadata.name") => pod,

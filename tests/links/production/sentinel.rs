@@ -1,7 +1,7 @@
 //! Tests that real Sentinel clients, with the settings on the production page, keep writing when their node fails.
 //!
 //! Each client writes the keys `NAME:1`, `NAME:2` and so on, and repeats a write until it is acknowledged. It then
-//! logs `wrote NUMBER HOST`. A node names itself as the master, which tells the client where it is connected.
+//! logs `wrote NUMBER HOST`, with the master that its node names.
 
 use std::process::Command;
 use std::{env, fs};
@@ -44,7 +44,7 @@ const [name, password, ...hosts] = process.argv.slice(1);
   }
 })();"#;
 
-/// The page has no settings for Ruby, whose client has timeouts by default.
+/// The page has no settings for Ruby, whose client has timeouts by default. It uses the Redis ports as its Sentinels.
 const RUBY: &str = r##"
 require "redis"
 name, password, *hosts = ARGV
