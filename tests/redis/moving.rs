@@ -300,6 +300,9 @@ fn the_certificates_of_plain_openssl_are_accepted_but_only_from_the_given_issuer
     let script = "key='-nodes -newkey ec -pkeyopt ec_paramgen_curve:P-256'
         for name in ca twin; do openssl req -x509 $key -subj /CN=ca -keyout $name.key -out $name.crt; done
         openssl req -x509 $key -subj /CN=localhost -CA ca.crt -CAkey ca.key -keyout sub.key -out sub.crt
+        openssl req -x509 $key -subj /CN=bound -addext 'nameConstraints=permitted;DNS:a.test' -keyout bound.key >bound.crt
+        openssl req -x509 $key -subj /CN=localhost -addext basicConstraints=CA:FALSE -CA bound.crt -CAkey bound.key \
+            -keyout outside.key -out outside.crt
         openssl req -new -nodes -newkey rsa:2048 -subj /CN=localhost -keyout plain.key -out request
         openssl x509 -req -in request -CA ca.crt -CAkey ca.key -out plain.crt
         openssl x509 -req -in request -CA ca.crt -CAkey ca.key -days -1 -out old.crt; cp plain.key old.key";
@@ -327,6 +330,7 @@ fn the_certificates_of_plain_openssl_are_accepted_but_only_from_the_given_issuer
                 "copied 1 key",
             ),
             ("plain", "localhost", "twin.crt", 3, "must hold the CA"),
+            ("outside", "localhost", "bound.crt", 3, "must hold the CA"),
             ("old", "localhost", "ca.crt", 3, "renew"),
         ] {
             scene.redis(&format!(
@@ -451,6 +455,15 @@ fn a_copy_goes_on_after_a_dropped_connection_but_only_with_the_same_server() {
         assert_eq!(
             connect(&scene.node).pipeline(&["dbsize", "select 2", "dbsize"]),
             [":1500", "+OK", ":1500"]
+        );
+        let mut has_scanned = false;
+        let to_first_scan = move |command: &str| {
+            !command.starts_with("SCAN") || std::mem::replace(&mut has_scanned, true)
+        };
+        scene.says(
+            4,
+            &load_through_proxy(vec![port, other.server.port], to_first_scan),
+            "stopped early",
         );
         for (next, words) in [(other.server.port, "restarted"), (port, "stopped early")] {
             let ports = [vec![port], vec![next; 9]].concat();

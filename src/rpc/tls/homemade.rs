@@ -96,6 +96,8 @@ impl ServerCertVerifier for Homemade {
         }
         if self.checks_name {
             check_name(der, &certificate, name)?;
+            // rustls has not compared this name with the constraints of the CAs.
+            self.check_issuer(&certificate)?;
         }
         Ok(ServerCertVerified::assertion())
     }

@@ -49,6 +49,15 @@ impl<'a> Resumption<'a> {
         Ok(())
     }
 
+    /// Returns true if the server could be told from another.
+    pub fn is_possible(&self) -> bool {
+        self.run_id.is_some()
+            || self
+                .first_keys
+                .as_ref()
+                .is_some_and(|(_, keys)| !keys.is_empty())
+    }
+
     /// Returns a new connection on which `database` is selected.
     pub fn connect(&self, database: u32) -> Result<Connection, Error> {
         let deadline = Instant::now() + PATIENCE;

@@ -68,7 +68,11 @@ impl<'a> Source<'a> {
     pub fn next(&mut self) -> Result<Option<Line>, Error> {
         loop {
             match self.try_next() {
-                Err(loss) if self.server.is_lost && self.losses < MAX_LOSSES => {
+                Err(loss)
+                    if self.server.is_lost
+                        && self.losses < MAX_LOSSES
+                        && self.resumption.is_possible() =>
+                {
                     warn!("{loss}; connecting again");
                     self.losses += 1;
                     self.values.clear();

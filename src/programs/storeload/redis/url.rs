@@ -84,6 +84,10 @@ impl Url {
                     self.has_tls |= value != "0" && !value.eq_ignore_ascii_case("false")
                 }
                 name @ ("username" | "password") => {
+                    // Beside the name of a user, a single word is the password.
+                    if name == "username" && self.login.len() == 1 {
+                        self.login.insert(0, Vec::new());
+                    }
                     self.login.resize(2, Vec::new());
                     self.login[usize::from(name == "password")] = decode(value);
                 }
@@ -125,6 +129,7 @@ mod tests {
                 "host:6379",
                 None,
             ),
+            ("redis://a@host?username=me", "me a", "host:6379", None),
             ("REDISS://[::1]/", "", "::1:6379", None),
             ("valkey://:a%3Fb@[::1]:7/2", " a?b", "::1:7", Some(2)),
             (
