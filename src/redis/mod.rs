@@ -48,7 +48,7 @@ use crate::rpc::limits::ServerLimits;
 use crate::rpc::server::Server;
 use crate::rpc::tls::identity::Identity;
 use crate::store::thrift_port::StoreHandler;
-use crate::sys::{processors, thread};
+use crate::sys::{memory_limit, processors, thread};
 
 pub(crate) use self::state::password::Password;
 pub(crate) use self::state::service::{Pipelines, Settings, Transactions};
@@ -64,7 +64,11 @@ const WORKERS_PER_LOOP: usize = 16;
 const REVIEW_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The largest request at the Sentinel port, in bytes.
-const MAX_SENTINEL_REQUEST: usize = 16 * 1024;
+const MAX_SENTINEL_REQUEST: usize = 8 * 1024;
+
+/// The Sentinel port allows one connection for each such part of a container's memory, so that anonymous clients can
+/// take only a fraction of that memory.
+const MEMORY_PER_SENTINEL_CLIENT: u64 = 256 * 1024;
 
 /// Adapts the limits of a node's Thrift port to what Redis clients expect. `idle_timeout` is the operator's, if any.
 pub(crate) fn port_limits(node: &ServerLimits, idle_timeout: Option<Duration>) -> ServerLimits {
@@ -121,7 +125,9 @@ impl RedisServer {
         let server = bind_port("Redis", address, limits.clone(), identity.clone())?;
         let mut sentinel_server = None;
         if let Some(port) = &mut settings.sentinel_port {
+            let affordable = memory_limit().unwrap_or(u64::MAX) / MEMORY_PER_SENTINEL_CLIENT;
             let limits = ServerLimits {
+                max_connections: affordable.clamp(1, limits.max_connections as u64) as usize,
                 max_message: MAX_SENTINEL_REQUEST,
                 ..limits
             };

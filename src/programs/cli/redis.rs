@@ -43,8 +43,9 @@ pub(crate) struct RedisOptions {
 
     /// Open a port that is only a Sentinel
     ///
-    /// It has the address and the TLS settings of --redis, and reveals only the addresses of the nodes. Without this
-    /// port, clients use the Redis port as their Sentinel and must log in there, which not all of them can.
+    /// It has the address and the TLS settings of --redis, and reveals the addresses of the nodes, but no keys,
+    /// messages or clients. Without this port, clients use the Redis port as their Sentinel and must log in there,
+    /// which not all of them can.
     #[arg(long, value_name = "PORT", requires = "redis_sentinel")]
     redis_sentinel_port: Option<u16>,
 

@@ -52,11 +52,8 @@ const SECTIONS: [(&str, Section); 11] = [
     ("Cluster", |_| lines(&[("cluster_enabled", &0)])),
 ];
 
-const SENTINEL_SECTIONS: [(&str, Section); 3] = [
-    ("Server", server),
-    ("Clients", clients),
-    ("Sentinel", sentinel::info),
-];
+const SENTINEL_SECTIONS: [(&str, Section); 2] =
+    [("Server", identity), ("Sentinel", sentinel::info)];
 
 fn info(context: &Context<'_>, arguments: &[&[u8]]) -> Outcome {
     let (service, principal) = (context.service, context.principal);
@@ -94,18 +91,24 @@ fn lines(fields: &[(&str, &dyn Display)]) -> String {
         .collect()
 }
 
-fn server(service: &Service) -> String {
-    let uptime = service.started.elapsed().as_secs();
+/// Returns the fields by which clients recognize a server.
+fn identity(service: &Service) -> String {
     lines(&[
         ("redis_version", &REDIS_VERSION),
         ("server_name", &SERVER_NAME),
-        ("thrifty_version", &env!("CARGO_PKG_VERSION")),
         ("redis_mode", &service.mode()),
         ("run_id", &service.run_id),
+        ("tcp_port", &service.port),
+    ])
+}
+
+fn server(service: &Service) -> String {
+    let uptime = service.started.elapsed().as_secs();
+    let process = lines(&[
+        ("thrifty_version", &env!("CARGO_PKG_VERSION")),
         ("os", &format_args!("{OS} {ARCH}")),
         ("arch_bits", &usize::BITS),
         ("process_id", &std::process::id()),
-        ("tcp_port", &service.port),
         (
             "server_time_usec",
             &service.store.local_node().date_in_micros(),
@@ -113,7 +116,8 @@ fn server(service: &Service) -> String {
         ("uptime_in_seconds", &uptime),
         ("uptime_in_days", &(uptime / 86_400)),
         ("config_file", &""),
-    ])
+    ]);
+    identity(service) + &process
 }
 
 fn clients(service: &Service) -> String {

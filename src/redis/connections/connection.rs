@@ -380,10 +380,19 @@ impl Connection {
         if self.accepted.server.stopping.is_requested() {
             self.has_all_input = true;
         } else if let Some(count) = self.stream.read(scratch)? {
+            let now = Instant::now();
+            if let Some(sentinel) = &self.session.client.service.sentinel
+                && sentinel.pauses.is_stale(now)
+            {
+                return Err(Closing::new(
+                    CloseReason::TimedOut,
+                    "its commands have waited while this node was frozen",
+                ));
+            }
             self.has_all_input = count == 0;
             self.input.append(&scratch[..count]);
             let traffic = &mut self.session.client.traffic;
-            traffic.last_received = Instant::now();
+            traffic.last_received = now;
             traffic.bytes_received += count as u64;
             self.session
                 .client

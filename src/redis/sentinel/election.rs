@@ -53,7 +53,7 @@ impl Election {
             return None;
         };
         let may_resume = now - since < DOWN_AFTER && self.incumbent.as_ref().is_some_and(is_member);
-        // A node that has started during a partition does not know by itself who is missing.
+        // A node that has joined during a partition may not know by itself who is missing.
         let is_outnumbered = with(State::Minority).next().is_some();
         let successor = with(State::Replica).map(|report| &report.address).min();
         if successor == Some(own) && !may_resume && !is_outnumbered {

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use super::report::{Report, State};
 use crate::base::location::Location;
 use crate::node::Node;
 use crate::sys::Instant;
@@ -13,23 +14,35 @@ use crate::sys::Instant;
 /// This is much longer than it takes to notice all members that one partition has cut off.
 const WRITE_OFF: Duration = Duration::from_secs(60);
 
-/// The members that count, each with the time when it was last on the ring.
 #[derive(Default)]
-pub(super) struct Electorate(BTreeMap<Location, Instant>);
+pub(super) struct Electorate {
+    /// The members that count, each with the time when it was last on the ring.
+    last_seen: BTreeMap<Location, Instant>,
+    /// Until this is true, all silent members count, because the process may have started during a partition.
+    has_met_majority: bool,
+}
 
 impl Electorate {
+    pub fn on_survey(&mut self, reports: &[Report]) {
+        let is_in_majority =
+            |report: &Report| matches!(report.state, State::Master | State::Replica);
+        self.has_met_majority |= reports.iter().any(is_in_majority);
+    }
+
     pub fn update(&mut self, node: &Node) {
         let now = Instant::now();
-        self.0
+        self.last_seen
             .extend(node.ring().nodes().map(|member| (member.clone(), now)));
         if !self.is_minority(node) {
-            self.0.retain(|_, seen| now - *seen < WRITE_OFF);
+            self.last_seen.retain(|_, seen| now - *seen < WRITE_OFF);
         }
     }
 
     /// Exactly half of the members are no minority, or neither of two nodes could take over from the other.
     pub fn is_minority(&self, node: &Node) -> bool {
         let silent = node.silent_members().into_iter();
-        silent.filter(|member| self.0.contains_key(member)).count() > node.ring().len()
+        let counts =
+            |member: &Location| !self.has_met_majority || self.last_seen.contains_key(member);
+        silent.filter(counts).count() > node.ring().len()
     }
 }

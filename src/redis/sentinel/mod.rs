@@ -9,6 +9,7 @@
 
 mod election;
 mod electorate;
+mod pauses;
 mod report;
 mod topology;
 
@@ -20,6 +21,7 @@ use log::{info, warn};
 
 use self::election::Election;
 use self::electorate::Electorate;
+use self::pauses::Pauses;
 use self::report::State;
 use super::pubsub::broadcast;
 use super::pubsub::hub::Hub;
@@ -53,6 +55,7 @@ pub(crate) struct Sentinel {
     pub name: String,
     /// Where clients can reach this node.
     pub address: Location,
+    pub pauses: Pauses,
     run_id: String,
     sentinel_port: Option<u16>,
     /// The lock is never held while the bus is used, because the bus asks for reports under its own lock.
@@ -100,6 +103,7 @@ impl Sentinel {
             address,
             run_id,
             sentinel_port,
+            pauses: Pauses::new(),
             knowledge: Mutex::default(),
         }
     }
@@ -162,6 +166,12 @@ impl Sentinel {
 
     /// Returns the age from which connections must be closed now, if any must. Call it several times a second.
     pub fn review(&self, store: &Store) -> Option<Duration> {
+        if self.pauses.tick() {
+            warn!(
+                "this node has been frozen, so it closes its Redis connections and drops their waiting commands"
+            );
+            return Some(Duration::ZERO);
+        }
         let (serves, mut known) = (store.serves_clients(), self.knowledge.lock());
         known.electorate.update(store.local_node());
         let health = match known.health {
@@ -249,14 +259,11 @@ impl Sentinel {
     fn collect_reports(&self, store: &Store) -> Option<Vec<Report>> {
         let question = broadcast::message(BusTopic::FIND_SENTINEL, self.name.as_bytes(), b"report");
         let answers = store.bus.try_send(&[question])?.wait();
-        if !store.bus.receiver.review() || self.knowledge.lock().is_minority(store) {
-            return None;
-        }
         let answers = answers.into_iter().flatten();
-        Some(
-            answers
-                .filter_map(|(_, answer)| Report::parse(&answer.data?))
-                .collect(),
-        )
+        let reports =
+            Vec::from_iter(answers.filter_map(|(_, answer)| Report::parse(&answer.data?)));
+        let (has_contact, mut known) = (store.bus.receiver.review(), self.knowledge.lock());
+        known.electorate.on_survey(&reports);
+        (has_contact && !known.is_minority(store)).then_some(reports)
     }
 }

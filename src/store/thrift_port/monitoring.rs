@@ -79,7 +79,8 @@ impl Source for VisibleStore {
         metrics.add("store_tombstones", table.tombstones());
         let (memory, is_full) = (&store.storage.memory, store.storage.full_memory().is_some());
         metrics.add("store_memory_full", u8::from(is_full));
-        if let Some(limit) = memory.limit() {
+        if memory.limit().is_some() {
+            let limit = memory.present_limit();
             metrics.add("store_memory_limit_bytes", limit);
             metrics.add("store_memory_used_bytes", memory.counted(table.usage()));
         }

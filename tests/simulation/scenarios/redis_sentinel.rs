@@ -1,5 +1,7 @@
 //! Tests that all Sentinels name one master, and lead their clients from a node that fails to a node that serves.
 
+use std::io::Write;
+
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, Stream};
@@ -167,6 +169,44 @@ fn the_sentinels_of_a_minority_attract_no_client() {
         throughout(|| assert!(master_at(minority[0]).is_none_or(|named| named == master)));
         cluster.settle();
         assert_eq!(roles(&hosts).0, master);
+    });
+}
+
+#[test]
+fn a_sentinel_that_restarts_in_a_minority_names_no_master() {
+    simulate(2, || {
+        let mut cluster = Cluster::of(3, &format!("{OPTIONS} {SENTINEL} --data"));
+        let (master, replicas) = roles(&[1, 2, 3]);
+        cluster.split(&replicas[..1], Link::Drops);
+        cluster.settle_among(&replicas[..1]);
+        sleep(ms(3_000));
+        cluster.kill(replicas[0]);
+        cluster.start(replicas[0]);
+        cluster.settle_among(&replicas[..1]);
+        throughout(|| assert_eq!(master_at(replicas[0]), None));
+        cluster.heal();
+        cluster.settle();
+        assert_eq!(roles(&[1, 2, 3]).0, master);
+    });
+}
+
+#[test]
+fn a_sentinel_that_thaws_drops_the_commands_that_their_clients_have_given_up_on() {
+    simulate_seeds(2, |seed| {
+        let cluster = cluster_of(3, seed, SENTINEL);
+        let (frozen, others) = roles(&[1, 2, 3]);
+        let earlier = connect(frozen);
+        Resp::new(&earlier).call("PING");
+        cluster.stop(frozen);
+        for mut stream in [&earlier, &connect(frozen)] {
+            stream.write_all(b"SET order old\r\n").unwrap();
+        }
+        sleep(ms(8_000));
+        let call = |command| Resp::new(&connect(others[0])).call(command);
+        assert_eq!(call("SET order new"), "+OK");
+        cluster.resume(frozen);
+        throughout(|| assert_eq!(call("GET order"), "\"new"));
+        roles(&[1, 2, 3]);
     });
 }
 
