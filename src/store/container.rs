@@ -18,6 +18,9 @@ const ROOMY: usize = 1024 * MIB;
 /// What the results of writes take in a roomy container.
 const RESULTS: usize = 48 * MIB;
 
+/// What a restart takes besides the keys. It replays the journal, and recovers the results of all recent writes.
+const RESTART: usize = PROGRAM + 16 * MIB + RESULTS;
+
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Container {
     pub bytes: usize,
@@ -74,21 +77,28 @@ impl Container {
         counted_in(self.lasting().saturating_sub(self.overhead())).max(self.floor())
     }
 
-    /// Returns true if a node can hold this many counted bytes.
-    pub fn fits(self, counted: usize) -> bool {
-        counted <= counted_in(self.bytes.saturating_sub(self.overhead()))
+    /// Returns the most counted bytes that a node can hold, and load again after a restart.
+    pub fn capacity(self) -> usize {
+        let to_restart = if self.has_disk { RESTART } else { 0 };
+        counted_in(self.bytes.saturating_sub(self.overhead().max(to_restart)))
     }
 
     /// Returns the counted bytes that are safe, given the present ones and the resident memory without requests.
     pub fn safe_limit(self, counted: usize, resident: usize) -> usize {
         let limit = (counted + counted_in(self.lasting())).saturating_sub(counted_in(resident));
-        limit.max(self.floor())
+        limit.min(self.capacity()).max(self.floor())
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn free_memory_admits_no_more_keys_than_a_restart_could_load() {
+        let container = Container::new(200 * MIB, true, Some(2000 * MIB), None);
+        assert_eq!(container.safe_limit(90 * MIB, 100 * MIB), 96 * MIB);
+    }
 
     #[test]
     fn the_guide_has_the_default_limits() {

@@ -32,10 +32,12 @@ impl MemoryPlan {
         let container =
             memory_limit().map(|bytes| container_of(bytes.min(machine as u64) as usize));
         match (max_memory, container) {
-            (Some(limit), None) if machine != usize::MAX && !container_of(machine).fits(limit) => {
+            (Some(limit), None)
+                if machine != usize::MAX && limit > container_of(machine).capacity() =>
+            {
                 warn!(
-                    "--max-memory of {} MiB needs more than the {} MiB of this machine, so the node can be killed before \
-                 it refuses a write; lower it to {} MiB",
+                    "--max-memory of {} MiB needs more than the {} MiB of this machine, so the node can be killed \
+                     before it refuses a write; lower it to {} MiB",
                     limit >> 20,
                     machine >> 20,
                     container_of(machine).default_limit() >> 20
@@ -58,7 +60,7 @@ fn log_container(container: Container, max_memory: Option<usize>) {
             "the container (cgroup) has {size} MiB of memory, so keys and values may take {default} MiB; see \
              --max-memory"
         ),
-        Some(limit) if !container.fits(limit) => warn!(
+        Some(limit) if limit > container.capacity() => warn!(
             "--max-memory of {} MiB needs more than the {size} MiB of the container (cgroup), so the node will be full \
              earlier; lower it to {default} MiB, or raise the container's limit",
             limit >> 20

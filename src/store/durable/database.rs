@@ -24,7 +24,7 @@ use fjall::{AbstractTree, CompressionType, Keyspace, KeyspaceCreateOptions, Pers
 
 use super::damage::TABLES;
 use super::row::RowWrite;
-use crate::sys::{Instant, Mutex, free_bytes, thread};
+use crate::sys::{Instant, Mutex, free_bytes, memory_limit, thread};
 
 /// The size of the block cache, in bytes. It is small because requests are served from memory.
 const CACHE: u64 = 4 << 20;
@@ -59,6 +59,10 @@ const MAX_SEALED: usize = 3;
 /// `append` flushes a memtable of this many bytes itself, because the worker has fallen behind.
 const OVERGROWN: u64 = 16 << 20;
 
+/// In a small container it does so at this fraction of the memory. The worker would keep several memtables, for which
+/// a full node has no room while its keys are being deleted.
+const CONTAINER_DIVISOR: u64 = 64;
+
 /// Each flush adds a run of tables, and at 30 runs fjall blocks the writer until a merge has ended. A long wait would
 /// count as a failure of the disk, so beyond this number of runs the memtable grows instead.
 const MAX_RUNS: usize = 26;
@@ -73,6 +77,7 @@ pub(super) struct Database {
     pub rows: Keyspace,
     database: fjall::Database,
     memtable: u64,
+    overgrown: u64,
     /// Without a worker, row writes stay in the journal and in memory, and take no other disk space.
     pub has_worker: bool,
     /// Counts the batches that have found the memtable full. The lock is held while a batch is appended, so
@@ -103,6 +108,9 @@ impl Database {
             rows: database.keyspace("rows", options)?,
             database,
             memtable,
+            overgrown: OVERGROWN
+                .max(memtable)
+                .min(memory_limit().unwrap_or(u64::MAX) / CONTAINER_DIVISOR),
             has_worker,
             requests: Arc::default(),
         })
@@ -142,7 +150,7 @@ impl Database {
     /// Keeps the memtables from taking ever more memory while the worker is busy with a merge.
     fn flush_if_overgrown(&self) -> Result<()> {
         let tree = &self.rows.tree;
-        let is_overgrown = tree.active_memtable().size() > OVERGROWN.max(self.memtable);
+        let is_overgrown = tree.active_memtable().size() > self.overgrown;
         if !self.has_worker || !is_overgrown || tree.l0_run_count() >= MAX_RUNS {
             return Ok(());
         }
