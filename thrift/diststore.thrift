@@ -328,9 +328,9 @@ enum BusTopic {
     /** Ends an announcement, and disconnects the subscribers of its channels. */
     ABANDON_ANNOUNCEMENT = 12,
     /**
-     * Returns the `host:port` of the Redis port, if the node serves and answers as a Sentinel for `name`. With a `body`,
-     * such a node answers even if it does not serve, and adds these words: its state (`master`, `replica`, `minority` or
-     * `down`), the epoch of the last election, its location, its run id, and its Sentinel port or 0.
+     * Returns the `host:port` of the Redis port, if the node serves and answers as a Sentinel for `name`. With a
+     * `body`, such a node answers even if it does not serve, and adds these words: its state (`master`, `replica`,
+     * `minority` or `down`), the epoch of the last election, its location, its run id, and its Sentinel port or 0.
      */
     FIND_SENTINEL = 13,
     /** Counts the seconds since the node last read or wrote the value of the key `name`, if it holds one. */

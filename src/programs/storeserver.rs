@@ -124,7 +124,7 @@ struct Options {
     #[arg(long, value_name = "SIZE", default_value_t = MAX_VALUE, help_heading = "Limits", value_parser = cli::size)]
     max_value: usize,
 
-    /// Memory for keys and values, or 0 for no limit [default: what its cgroup allows]
+    /// Memory for keys and values; 0 is unlimited [default: what its cgroup allows]
     ///
     /// At the limit, the node evicts the keys that --evict-prefix and --evict-db name. If there are none, it refuses
     /// writes until keys are deleted or expire. In a container or service with a memory limit (a cgroup), the node also

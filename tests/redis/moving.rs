@@ -300,7 +300,8 @@ fn the_certificates_of_plain_openssl_are_accepted_but_only_from_the_given_issuer
     let script = "key='-nodes -newkey ec -pkeyopt ec_paramgen_curve:P-256'
         for name in ca twin; do openssl req -x509 $key -subj /CN=ca -keyout $name.key -out $name.crt; done
         openssl req -x509 $key -subj /CN=localhost -CA ca.crt -CAkey ca.key -keyout sub.key -out sub.crt
-        openssl req -x509 $key -subj /CN=bound -addext 'nameConstraints=permitted;DNS:a.test' -keyout bound.key >bound.crt
+        openssl req -x509 $key -subj /CN=bound -addext 'nameConstraints=permitted;DNS:a.test' \
+            -keyout bound.key -out bound.crt
         openssl req -x509 $key -subj /CN=localhost -addext basicConstraints=CA:FALSE -CA bound.crt -CAkey bound.key \
             -keyout outside.key -out outside.crt
         openssl req -new -nodes -newkey rsa:2048 -subj /CN=localhost -keyout plain.key -out request

@@ -25,7 +25,7 @@ const SENTINEL_PASSWORD_VARIABLE: &str = "THRIFTY_REDIS_SENTINEL_PASSWORD";
 /// The options that open and protect the Redis port.
 #[derive(Debug, Args)]
 pub(crate) struct RedisOptions {
-    /// Also serve Redis clients at this address
+    /// Serve Redis clients at this address
     ///
     /// If you give only a port, the address is 127.0.0.1. Every node answers for every key, so clients need no
     /// cluster mode. Strings, hashes, sets, sorted sets, lists, scripts on one key and pub/sub are supported. If
@@ -33,7 +33,7 @@ pub(crate) struct RedisOptions {
     #[arg(long, value_name = "[ADDRESS:]PORT", value_parser = listen_address)]
     redis: Option<SocketAddr>,
 
-    /// Also answer as a Sentinel for this master
+    /// Be a Sentinel for this master name
     ///
     /// Give a client all nodes as its Sentinels. It then fails over without a load balancer. The nodes name one of
     /// them as the master until it stops serving, and the others as replicas, which take writes too. A node that cannot
@@ -56,7 +56,7 @@ pub(crate) struct RedisOptions {
     #[arg(long, value_name = "FILE", requires = "redis_sentinel_port")]
     redis_sentinel_password_file: Option<PathBuf>,
 
-    /// Address to which Sentinel clients are sent
+    /// Where Sentinel clients are sent
     ///
     /// The default is the address of --redis, with the node's own address in place of 0.0.0.0. Set this if the port is
     /// mapped, or if the node's certificate names a host. The Sentinel port is advertised with this host and its own
@@ -71,9 +71,9 @@ pub(crate) struct RedisOptions {
     #[arg(long, value_name = "FILE", requires = "redis")]
     redis_password_file: Option<PathBuf>,
 
-    /// TLS client certificates
+    /// Mutual TLS
     ///
-    /// With `optional`, a client can log in with just a password, as in rediss://user:password@host. That needs
+    /// With `optional`, a client needs no certificate, just a password, as in rediss://user:password@host. That needs
     /// --users or --redis-password-file.
     #[arg(
         long,
@@ -83,14 +83,14 @@ pub(crate) struct RedisOptions {
     )]
     redis_client_certs: ClientCertificates,
 
-    /// Allow an exposed port without a password
+    /// Allow exposure without a password
     ///
     /// Without this option, the node refuses to open a Redis port that other hosts can reach and that has neither a
     /// password nor TLS.
     #[arg(long, requires = "redis")]
     redis_unprotected: bool,
 
-    /// MULTI on several keys
+    /// Scope of MULTI
     ///
     /// The store cannot write several keys atomically. Many caches use MULTI only to send their writes together,
     /// and work with per-key. Use the same value on all nodes.
@@ -102,7 +102,7 @@ pub(crate) struct RedisOptions {
     )]
     redis_transactions: Transactions,
 
-    /// Order within a pipeline
+    /// Pipeline order
     ///
     /// The kinds of command are reads, writes, deletions and each script. The commands of one key always keep their
     /// order. Use `ordered` if a write must not overtake an earlier write of another key.

@@ -16,7 +16,8 @@ use crate::redis::wire::reply::{Reply, SYNTAX_ERROR};
 
 const SEARCH: &str = "key,FROMMEMBER member|FROMLONLAT longitude latitude,BYRADIUS radius|BYBOX width height,\
     M|KM|FT|MI,[ASC|DESC],[COUNT count [ANY]],[WITHCOORD],[WITHDIST],[WITHHASH]";
-const AROUND_PLACE: &str = "key,longitude,latitude,radius,M|KM|FT|MI,[ASC|DESC],[COUNT count [ANY]],[WITHCOORD],[WITHDIST],[WITHHASH]";
+const AROUND_PLACE: &str = "key,longitude,latitude,radius,M|KM|FT|MI,\
+    [ASC|DESC],[COUNT count [ANY]],[WITHCOORD],[WITHDIST],[WITHHASH]";
 const AROUND_MEMBER: &str =
     "key,member,radius,M|KM|FT|MI,[ASC|DESC],[COUNT count [ANY]],[WITHCOORD],[WITHDIST],[WITHHASH]";
 

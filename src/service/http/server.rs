@@ -154,9 +154,9 @@ impl HttpService {
             None => {
                 let gate = &self.source.node().endpoint().gate;
                 let denial = gate.deny_anonymous("this HTTP request", login);
-                let advice = "For a browser, pack one with `openssl pkcs12 -export -in CERT -inkey KEY -out me.p12`, \
-                    import that file, and restart the browser.";
-                Answer::new(FORBIDDEN, TEXT, format!("{denial}\n{advice}\n"))
+                let advice = "To open this page in a browser, pack a client certificate with `openssl pkcs12 -export \
+                    -in CERT -inkey KEY -out me.p12`, import that file, and restart the browser.";
+                Answer::new(FORBIDDEN, TEXT, format!("{advice}\n\n{denial}\n"))
             }
         }
     }

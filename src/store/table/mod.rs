@@ -156,6 +156,13 @@ impl Table {
         })
     }
 
+    fn stamp_for_read(&self) -> Option<Stamp> {
+        if self.tracks_reads.load(Relaxed) {
+            return Some(self.stamp());
+        }
+        Some(self.coarse_stamp.load(Relaxed)).filter(|stamp| *stamp != 0)
+    }
+
     /// Returns the version of the entry for `key`, which may be a tombstone.
     pub fn version(&self, key: Key<'_>) -> Option<i64> {
         self.stripe(stripe_of(key)).find(key).map(|row| row.version)

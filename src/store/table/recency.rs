@@ -31,13 +31,6 @@ impl Table {
         self.coarse_stamp.store(self.stamp(), Relaxed);
     }
 
-    pub(super) fn stamp_for_read(&self) -> Option<Stamp> {
-        if self.tracks_reads.load(Relaxed) {
-            return Some(self.stamp());
-        }
-        Some(self.coarse_stamp.load(Relaxed)).filter(|stamp| *stamp != 0)
-    }
-
     /// Returns the time since the value of `key` was last used, if there is a value at the cluster time `now`.
     pub(crate) fn idle_time(&self, key: Key<'_>, now: i64) -> Option<Duration> {
         let stripe = self.stripe(stripe_of(key));
