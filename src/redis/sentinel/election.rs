@@ -11,8 +11,8 @@ use super::report::{Report, State};
 use crate::base::location::Location;
 use crate::sys::Instant;
 
-/// A master that is still a member is replaced only when it has not served for this long. After a pause of the whole
-/// cluster, it need not be the first node to serve again.
+/// While any member does not serve, a vacancy must last this long. After a pause of the whole cluster, the master
+/// need not be the first node to serve again.
 pub(crate) const DOWN_AFTER: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
@@ -20,19 +20,17 @@ pub(super) struct Election {
     pub epoch: u64,
     /// True if this node claims to be the master of the epoch.
     pub has_claim: bool,
-    /// The member that was the master last.
-    incumbent: Option<Location>,
     /// The first of the consecutive surveys that have found no master.
     vacant_since: Option<Instant>,
 }
 
 impl Election {
-    /// Takes the reports of all members, including that of the node at `own`, and returns the master's.
+    /// Takes the reports that the `members` have sent, including that of the node at `own`. Returns the master's.
     pub fn on_survey<'a>(
         &mut self,
         reports: &'a [Report],
         own: &Location,
-        is_member: impl Fn(&Location) -> bool,
+        members: usize,
         now: Instant,
         cluster_seconds: u64,
     ) -> Option<&'a Report> {
@@ -44,7 +42,7 @@ impl Election {
         let claims = with(State::Master).filter(|report| report.epoch == latest);
         if let Some(master) = claims.min_by_key(|report| &report.address) {
             self.has_claim = master.address == *own;
-            (self.incumbent, self.vacant_since) = (Some(master.member.clone()), None);
+            self.vacant_since = None;
             return Some(master);
         }
         // One survey is not enough, because some of its answers may be from before the failure.
@@ -52,7 +50,8 @@ impl Election {
             self.vacant_since = Some(now);
             return None;
         };
-        let may_resume = now - since < DOWN_AFTER && self.incumbent.as_ref().is_some_and(is_member);
+        let serving = reports.iter().filter(|report| !report.is_down()).count();
+        let may_resume = now - since < DOWN_AFTER && serving < members;
         // A node that has joined during a partition may not know by itself who is missing.
         let is_outnumbered = with(State::Minority).next().is_some();
         let successor = with(State::Replica).map(|report| &report.address).min();
@@ -73,10 +72,9 @@ mod tests {
 
     /// Runs a survey at node 2. The reports are those of the nodes from 1 on. Returns the number of the master.
     fn survey(election: &mut Election, reports: &[&str], now: Instant) -> Option<u16> {
-        let parse =
-            |(report, node)| Report::parse(format!("a:{node} {report} b:{node} id 0").as_bytes());
+        let parse = |(report, node)| Report::parse(format!("a:{node} {report} id 0").as_bytes());
         let reports = Vec::from_iter(reports.iter().zip(1..).filter_map(parse));
-        let master = election.on_survey(&reports, &"a:2".parse().unwrap(), |_| true, now, 0);
+        let master = election.on_survey(&reports, &"a:2".parse().unwrap(), 3, now, 0);
         master.map(|master| master.address.port())
     }
 

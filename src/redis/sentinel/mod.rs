@@ -144,7 +144,8 @@ impl Sentinel {
     }
 
     fn report(&self, store: &Store) -> Report {
-        let (serves, known) = (store.serves_clients(), self.knowledge.lock());
+        let serves = store.serves_clients() && store.knows_absent_members();
+        let known = self.knowledge.lock();
         let state = if !serves {
             State::Down
         } else if known.is_minority(store) {
@@ -158,7 +159,6 @@ impl Sentinel {
             address: self.address.clone(),
             state,
             epoch: known.election.epoch,
-            member: store.local_node().location().clone(),
             run_id: self.run_id.clone(),
             sentinel_port: self.sentinel_port,
         }
@@ -210,29 +210,18 @@ impl Sentinel {
     pub fn survey(&self, store: &Store, hubs: &[(Port, Arc<Hub>)]) -> Duration {
         let (node, generation) = (store.local_node(), store.local_node().generation());
         let (reports, mut known) = (self.collect_reports(store), self.knowledge.lock());
+        let now = Instant::now();
         let Some(reports) = reports else {
             known.election.on_failed_survey();
-            if known
-                .cut_off_since
-                .get_or_insert_with(Instant::now)
-                .elapsed()
-                >= GRACE
-            {
+            if now - *known.cut_off_since.get_or_insert(now) >= GRACE {
                 known.generation = None;
             }
             return ELECTION_INTERVAL;
         };
         known.cut_off_since = None;
-        let (ring, now, seconds) = (
-            node.ring(),
-            Instant::now(),
-            node.time().unsigned_abs() / 1000,
-        );
-        let is_member = |member: &Location| ring.contains(member);
-        let Some(master) =
-            known
-                .election
-                .on_survey(&reports, &self.address, is_member, now, seconds)
+        let (members, seconds) = (node.ring().len(), node.time().unsigned_abs() / 1000);
+        let election = &mut known.election;
+        let Some(master) = election.on_survey(&reports, &self.address, members, now, seconds)
         else {
             return ELECTION_INTERVAL;
         };

@@ -11,8 +11,6 @@ pub(crate) struct Report {
     pub state: State,
     /// The number of the latest election that the node knows.
     pub epoch: u64,
-    /// The node's address in the cluster.
-    pub member: Location,
     pub run_id: String,
     pub sentinel_port: Option<u16>,
 }
@@ -44,13 +42,12 @@ impl Report {
     /// Parses the text that `to_string` returns. Later versions may add words.
     pub fn parse(text: &[u8]) -> Option<Report> {
         match Vec::from_iter(str::from_utf8(text).ok()?.split(' '))[..] {
-            [address, word, epoch, member, run_id, sentinel_port, ..] => Some(Report {
+            [address, word, epoch, run_id, sentinel_port, ..] => Some(Report {
                 address: address.parse().ok()?,
                 state: [State::Master, State::Replica, State::Minority, State::Down]
                     .into_iter()
                     .find(|state| state.word() == word)?,
                 epoch: epoch.parse().ok()?,
-                member: member.parse().ok()?,
                 run_id: run_id.into(),
                 sentinel_port: sentinel_port.parse().ok().filter(|port| *port != 0),
             }),
@@ -58,7 +55,6 @@ impl Report {
                 address: address.parse().ok()?,
                 state: State::Older,
                 epoch: 0,
-                member: address.parse().ok()?,
                 run_id: address.into(),
                 sentinel_port: None,
             }),
@@ -76,11 +72,10 @@ impl fmt::Display for Report {
         let Report {
             address,
             epoch,
-            member,
             run_id,
             ..
         } = self;
         let (state, port) = (self.state.word(), self.sentinel_port.unwrap_or(0));
-        write!(f, "{address} {state} {epoch} {member} {run_id} {port}")
+        write!(f, "{address} {state} {epoch} {run_id} {port}")
     }
 }

@@ -126,8 +126,7 @@ mod tests {
 
     #[test]
     fn a_new_address_takes_the_place_of_the_node_that_has_been_gone_longest() {
-        let report =
-            |node| Report::parse(format!("a:{node} replica 1 b:1 id 0").as_bytes()).unwrap();
+        let report = |node| Report::parse(format!("a:{node} replica 1 id 0").as_bytes()).unwrap();
         let mut topology = None;
         for nodes in [&[1, 2, 3][..], &[1, 3], &[1], &[1, 4]] {
             let reports = Vec::from_iter(nodes.iter().map(report));

@@ -330,7 +330,7 @@ enum BusTopic {
     /**
      * Returns the `host:port` of the Redis port, if the node serves and answers as a Sentinel for `name`. With a
      * `body`, such a node answers even if it does not serve, and adds these words: its state (`master`, `replica`,
-     * `minority` or `down`), the epoch of the last election, its location, its run id, and its Sentinel port or 0.
+     * `minority` or `down`), the epoch of the last election, its run id, and its Sentinel port or 0.
      */
     FIND_SENTINEL = 13,
     /** Counts the seconds since the node last read or wrote the value of the key `name`, if it holds one. */
