@@ -249,7 +249,9 @@ fn the_sentinels_of_two_halves_agree_again_and_send_the_clients_of_one_master_aw
         cluster.heal();
         cluster.settle();
         let (_, replicas) = roles(&[1, 2]);
-        assert_closed(&mut Resp::new(&streams[replicas[0] as usize - 1]));
+        let stream = &streams[replicas[0] as usize - 1];
+        stream.set_read_timeout(Some(ms(5_000))).unwrap();
+        assert_closed(&mut Resp::new(stream));
     });
 }
 
