@@ -4,7 +4,7 @@ use std::io::{ErrorKind, Write};
 
 use thrifty_p2p::sys::simulated::net::TcpStream;
 
-use super::redis::resp::Resp;
+use super::redis::resp::{Resp, encode};
 use super::redis::{OPTIONS, connect};
 use super::redis_crowds::{cluster_of, together};
 use crate::cluster::Cluster;
@@ -265,16 +265,17 @@ fn a_subscriber_that_is_behind_gets_all_counted_messages_before_the_reply_to_qui
         let streams = [1, 2].map(connect);
         let [mut subscriber, mut publisher] = streams.each_ref().map(Resp::new);
         subscriber.call("SUBSCRIBE news");
-        for _ in 0..600 {
-            assert_eq!(
-                publisher.call(&format!("PUBLISH news {}", "x".repeat(20_000))),
-                ":1"
-            );
+        // The messages are short, because a connection takes no request while its output overflows.
+        let batch = vec![format!("PUBLISH news {}", "x".repeat(100)); 100];
+        for _ in 0..30 {
+            assert_eq!(publisher.pipeline(&batch), [":1"; 100]);
         }
-        let (mut next, mut messages) = (subscriber.call(command), 0);
-        while next != reply {
-            (next, messages) = (subscriber.receive().unwrap(), messages + 1);
+        (&streams[0]).write_all(&encode(command)).unwrap();
+        sleep(ms(100));
+        let mut messages = 0;
+        while subscriber.receive().unwrap() != reply {
+            messages += 1;
         }
-        assert_eq!(messages, 600);
+        assert_eq!(messages, 3_000);
     });
 }
