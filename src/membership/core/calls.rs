@@ -67,7 +67,7 @@ impl Membership {
 
     /// A `ping_req` does not count. Its reply has no gossip, so it does not keep this node from being isolated, and
     /// beside a cut link one may be in flight whenever the helper's own probe is due.
-    fn is_calling(&self, peer: &Location) -> bool {
+    pub(super) fn is_calling(&self, peer: &Location) -> bool {
         let is_ping_req = |call: &Call| matches!(call.purpose, Purpose::PingReq(_));
         self.calls
             .values()

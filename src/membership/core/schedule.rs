@@ -100,13 +100,26 @@ impl Membership {
         for peer in peers.into_iter().flatten() {
             self.exchange_with(&peer, Purpose::Probe);
         }
-        // If the scheduled probes keep going to a member that does not answer, this node would consider itself
-        // isolated and stop serving. So it also calls the member that answered last.
-        if let Some((peer, called_at)) = self.last_answer.clone()
-            && self.now.monotonic > called_at + ANSWER_OVERDUE
-            && (self.ring.contains(&peer) || self.faults.contains_key(&peer))
-        {
-            self.exchange_with(&peer, Purpose::Probe);
+        self.keep_contact();
+    }
+
+    /// If the scheduled probes kept going to a member that does not answer, this node would consider itself isolated
+    /// and stop serving. So it also calls the member that answered last, or the next one if a call is already waiting.
+    fn keep_contact(&mut self) {
+        let Some((last, called_at)) = self.last_answer.clone() else {
+            return;
+        };
+        if self.now.monotonic <= called_at + ANSWER_OVERDUE {
+            return;
+        }
+        let is_running = self.ring.contains(&last) || self.faults.contains_key(&last);
+        if is_running && self.exchange_with(&last, Purpose::Probe) {
+            return;
+        }
+        let is_idle =
+            |peer: &Location| *peer != self.me && !self.is_legacy(peer) && !self.is_calling(peer);
+        if let Some(next) = successor(&self.ring, &last, is_idle) {
+            self.exchange_with(&next, Purpose::Probe);
         }
     }
 

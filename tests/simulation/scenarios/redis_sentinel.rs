@@ -1,6 +1,5 @@
 //! Tests that all Sentinels name one master, and lead their clients from a node that fails to a node that serves.
 
-use std::cell::Cell;
 use std::io::Write;
 
 use rustls::pki_types::pem::PemObject;
@@ -13,7 +12,7 @@ use super::redis::resp::Resp;
 use super::redis::{OPTIONS, connect};
 use super::redis_crowds::cluster_of;
 use super::redis_pubsub::assert_closed;
-use crate::cluster::{Cluster, stats};
+use crate::cluster::Cluster;
 use crate::kernel::{Host, Link, address_of, eventually, ms, now, sleep};
 use crate::run::{simulate, simulate_seeds};
 
@@ -124,24 +123,16 @@ fn the_sentinels_keep_their_master_while_replicas_fail_and_return() {
     simulate_seeds(8, |seed| {
         let mut cluster = cluster_of(3, seed, SENTINEL);
         let (master, replicas) = roles(&[1, 2, 3]);
-        let (stream, has_paused) = (connect(master), Cell::new(false));
+        let stream = connect(master);
         for replica in replicas {
             fail(&cluster, replica, seed);
-            throughout(|| {
-                let is_paused = || stats(master).unwrap().serving == Some(false);
-                let was_paused = is_paused();
-                match master_at(master) {
-                    // A store whose last probes have all gone to the failed node stops serving until that is removed.
-                    None if was_paused || is_paused() => has_paused.set(true),
-                    named => assert_eq!(named, Some(master)),
-                }
-            });
+            throughout(|| assert_eq!(master_at(master), Some(master)));
             assert!(ask(master, "REPLICAS shop").contains("s_down"));
             bring_back(&mut cluster, replica);
             cluster.settle();
             assert_eq!(roles(&[1, 2, 3]).0, master);
         }
-        assert!(has_paused.get() || Resp::new(&stream).call("PING") == "+PONG");
+        assert_eq!(Resp::new(&stream).call("PING"), "+PONG");
     });
 }
 

@@ -2,7 +2,7 @@
 
 use thrifty_p2p::locator::TLocatorSyncClient;
 
-use crate::cluster::{Cluster, call, client, location};
+use crate::cluster::{Cluster, call, client, location, stats};
 use crate::defect::Defect;
 use crate::judge::Judge;
 use crate::kernel::NetworkFault::{ClosedPort, NoOutgoing, PacketSize};
@@ -87,6 +87,26 @@ fn the_ends_of_a_cut_link_stay_in_contact_with_their_helpers() {
         cluster.spoil(&[2], &[1], Link::Drops);
         sleep(ms(120_000));
         assert_nobody_was_removed();
+    });
+}
+
+#[test]
+fn an_idle_node_keeps_serving_when_the_member_that_answered_last_falls_silent() {
+    long_test!();
+    simulate_seeds(4, |seed| {
+        let cluster = Cluster::of(3, MODES[seed as usize % 2]);
+        // Only a few orders of probes go to the same member for two seconds.
+        for _ in 0..30 {
+            sleep(ms(3_000) + up_to(2_000));
+            cluster.spoil(&[1], &[2], Link::Drops);
+            cluster.spoil(&[2], &[1], Link::Drops);
+            sleep(ms(1_500));
+            for _ in 0..10 {
+                sleep(ms(100));
+                assert_eq!(stats(1).unwrap().serving, Some(true));
+            }
+            cluster.heal();
+        }
     });
 }
 
