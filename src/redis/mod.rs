@@ -67,7 +67,7 @@ const REVIEW_INTERVAL: Duration = Duration::from_millis(200);
 const MAX_SENTINEL_REQUEST: usize = 8 * 1024;
 
 /// The Sentinel port allows one connection for each such part of a container's memory, so that anonymous clients can
-/// take only a fraction of that memory.
+/// take only a fraction of it.
 const MEMORY_PER_SENTINEL_CLIENT: u64 = 256 * 1024;
 
 /// Adapts the limits of a node's Thrift port to what Redis clients expect. `idle_timeout` is the operator's, if any.

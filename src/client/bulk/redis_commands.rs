@@ -4,7 +4,7 @@
 //! The output therefore always ends with the first byte of the next command, until [`END`] completes it. If the dump
 //! stops early, the server answers with a protocol error.
 //!
-//! A pipe goes on after an error. If a server refused a `SELECT`, the next keys would therefore overwrite those of
+//! A pipe goes on after an error. If a server refused a `SELECT`, the next keys would therefore overwrite keys in
 //! another database. The commands for the databases 1 to 15 run in a script, which stops if it cannot select its own.
 
 use std::borrow::Cow;

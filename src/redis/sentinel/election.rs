@@ -25,7 +25,7 @@ pub(super) struct Election {
 }
 
 impl Election {
-    /// Takes the reports that the `members` have sent, including that of the node at `own`. Returns the master's.
+    /// Takes the reports that the `members` have sent, and returns the master's. This node is at `own`.
     pub fn on_survey<'a>(
         &mut self,
         reports: &'a [Report],
@@ -70,7 +70,7 @@ impl Election {
 mod tests {
     use super::*;
 
-    /// Runs a survey at node 2. The reports are those of the nodes from 1 on. Returns the number of the master.
+    /// Runs a survey at node 2. The first report is from node 1. Returns the number of the master.
     fn survey(election: &mut Election, reports: &[&str], now: Instant) -> Option<u16> {
         let parse = |(report, node)| Report::parse(format!("a:{node} {report} id 0").as_bytes());
         let reports = Vec::from_iter(reports.iter().zip(1..).filter_map(parse));

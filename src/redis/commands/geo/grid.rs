@@ -125,7 +125,7 @@ impl Shape {
         }
     }
 
-    /// Returns the scores of the cells that cover the shape. Their order is that of an unsorted search in Redis.
+    /// Returns the scores of the cells that cover the shape, in the order in which Redis searches them.
     pub fn cells(self, center: Place) -> Vec<Range<f64>> {
         let (level, mut cells) = (self.level(center), Vec::new());
         let (column, row) = (
