@@ -14,6 +14,9 @@
 //!
 //! A [step](Use::Step) may also borrow what the largest account is not using. Freed memory goes to the oldest waiting
 //! reservations that fit.
+//!
+//! A *loan* adds to the claim for a time, and only the largest account may use it. When it shrinks, an account above
+//! the claim keeps its bytes but cannot grow.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -72,6 +75,7 @@ impl From<Shortage> for thrift::Error {
 
 pub(crate) struct Budget {
     limit: usize,
+    loan: AtomicUsize,
     /// The lock is held to change what an account is charged, and to add or remove a waiter.
     ledger: Mutex<Ledger>,
     granted: Condvar,
@@ -120,6 +124,7 @@ impl Budget {
     pub fn new(limit: usize) -> Arc<Budget> {
         Arc::new(Budget {
             limit,
+            loan: AtomicUsize::new(0),
             ledger: Mutex::default(),
             granted: Condvar::new(),
         })
@@ -131,7 +136,13 @@ impl Budget {
 
     /// Returns the most bytes that one account may be charged.
     pub fn claim(&self) -> usize {
-        self.sixteenths(12)
+        self.sixteenths(12) + self.loan.load(Relaxed)
+    }
+
+    /// Replaces the loan.
+    pub fn lend(&self, bytes: usize) {
+        self.loan.store(bytes, Relaxed);
+        self.serve_waiters(self.ledger.lock());
     }
 
     pub fn has_waiters(&self) -> bool {
@@ -168,7 +179,8 @@ impl Budget {
         let spares_largest =
             old == largest || rest.saturating_sub(largest.max(new)) <= self.sixteenths(3);
         new <= self.claim()
-            && rest <= self.sixteenths(15)
+            && rest
+                <= largest.max(new).clamp(self.sixteenths(12), self.claim()) + self.sixteenths(3)
             && (purpose == Use::Step || spares_largest)
     }
 
@@ -282,6 +294,7 @@ impl Reservation {
         let earlier = self.wait.filter(|wait| wait.bytes == bytes);
         if let Some(wait) = earlier
             && Instant::now() < wait.deadline
+            && !self.exceeds_claim(bytes)
             && wait.is_open(&self.budget().ledger.lock())
         {
             return Poll::Pending;
@@ -290,7 +303,7 @@ impl Reservation {
             return Poll::Ready(Ok(()));
         }
         let (account, budget, more) = (&self.account, &self.account.budget, bytes - self.bytes);
-        if charge(account.bytes.load(Relaxed) + more) > budget.claim() {
+        if self.exceeds_claim(bytes) {
             return Poll::Ready(Err(Shortage::TooLarge(budget.claim())));
         }
         if earlier.is_some() {
@@ -325,6 +338,11 @@ impl Reservation {
                 wait.is_open(ledger)
             });
         }
+    }
+
+    /// Returns true if the account would exceed the claim with this reservation at `bytes`.
+    fn exceeds_claim(&self, bytes: usize) -> bool {
+        charge(self.account.bytes.load(Relaxed) - self.bytes + bytes) > self.budget().claim()
     }
 
     /// Leaves the waiters, and takes the bytes that have been granted meanwhile.

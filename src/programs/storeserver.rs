@@ -165,7 +165,7 @@ struct Options {
     ///
     /// Large requests wait while this memory is in use, and a request that could never fit is refused. The limit
     /// must be at least 20 times --max-value, and at least 64 MiB. The default is at most a third of a cgroup's memory,
-    /// so a container below 1 GiB may refuse the largest values.
+    /// and the largest request may then also borrow the memory that keys and values leave free.
     #[arg(long, value_name = "SIZE", help_heading = "Limits", value_parser = cli::size)]
     max_work_memory: Option<usize>,
 

@@ -2,7 +2,7 @@
 //!
 //! The worst cases of all buffers add up to more than a small container has, but they hardly ever occur together. The
 //! limits here are therefore meant for usual loads. For all others, the node measures its memory, and lowers the limit
-//! for keys and values while it is short.
+//! for keys and values while it is short. Large requests may borrow the memory that keys and values leave free.
 
 use super::work_memory::WorkMemory;
 
@@ -27,6 +27,7 @@ pub(crate) struct Container {
     has_disk: bool,
     /// The limit for the requests in progress.
     pub work_memory: usize,
+    may_lend: bool,
 }
 
 /// Returns the counted bytes of the keys and values that fit into this much resident memory.
@@ -47,6 +48,7 @@ impl Container {
             bytes,
             has_disk,
             work_memory: work_memory.unwrap_or(usual.min(bytes / 3)),
+            may_lend: work_memory.is_none(),
         }
     }
 
@@ -87,6 +89,13 @@ impl Container {
     pub fn safe_limit(self, counted: usize, resident: usize) -> usize {
         let limit = (counted + counted_in(self.lasting())).saturating_sub(counted_in(resident));
         limit.min(self.capacity()).max(self.floor())
+    }
+
+    /// Returns how far requests may exceed their limit, given the resident memory without them. Returns None if the
+    /// operator has set the limit.
+    pub fn loan(self, resident: usize) -> Option<usize> {
+        let free = self.lasting().saturating_sub(resident.max(self.overhead()));
+        self.may_lend.then_some(free)
     }
 }
 

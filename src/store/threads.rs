@@ -71,7 +71,7 @@ impl Threads {
     /// Starts all background threads. If a thread cannot be started or panics, the store fails.
     pub fn start(&self, store: &Arc<Store>) {
         let sampler = Traffic::is_sampled(store.view.node.endpoint()).then_some(SAMPLER);
-        let gauge = store.storage.memory.is_in_container().then_some(GAUGE);
+        let gauge = store.storage.memory.container().and(Some(GAUGE));
         for (name, run) in THREADS.into_iter().chain(sampler).chain(gauge) {
             let shared = store.clone();
             let thread = thread::Builder::new().name(name.into());
@@ -186,15 +186,18 @@ fn make_room(store: &Store) {
     }
 }
 
-/// Runs the memory thread, which adapts the memory limit to the room in the node's container.
+/// Runs the memory thread, which adapts the memory limits to the room in the node's container.
 fn measure_memory(store: &Store) {
-    while !store.view.is_stopped() {
+    let storage = &store.storage;
+    while let Some(container) = storage.memory.container()
+        && !store.view.is_stopped()
+    {
         // Requests reserve memory for their worst case, so only a part of it is resident.
         let lasting = anonymous_memory().saturating_sub(store.work_memory.used() / 2);
-        store
-            .storage
-            .memory
-            .adapt(store.storage.table.usage(), lasting);
+        storage.memory.adapt(storage.table.usage(), lasting);
+        if let Some(bytes) = container.loan(lasting) {
+            store.work_memory.lend(bytes);
+        }
         store.view.rest(GAUGE_INTERVAL);
     }
 }

@@ -27,14 +27,19 @@ pub struct WorkMemory {
     pub(crate) subscribers: Arc<Budget>,
 }
 
+/// Returns the shares for requests, for the primary and for subscribers.
+fn divide(bytes: usize) -> [usize; 3] {
+    [6, 3, 1].map(|tenths| bytes / 10 * tenths)
+}
+
 impl WorkMemory {
     pub(crate) fn new(limit: Option<usize>) -> WorkMemory {
-        let tenths = |count| Budget::new(limit.unwrap_or(usize::MAX) / 10 * count);
+        let [requests, primary, subscribers] = divide(limit.unwrap_or(usize::MAX)).map(Budget::new);
         WorkMemory {
             limit,
-            requests: tenths(6),
-            primary: tenths(3),
-            subscribers: tenths(1),
+            requests,
+            primary,
+            subscribers,
         }
     }
 
@@ -51,6 +56,16 @@ impl WorkMemory {
     /// Returns the lowest limit at which each share has room for a value of this length and its copies.
     pub(crate) fn least_limit(max_value: usize) -> usize {
         MIN_LIMIT.max(20 * max_value)
+    }
+
+    /// Lets the largest requests exceed the limit by this many bytes, until the next call.
+    pub(crate) fn lend(&self, bytes: usize) {
+        let [requests, primary, subscribers] = divide(bytes);
+        self.requests.lend(requests);
+        // A primary must be able to receive the largest value, if only to refuse it. A call that fails as a whole says
+        // nothing about earlier attempts, so its sender would repeat it until the deadline.
+        self.primary.lend(primary.max(WRITE_COPIES * MAX_VALUE));
+        self.subscribers.lend(subscribers);
     }
 
     /// Returns the bytes that are reserved at the moment.

@@ -6,6 +6,7 @@
 use std::process::Command;
 
 use crate::common::load::machine;
+use crate::common::stores::settle;
 use crate::common::{NodeProcess, SOON, command_path, eventually, peak_kilobytes};
 use crate::{connect, is_installed, start};
 
@@ -101,6 +102,29 @@ fn a_limit_beyond_the_container_gives_way_to_the_measured_memory() {
         );
         assert_has_fitted(&node, 200);
     }
+}
+
+#[test]
+fn a_large_request_may_use_the_memory_that_keys_leave_free() {
+    long_test!();
+    let _machine = machine();
+    let Some(node) = start_within(256, "") else {
+        return;
+    };
+    // It has no limits, and forwards some of its writes.
+    let other = NodeProcess::start("storeserver", &["--redis=0", "-h", node.at()]);
+    settle([&node, &other]);
+    let (mut client, value) = (connect(&node), "x".repeat(16_000_000));
+    assert_eq!(client.call(&format!("SET large {value}")), "+OK");
+    assert_eq!(client.call("APPEND large x"), ":16000001");
+    assert!(fill(&node).unwrap().starts_with("-OOM"));
+    assert_eq!(client.call("GET large").len(), value.len() + 2);
+    for key in 0..12 {
+        let reply = connect(&other).call(&format!("SET {key} {value}"));
+        assert!(reply.starts_with("-OOM"), "{reply}");
+    }
+    assert_eq!(client.call("DEL large"), ":1");
+    assert_has_fitted(&node, 256);
 }
 
 #[test]

@@ -34,6 +34,18 @@ fn only_a_step_may_borrow_from_the_claim_of_the_largest_account() {
 }
 
 #[test]
+fn a_loan_serves_one_account_and_nobody_waits_for_a_loan_that_has_ended() {
+    let budget = Budget::new(16 * MIB);
+    budget.lend(40 * MIB);
+    let (_largest, mut other) = (holding(&budget, 20 * MIB), holding(&budget, 3 * MIB));
+    assert!(other.poll_cover(13 * MIB, Use::Step).is_pending());
+    budget.lend(0);
+    let too_large = Poll::Ready(Err(Shortage::TooLarge(12 * MIB)));
+    assert_eq!(other.poll_cover(13 * MIB, Use::Step), too_large);
+    assert_eq!((budget.used(), budget.has_waiters()), (23 * MIB, false));
+}
+
+#[test]
 fn a_request_that_cannot_be_granted_fails_and_keeps_its_bytes() {
     let budget = Budget::new(16 * MIB);
     let (_hog, mut other) = (holding(&budget, 12 * MIB), budget.open(Duration::ZERO));

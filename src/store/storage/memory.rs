@@ -80,8 +80,8 @@ impl MemoryBudget {
         self.adapt(Usage::default(), container.overhead());
     }
 
-    pub fn is_in_container(&self) -> bool {
-        self.container.get().is_some()
+    pub fn container(&self) -> Option<Container> {
+        self.container.get().copied()
     }
 
     /// Lowers or restores the limit, given the resident memory of the process without its requests.
