@@ -5,6 +5,7 @@
 //! for keys and values while it is short. Large requests may borrow the memory that keys and values leave free.
 
 use super::work_memory::WorkMemory;
+use crate::protocol::limits::MAX_VALUE;
 
 const MIB: usize = 1 << 20;
 
@@ -20,6 +21,10 @@ const RESULTS: usize = 48 * MIB;
 
 /// What a restart takes besides the keys. It replays the journal, and recovers the results of all recent writes.
 const RESTART: usize = PROGRAM + 16 * MIB + RESULTS;
+
+/// With a data directory, a value may take this fraction of the container. The disk's flushes and merges hold several
+/// copies of a value, long after its write has been accepted.
+const VALUE_DIVISOR: usize = 24;
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Container {
@@ -77,6 +82,13 @@ impl Container {
 
     pub fn default_limit(self) -> usize {
         counted_in(self.lasting().saturating_sub(self.overhead())).max(self.floor())
+    }
+
+    pub fn max_value(self) -> usize {
+        if !self.has_disk {
+            return MAX_VALUE;
+        }
+        MAX_VALUE.min(self.bytes / VALUE_DIVISOR)
     }
 
     /// Returns the most counted bytes that a node can hold, and load again after a restart.

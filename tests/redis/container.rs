@@ -70,6 +70,12 @@ fn a_node_without_options_fills_up_restarts_in_less_memory_and_can_be_emptied() 
     let Some(mut node) = start_within(200, &data) else {
         return;
     };
+    assert!(
+        connect(&node)
+            .call("SETRANGE large 8999999 x")
+            .contains("8738133")
+    );
+    assert_eq!(connect(&node).call("SETRANGE large 7999999 x"), ":8000000");
     assert!(fill(&node).unwrap().contains("in a container of 200 MiB"));
     let keys = connect(&node).call("DBSIZE");
     assert_has_fitted(&node, 200);
@@ -78,6 +84,7 @@ fn a_node_without_options_fills_up_restarts_in_less_memory_and_can_be_emptied() 
     let node = start_within(170, &data).unwrap();
     let mut client = connect(&node);
     assert_eq!(client.call("DBSIZE"), keys);
+    assert_eq!(client.call("STRLEN large"), ":8000000");
     assert!(client.call("SET k v").starts_with("-OOM"));
     assert_eq!(client.call("FLUSHALL"), "+OK");
     eventually("there is room", SOON, || client.call("SET k v") == "+OK");
