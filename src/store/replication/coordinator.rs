@@ -93,15 +93,18 @@ impl Coordinator {
     /// are left unchanged, which tells their callers to retry with the same write ids.
     pub fn replicate(&self, mut executions: Vec<Execution>, replies: &mut [WriteReply]) {
         let until = Instant::now() + ROUNDS_TIMEOUT;
-        loop {
+        for round in 1.. {
             let may_retry_soon = self.replicate_round(&mut executions, replies.len());
             self.commit_replicated(&mut executions, replies);
             if executions.is_empty() {
                 return;
             }
+            // A rollback gets one round however slow the first was, because only this reply can carry its reason.
+            let has_new_rollback =
+                round == 1 && executions.iter().any(|it| it.writes.refusal().is_some());
             // The replies of a batch are sent together. Waiting here for one slow replica would therefore
             // delay the writes of all other keys in the batch.
-            if !may_retry_soon || !self.view.pause_until(until) {
+            if !may_retry_soon || !(self.view.pause_until(until) || has_new_rollback) {
                 break;
             }
         }

@@ -10,10 +10,11 @@ use thrifty_p2p::parallel::parallel_map;
 use super::original::their_keys;
 use crate::attempts::{attempt, write};
 use crate::cluster::{Cluster, call, client, location, stats};
-use crate::kernel::{eventually, ms, now, sleep, without_late_packets};
-use crate::run::simulate;
+use crate::kernel::{Link, eventually, ms, now, sleep, without_late_packets};
+use crate::run::{simulate, simulate_seeds};
 use crate::scene::NO_PULLS;
 use crate::story::has_logged;
+use crate::trial::MODES;
 
 const FULL: &str = "the memory for keys and values is full";
 /// This many consecutive write ids visit every shard of the result cache: 16 shards, with eight ids in a row each.
@@ -71,6 +72,19 @@ fn full_memory_is_reported_and_deleting_makes_room_again_and_again() {
             sleep(ms(1_000));
             assert_eq!(full_nodes().count(), 0);
             assert!(round > 0 || has_logged(full, "has room again"));
+        }
+    });
+}
+
+#[test]
+fn a_write_that_a_slow_replica_rejects_is_refused_with_the_reason() {
+    simulate_seeds(2, |seed| {
+        let mut cluster = Cluster::of(2, MODES[seed as usize % 2]);
+        cluster.start_with(3, &format!("-h {} --max-memory 5000", location(1)));
+        cluster.settle();
+        cluster.spoil(&[1, 2], &[3], Link::DelaysCalls("replicate", ms(150)));
+        for key in 0..8 {
+            assert_refused(client(1).put(&[key], &[1; 5000]), FULL);
         }
     });
 }
