@@ -134,15 +134,21 @@ impl Budget {
         self.ledger.lock().total
     }
 
-    /// Returns the most bytes that one account may be charged.
+    /// Returns the most bytes that one account may be charged without a loan.
     pub fn claim(&self) -> usize {
-        self.sixteenths(12) + self.loan.load(Relaxed)
+        self.sixteenths(12)
+    }
+
+    pub fn claim_with_loan(&self) -> usize {
+        self.claim() + self.loan.load(Relaxed)
     }
 
     /// Replaces the loan.
     pub fn lend(&self, bytes: usize) {
         self.loan.store(bytes, Relaxed);
         self.serve_waiters(self.ledger.lock());
+        // A thread may be waiting for more than it can get now.
+        self.granted.notify_all();
     }
 
     pub fn has_waiters(&self) -> bool {
@@ -178,9 +184,9 @@ impl Budget {
         let largest = ledger.charges.keys().next_back().copied().unwrap_or(0);
         let spares_largest =
             old == largest || rest.saturating_sub(largest.max(new)) <= self.sixteenths(3);
-        new <= self.claim()
-            && rest
-                <= largest.max(new).clamp(self.sixteenths(12), self.claim()) + self.sixteenths(3)
+        let claim = self.claim_with_loan();
+        new <= claim
+            && rest <= largest.max(new).clamp(self.claim(), claim) + self.sixteenths(3)
             && (purpose == Use::Step || spares_largest)
     }
 
@@ -304,7 +310,7 @@ impl Reservation {
         }
         let (account, budget, more) = (&self.account, &self.account.budget, bytes - self.bytes);
         if self.exceeds_claim(bytes) {
-            return Poll::Ready(Err(Shortage::TooLarge(budget.claim())));
+            return Poll::Ready(Err(Shortage::TooLarge(budget.claim_with_loan())));
         }
         if earlier.is_some() {
             return Poll::Ready(Err(Shortage::TimedOut));
@@ -335,14 +341,15 @@ impl Reservation {
             let (budget, wait) = (self.budget(), self.wait.expect("it has joined the waiters"));
             let mut ledger = budget.ledger.lock();
             wait_while(&budget.granted, &mut ledger, wait.deadline, |ledger| {
-                wait.is_open(ledger)
+                wait.is_open(ledger) && !self.exceeds_claim(bytes)
             });
         }
     }
 
     /// Returns true if the account would exceed the claim with this reservation at `bytes`.
     fn exceeds_claim(&self, bytes: usize) -> bool {
-        charge(self.account.bytes.load(Relaxed) - self.bytes + bytes) > self.budget().claim()
+        charge(self.account.bytes.load(Relaxed) - self.bytes + bytes)
+            > self.budget().claim_with_loan()
     }
 
     /// Leaves the waiters, and takes the bytes that have been granted meanwhile.

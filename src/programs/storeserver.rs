@@ -10,7 +10,7 @@ use crate::node::Node;
 use crate::programs::cli::{self, MemoryPlan, NodeOptions, RedisOptions, UserOptions};
 use crate::protocol::SERVICE;
 use crate::protocol::databases::DATABASES;
-use crate::protocol::limits::{MAX_KEY, StoreLimits};
+use crate::protocol::limits::{MAX_KEY, MAX_VALUE, StoreLimits};
 use crate::service::handler::serve;
 use crate::store::CacheKeys;
 use crate::store::durable::directory::Directory;
@@ -118,12 +118,11 @@ struct Options {
         value_parser = cli::size_in(1..=MAX_KEY))]
     max_key: usize,
 
-    /// Maximum size of a value [default: 16 MiB]
+    /// Maximum size of a value
     ///
-    /// A value must also be at least 128 KiB smaller than --max-message-size. With --data, the default is at most 1/24
-    /// of a cgroup's memory.
-    #[arg(long, value_name = "SIZE", help_heading = "Limits", value_parser = cli::size)]
-    max_value: Option<usize>,
+    /// A value must also be at least 128 KiB smaller than --max-message-size.
+    #[arg(long, value_name = "SIZE", default_value_t = MAX_VALUE, help_heading = "Limits", value_parser = cli::size)]
+    max_value: usize,
 
     /// Memory for keys and values; 0 is unlimited [default: what its cgroup allows]
     ///
@@ -331,9 +330,7 @@ fn run(
     }
     let limits = StoreLimits {
         key: options.max_key,
-        value: options
-            .max_value
-            .unwrap_or_else(|| memory.default_max_value()),
+        value: options.max_value,
         memory: memory.limit.unwrap_or(usize::MAX),
     };
     let limits = limits.within(options.node.limits.max_message());

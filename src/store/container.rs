@@ -5,7 +5,7 @@
 //! for keys and values while it is short. Large requests may borrow the memory that keys and values leave free.
 
 use super::work_memory::WorkMemory;
-use crate::protocol::limits::MAX_VALUE;
+use crate::base::refusal::{RefusalKind, StoreError};
 
 const MIB: usize = 1 << 20;
 
@@ -84,11 +84,21 @@ impl Container {
         counted_in(self.lasting().saturating_sub(self.overhead())).max(self.floor())
     }
 
-    pub fn max_value(self) -> usize {
-        if !self.has_disk {
-            return MAX_VALUE;
+    /// Checks the length of a value. A value that was stored under a higher limit may change, but must not grow.
+    pub fn check_value(
+        self,
+        length: usize,
+        stored_length: impl FnOnce() -> usize,
+    ) -> Result<(), StoreError> {
+        let max = self.bytes / VALUE_DIVISOR;
+        if !self.has_disk || length <= max || length <= stored_length() {
+            return Ok(());
         }
-        MAX_VALUE.min(self.bytes / VALUE_DIVISOR)
+        Err(RefusalKind::OverLimit.because(format!(
+            "the value has {length} bytes; at most {max} are accepted with --data in a container of {} MiB; raise the \
+             container's limit",
+            self.bytes >> 20
+        )))
     }
 
     /// Returns the most counted bytes that a node can hold, and load again after a restart.

@@ -192,10 +192,13 @@ fn measure_memory(store: &Store) {
     while let Some(container) = storage.memory.container()
         && !store.view.is_stopped()
     {
+        let (resident, reserved) = (anonymous_memory(), store.work_memory.used());
         // Requests reserve memory for their worst case, so only a part of it is resident.
-        let lasting = anonymous_memory().saturating_sub(store.work_memory.used() / 2);
+        let without = |reserved: usize| resident.saturating_sub(reserved / 2);
+        // What a request has borrowed is not available to keys.
+        let lasting = without(reserved.min(container.work_memory));
         storage.memory.adapt(storage.table.usage(), lasting);
-        if let Some(bytes) = container.loan(lasting) {
+        if let Some(bytes) = container.loan(without(reserved)) {
             store.work_memory.lend(bytes);
         }
         store.view.rest(GAUGE_INTERVAL);

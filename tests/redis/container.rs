@@ -70,12 +70,6 @@ fn a_node_without_options_fills_up_restarts_in_less_memory_and_can_be_emptied() 
     let Some(mut node) = start_within(200, &data) else {
         return;
     };
-    assert!(
-        connect(&node)
-            .call("SETRANGE large 8999999 x")
-            .contains("8738133")
-    );
-    assert_eq!(connect(&node).call("SETRANGE large 7999999 x"), ":8000000");
     assert!(fill(&node).unwrap().contains("in a container of 200 MiB"));
     let keys = connect(&node).call("DBSIZE");
     assert_has_fitted(&node, 200);
@@ -84,7 +78,6 @@ fn a_node_without_options_fills_up_restarts_in_less_memory_and_can_be_emptied() 
     let node = start_within(170, &data).unwrap();
     let mut client = connect(&node);
     assert_eq!(client.call("DBSIZE"), keys);
-    assert_eq!(client.call("STRLEN large"), ":8000000");
     assert!(client.call("SET k v").starts_with("-OOM"));
     assert_eq!(client.call("FLUSHALL"), "+OK");
     eventually("there is room", SOON, || client.call("SET k v") == "+OK");
@@ -132,6 +125,25 @@ fn a_large_request_may_use_the_memory_that_keys_leave_free() {
     }
     assert_eq!(client.call("DEL large"), ":1");
     assert_has_fitted(&node, 256);
+}
+
+#[test]
+fn a_stored_value_that_is_too_large_for_the_container_can_change_but_not_grow() {
+    long_test!();
+    let (_machine, directory) = (machine(), tempfile::tempdir().unwrap());
+    let data = format!("--data={}", directory.path().display());
+    let Some(mut node) = start_within(256, &data) else {
+        return;
+    };
+    assert_eq!(connect(&node).call("SETRANGE k 8999999 x"), ":9000000");
+    node.kill();
+
+    let node = start_within(200, &data).unwrap();
+    let mut client = connect(&node);
+    assert_eq!(client.call("SETRANGE k 0 y"), ":9000000");
+    assert_eq!(client.call("EXPIRE k 1000"), ":1");
+    assert!(client.call("APPEND k z").contains("at most 8738133"));
+    assert_eq!(client.call("DEL k"), ":1");
 }
 
 #[test]

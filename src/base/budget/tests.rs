@@ -39,9 +39,18 @@ fn a_loan_serves_one_account_and_nobody_waits_for_a_loan_that_has_ended() {
     budget.lend(40 * MIB);
     let (_largest, mut other) = (holding(&budget, 20 * MIB), holding(&budget, 3 * MIB));
     assert!(other.poll_cover(13 * MIB, Use::Step).is_pending());
+    let mut blocking = budget.open(LONG);
+    let blocked = std::thread::spawn(move || blocking.cover(13 * MIB, Use::Step));
+    while budget.ledger.lock().waiters.len() < 2 && !blocked.is_finished() {
+        std::thread::yield_now();
+    }
     budget.lend(0);
-    let too_large = Poll::Ready(Err(Shortage::TooLarge(12 * MIB)));
-    assert_eq!(other.poll_cover(13 * MIB, Use::Step), too_large);
+    let too_large = Err(Shortage::TooLarge(12 * MIB));
+    assert_eq!(
+        other.poll_cover(13 * MIB, Use::Step),
+        Poll::Ready(too_large)
+    );
+    assert_eq!(blocked.join().unwrap(), too_large);
     assert_eq!((budget.used(), budget.has_waiters()), (23 * MIB, false));
 }
 

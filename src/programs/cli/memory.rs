@@ -2,7 +2,6 @@
 
 use log::{info, warn};
 
-use crate::protocol::limits::MAX_VALUE;
 use crate::store::container::Container;
 use crate::sys::{machine_memory, memory_limit};
 
@@ -51,15 +50,6 @@ impl MemoryPlan {
             limit: max_memory.or(container.map(Container::default_limit)),
             container,
         }
-    }
-
-    /// Returns the default of `--max-value`, and logs it if the container has lowered it.
-    pub fn default_max_value(&self) -> usize {
-        let bytes = self.container.map_or(MAX_VALUE, Container::max_value);
-        if bytes < MAX_VALUE {
-            info!("with --data in this container, a value may have {bytes} bytes; see --max-value");
-        }
-        bytes
     }
 }
 

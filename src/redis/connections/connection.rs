@@ -309,7 +309,7 @@ impl Connection {
 
     /// Returns the limit on the backlog, which leaves most of the connection's memory for running the commands.
     fn max_backlog(&self) -> usize {
-        MAX_BACKLOG.min(self.session.client.memory.budget().claim() / 4)
+        MAX_BACKLOG.min(self.session.client.memory.budget().claim_with_loan() / 4)
     }
 
     /// Forgets a failed `WATCH` if the client has sent nothing after it. Such a client sees the error before it begins

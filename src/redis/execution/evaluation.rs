@@ -163,10 +163,7 @@ impl<'a> Evaluation<'a> {
         // A brief run is not charged, so that short scripts never wait.
         let (limits, charged) = match effort {
             Effort::Brief => (BRIEF_RUN, 0),
-            Effort::Unlimited => {
-                let limits = self.long_run();
-                (limits, limits.memory)
-            }
+            Effort::Unlimited => (self.long_run(), self.long_run().memory),
         };
         memory.cover_value(self.state.len())?;
         // A copy of the state would keep an operation from changing the value in place. It pays in advance instead.

@@ -85,7 +85,7 @@ impl Hub {
     /// Disconnects the subscribers that are furthest behind, until the budget has room for another message.
     fn make_room(&self) {
         let budget = self.messages.budget();
-        if budget.used() <= budget.claim() {
+        if budget.used() <= budget.claim_with_loan() {
             return;
         }
         let mut inboxes = Vec::from_iter(
@@ -93,7 +93,7 @@ impl Hub {
                 .map(|inbox| (inbox.unsent_bytes(), inbox)),
         );
         inboxes.sort_by_key(|(bytes, _)| *bytes);
-        while budget.used() > budget.claim()
+        while budget.used() > budget.claim_with_loan()
             && let Some((1.., inbox)) = inboxes.pop()
         {
             inbox.close(TOO_SLOW);

@@ -179,6 +179,14 @@ impl Storage {
             self.disk().check_room(need)?;
             self.limits
                 .check_sizes(key.bytes.len(), entry.value_len())?;
+            if let Some(container) = self.memory.container() {
+                let stored_length = || {
+                    self.table
+                        .look_up(key)
+                        .map_or(0, |held| held.entry.value_len())
+                };
+                container.check_value(entry.value_len(), stored_length)?;
+            }
             // The check costs a lookup in the table, which is wasted if there is no memory limit.
             if self.memory.limit().is_some() {
                 let (old, new) = (self.table.usage_of(key), Usage::of(key, entry));
