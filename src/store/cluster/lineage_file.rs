@@ -35,7 +35,7 @@ impl View {
 
     /// Makes sure that the saved lineage has a write with this version. Returns false if it cannot be saved.
     pub fn record_write(&self, version: i64) -> bool {
-        let is_recorded = || self.routing().has_recorded(version);
+        let is_recorded = || self.routing().has_recorded(version, false);
         if is_recorded() {
             return true;
         }

@@ -18,8 +18,8 @@
 //!
 //! # Rules
 //!
-//! 1. **Record a write before it counts.** A node saves the term, the writer and a lower bound of the version before
-//!    it commits or acknowledges a client's write. That takes about one save for each term.
+//! 1. **Record a write before it counts.** A node saves the term, a lower bound of the version and the writer of a
+//!    value before it commits or acknowledges a client's write. That takes about one save for each term.
 //! 2. **Merge lineages when keys have merged.** Once all members are synced, each has seen what any witness among
 //!    them had seen, and the terms of its placement list. A base of which too few members are present leaves a gap.
 //!    A merge can be cut short when only some members have merged their lineages. A node therefore saves that it

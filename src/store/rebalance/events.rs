@@ -11,7 +11,7 @@ use super::state::Rebalance;
 use crate::base::location::Location;
 use crate::protocol::placement::{Placement, ProcessId};
 use crate::protocol::stripes::Cursor;
-use crate::protocol::versions::{just_above, writer_of, written_at};
+use crate::protocol::versions::{writer_of, written_at};
 use crate::store::lineage::{Lineage, TermId, Writes};
 
 impl Rebalance {
@@ -86,10 +86,9 @@ impl Rebalance {
         self.publish_recorded_writes();
     }
 
-    /// Adds a write to the current term. The members' later writes and their expiries are included in advance.
+    /// Adds a write to the current term. The members' later writes are included in advance.
     pub(crate) fn record_write(&mut self, version: i64) {
         let members = self.current().members().map(|node| node.writer_id().into());
-        let members = members.flat_map(|writer| [writer, just_above(writer)]);
         let writes = Writes {
             since: written_at(version).min(self.term_began_at),
             writers: Some(members.chain([version]).map(writer_of).collect()),

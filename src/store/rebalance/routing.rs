@@ -187,10 +187,15 @@ impl Routing {
     }
 
     /// Returns true if the saved lineage has a write with this version in the current term.
-    pub(crate) fn has_recorded(&self, version: i64) -> bool {
-        self.recorded_writes
-            .as_ref()
-            .is_some_and(|writes| writes.include(version))
+    ///
+    /// Only values are vetted, so the writer of a tombstone does not matter. Recording it would cost a save for each
+    /// version [just above](crate::protocol::versions::just_above) another, which has a writer number of its own.
+    pub(crate) fn has_recorded(&self, version: i64, is_tombstone: bool) -> bool {
+        match &self.recorded_writes {
+            Some(writes) if is_tombstone => written_at(version) >= writes.since,
+            Some(writes) => writes.include(version),
+            None => false,
+        }
     }
 
     /// Returns true if this node has been away, and may still have values that were deleted meanwhile.

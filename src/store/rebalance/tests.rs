@@ -417,9 +417,13 @@ fn a_minority_keeps_the_placement_by_which_it_is_one() {
 }
 
 #[test]
-fn the_expiry_of_a_members_write_needs_no_further_save() {
+fn an_unknown_writer_needs_a_further_save_only_for_a_value() {
     let (one, other) = (node(1, 1), node(2, 1));
     let (mut first, _) = two_settled(&one, &other);
+    let of_member = next_version(20, 0, other.writer_id());
+    assert!(!first.has_recorded(of_member, true));
     first.record_write(next_version(10, 0, one.writer_id()));
-    assert!(first.has_recorded(just_above(next_version(20, 0, other.writer_id()))));
+    assert!(first.has_recorded(of_member, false));
+    assert!(first.has_recorded(just_above(of_member), true));
+    assert!(!first.has_recorded(just_above(of_member), false));
 }

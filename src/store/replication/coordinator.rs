@@ -300,7 +300,8 @@ impl Coordinator {
     fn record(&self, writes: &KeyWrites, routing: &Routing) -> bool {
         let version = writes.version();
         let is_new = writes.are_from_clients() || routing.is_of_term(version);
-        !is_new || routing.has_recorded(version) || self.view.record_write(version)
+        let is_tombstone = writes.writes().iter().all(|it| it.entry.is_tombstone());
+        !is_new || routing.has_recorded(version, is_tombstone) || self.view.record_write(version)
     }
 
     /// Removes the "running" mark of these writes from the result cache, without recording a result. Call

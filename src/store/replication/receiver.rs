@@ -115,7 +115,7 @@ impl ReplicaReceiver {
         let mut unrecorded = Vec::new();
         for write in &writes {
             if let Some(version) = write.version
-                && !routing.has_recorded(version)
+                && !routing.has_recorded(version, write.value.is_none())
                 && (is_from_client(write) || routing.is_of_term(version))
             {
                 unrecorded.push(version);

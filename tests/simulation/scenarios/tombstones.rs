@@ -6,8 +6,9 @@ use thrifty_p2p::diststore::{Copy, TStoreSyncClient};
 use thrifty_p2p::protocol::versions::{next_version, written_at};
 
 use crate::cluster::{Cluster, call, client, location, stats};
+use crate::defect::Defect;
 use crate::judge::Judge;
-use crate::kernel::{Health, Host, Link, Trap, ms, sleep};
+use crate::kernel::{Health, Host, Link, Trap, end_random_delays, ms, now, sleep};
 use crate::run::{simulate, simulate_seeds, simulate_timed};
 use crate::scene::{Scene, next_call};
 use crate::trial::CLOSED_PORT;
@@ -283,6 +284,26 @@ fn a_client_that_outruns_the_expiry_is_slowed_down_and_not_refused() {
             client
                 .put_expiring(&[number], &[0; 1_000], ms(50), None)
                 .unwrap();
+        }
+    });
+}
+
+#[test]
+fn touching_a_deleted_key_takes_no_more_syncs_than_any_other_write() {
+    const SYNC: Duration = ms(200);
+    simulate_seeds(2, |seed| {
+        end_random_delays();
+        let (scene, [primary, _]) = Scene::of(&format!("--data {}", mode(seed)));
+        scene.delete(primary);
+        for host in scene.running() {
+            Defect::SlowDisk(SYNC).inflict(&scene, host);
+        }
+        let (client, key) = (client(primary), scene.key.as_bytes());
+        for _ in 0..5 {
+            let began = now();
+            assert!(!client.touch(key, Some(ms(1_000))).unwrap());
+            // A write waits for the sync that is running, and then for its own.
+            assert!(now() - began < 3 * SYNC, "{:?}", now() - began);
         }
     });
 }
