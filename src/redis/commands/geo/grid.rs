@@ -3,6 +3,7 @@
 //! A score interleaves 26 bits of the longitude with 26 bits of the latitude. Each cell of a coarser grid is therefore
 //! a range of scores, and a search reads only the cell of its center and the cells around it.
 
+use std::f64::consts::PI;
 use std::ops::Range;
 
 /// The radius of the earth, and the width of a cell at level 1. Both are in metres, and have the values of Redis.
@@ -178,7 +179,10 @@ impl Shape {
         let mut level = (level as u32).clamp(1, FINEST);
         let along = (along / EARTH_RADIUS).to_degrees();
         let farthest = (center.latitude.abs() + along).min(LATITUDE.0).to_radians();
-        let across = (across / EARTH_RADIUS / farthest.cos()).to_degrees();
+        // A great circle is shorter than the way along a parallel, above all near a pole.
+        let half_angle = (across / EARTH_RADIUS).min(PI) / 2.0;
+        let sine = half_angle.sin() / farthest.cos();
+        let across = 2.0 * sine.min(1.0).asin().to_degrees();
         while level > 1
             && !(LONGITUDE.covers(center.longitude, across, level)
                 && LATITUDE.covers(center.latitude, along, level))
@@ -195,6 +199,37 @@ mod tests {
 
     use super::*;
 
+    /// Counts the cells that have `place`, for the smallest circle and the smallest box that reach it.
+    fn cells_with(center: Place, place: Place) -> [usize; 2] {
+        let corner = Place {
+            longitude: center.longitude,
+            ..place
+        };
+        let (half_width, half_height) = (place.distance_to(corner), corner.distance_to(center));
+        [
+            Shape::Circle(center.distance_to(place)),
+            Shape::Box {
+                half_width,
+                half_height,
+            },
+        ]
+        .map(|shape| {
+            let cells = shape.cells(center).into_iter();
+            cells
+                .filter(|cell| cell.contains(&(place.score() as f64)))
+                .count()
+        })
+    }
+
+    #[test]
+    fn a_search_reaches_around_a_pole() {
+        let [center, place] = [107.2, -4.0].map(|longitude| Place {
+            longitude,
+            latitude: 84.4,
+        });
+        assert_eq!(cells_with(center, place), [1, 1]);
+    }
+
     proptest! {
         #[test]
         fn exactly_one_cell_of_a_search_has_a_place_on_its_rim(
@@ -206,8 +241,7 @@ mod tests {
                     longitude: (longitude + east * degrees + 180.0).rem_euclid(360.0) - 180.0,
                     latitude: (latitude + north * degrees).clamp(-85.0, 85.0),
                 };
-                let cells = Shape::Circle(center.distance_to(place)).cells(center);
-                prop_assert_eq!(cells.iter().filter(|cell| cell.contains(&(place.score() as f64))).count(), 1);
+                prop_assert_eq!(cells_with(center, place), [1, 1]);
             }
         }
     }
