@@ -182,6 +182,21 @@ fn keys_that_cannot_be_copied_are_named_and_the_others_are_copied() {
 }
 
 #[test]
+fn keys_beyond_the_limits_of_a_node_can_be_skipped() {
+    let Some(mut scene) = Move::new("") else {
+        return;
+    };
+    scene.node = start(&["--max-value=1000"]);
+    let fill = "for i = 1,3000 do redis.call('setrange',i,i % 100 == 0 and 1000 or 0,'x') end";
+    scene.redis(&eval(fill, "0"));
+    scene.says(4, LOAD, "stopped early");
+    let summary = "copied 2970 keys; cannot copy 30 keys";
+    let output = scene.says(0, &format!("{LOAD} --skip-bad"), summary);
+    assert_eq!(output.matches("00\": ").count(), 30, "{output}");
+    assert_eq!(connect(&scene.node).call("dbsize"), ":2970");
+}
+
+#[test]
 fn a_user_who_may_only_read_copies_what_it_may_and_no_password_is_shown() {
     let Some(scene) = Move::new("") else { return };
     scene.redis(

@@ -132,7 +132,8 @@ pub(crate) fn store(
     progress: &Progress,
 ) -> Result<(), Stopped> {
     writes.clock_error = client.clock_error();
-    store_lines(client, || writes.next(), progress).map_err(|failure| {
+    let mut ahead = ReadAhead::default();
+    store_lines(client, &mut ahead, || writes.next(), progress).map_err(|failure| {
         let (line, reason) = match failure {
             Failure::Input(reason) => (writes.pairs.line, reason),
             Failure::Write(line, reason) => (line.number, reason),
@@ -141,40 +142,42 @@ pub(crate) fn store(
     })
 }
 
-/// Sends the lines that `next` returns to the store, one batch after another.
+/// Sends the lines that `next` returns to the store, one batch after another. If a write fails, another call with the
+/// same `ahead` goes on after that line.
 pub(crate) fn store_lines(
     client: &RingClient,
+    ahead: &mut ReadAhead,
     mut next: impl FnMut() -> Result<Option<Line>, Error>,
     progress: &Progress,
 ) -> Result<(), Failure> {
-    let (mut ahead, mut limit) = (ReadAhead::default(), FIRST_LINES);
+    let mut limit = FIRST_LINES;
     loop {
         ahead.fill(&mut next, limit);
         if let Some(end) = ahead.end.take_if(|_| ahead.lines.is_empty()) {
             return end.map_err(Failure::Input);
         }
         let rest = ahead.lines.split_off(limit.min(ahead.lines.len()));
-        let batch = mem::replace(&mut ahead.lines, rest);
+        let mut batch = mem::replace(&mut ahead.lines, rest);
         let write_batch = || {
             let (count, began) = (batch.len(), Instant::now());
             let last = batch.last().map_or(0, |line| line.number);
-            let late = write(client, batch, progress)?;
-            if late.is_empty() {
+            write(client, &mut batch, progress)?;
+            if batch.is_empty() {
                 progress.reach(last);
             }
-            Ok((next_limit(count - late.len(), began.elapsed()), late))
+            Ok(next_limit(count - batch.len(), began.elapsed()))
         };
         // Reading ahead only pays if the store is so fast that it takes the largest batches.
         let ahead_limit = if limit < BATCH_LINES { 0 } else { limit };
-        let late;
-        (limit, late) = alongside(write_batch, || ahead.fill(&mut next, ahead_limit))?;
-        ahead.lines.splice(..0, late);
+        let new_limit = alongside(write_batch, || ahead.fill(&mut next, ahead_limit));
+        ahead.lines.splice(..0, batch);
+        limit = new_limit?;
     }
 }
 
 /// The lines that have been read but not written yet.
 #[derive(Default)]
-struct ReadAhead {
+pub(crate) struct ReadAhead {
     lines: Vec<Line>,
     /// Set once the input has ended, or has turned out to be bad after these lines.
     end: Option<Result<(), Error>>,
@@ -301,13 +304,14 @@ fn size_of(lines: &[Line]) -> usize {
     lines.iter().map(Line::size).sum()
 }
 
-/// Writes one batch. Returns the lines whose writes timed out, so that the caller can retry them in a smaller
-/// batch. If a batch of a single line times out, the store is not responding at all, and the load stops.
-fn write(
+/// Writes one batch. Leaves the lines whose writes timed out in `lines`, so that the caller can retry them in a smaller
+/// batch. If a batch of a single line times out, the store is not responding at all, and the load stops. After a
+/// failure, `lines` has the lines that follow the failed one.
+pub(crate) fn write(
     client: &RingClient,
-    mut lines: Vec<Line>,
+    lines: &mut Vec<Line>,
     progress: &Progress,
-) -> Result<Vec<Line>, Failure> {
+) -> Result<(), Failure> {
     let written = {
         let pairs = lines.iter().map(|line| (&line.key, &line.value));
         let mutations = pairs.map(|(key, value)| (Key::new(key), value.clone()));
@@ -315,8 +319,9 @@ fn write(
     };
     let (at, reason) = match written {
         Ok(_) => {
-            progress.add(lines.len(), size_of(&lines));
-            return Ok(Vec::new());
+            progress.add(lines.len(), size_of(lines));
+            lines.clear();
+            return Ok(());
         }
         Err(Unwritten::Late(late)) if lines.len() > 1 && late.may_be_slow() => {
             // Wait until the timed-out writes cannot take effect any more. Otherwise a write that is still in
@@ -325,14 +330,16 @@ fn write(
             let mut indexes = 0..lines.len();
             let mut is_late = || late.indexes.binary_search(&indexes.next()?).ok();
             let late: Vec<Line> = lines.extract_if(.., |_| is_late().is_some()).collect();
-            progress.add(lines.len(), size_of(&lines));
-            return Ok(late);
+            progress.add(lines.len(), size_of(lines));
+            *lines = late;
+            return Ok(());
         }
         Err(Unwritten::Late(late)) => (late.indexes[0], late.reason),
         Err(Unwritten::Refused(at, reason)) => (at, reason),
     };
     progress.add(at, size_of(&lines[..at]));
-    Err(Failure::Write(lines.swap_remove(at).into(), reason))
+    lines.drain(..at);
+    Err(Failure::Write(lines.remove(0).into(), reason))
 }
 
 #[cfg(test)]

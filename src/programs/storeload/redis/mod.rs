@@ -25,7 +25,8 @@ use log::{error, warn};
 
 use crate::base::error::Error;
 use crate::base::plural::counted;
-use crate::client::bulk::load::{Failure, store_lines};
+use crate::base::refusal::RefusalKind;
+use crate::client::bulk::load::{Failure, Line, ReadAhead, store_lines, write};
 use crate::client::ring::RingClient;
 use crate::programs::cli;
 use crate::protocol::collections::has_header;
@@ -54,7 +55,7 @@ pub(super) fn run(
     let how_far = move || format!("{verb} {}", counted(seen.keys(), "key"));
     let _interrupted = cli::say_if_interrupted(how_far.clone());
     let result = progress.shown_while(|| match &client {
-        Some(client) => copy(&mut source, client),
+        Some(client) => copy(&mut source, client, skips_bad),
         None => check(&mut source).map_err(Failure::Input),
     });
     let mut summary = how_far();
@@ -76,34 +77,48 @@ fn check(source: &mut Source<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-fn copy(source: &mut Source<'_>, client: &RingClient) -> Result<(), Failure> {
-    let progress = source.progress.clone();
-    let next = || {
-        let Some(line) = source.next()? else {
-            return Ok(None);
+fn copy(source: &mut Source<'_>, client: &RingClient, skips_bad: bool) -> Result<(), Failure> {
+    let (progress, mut ahead) = (source.progress.clone(), ReadAhead::default());
+    let is_bad =
+        |reason: &Error| skips_bad && reason.refusal_kind() == Some(RefusalKind::OverLimit);
+    loop {
+        let suspect = match store_lines(client, &mut ahead, || next(source, client), &progress) {
+            Err(Failure::Write(line, reason)) if is_bad(&reason) => *line,
+            result => return result,
         };
-        // An older node would accept these writes, but misread them.
-        if line.key.starts_with(MARKER) {
-            client.require(Feature::Databases)?;
+        // A node may have lower limits than the source knows. The refusal may also have been for another line.
+        match write(client, &mut vec![suspect], &progress) {
+            Err(Failure::Write(line, reason)) if is_bad(&reason) => source
+                .omit(1, &format!("{}: {reason}", place_of(&line)))
+                .map_err(Failure::Input)?,
+            result => result?,
         }
-        if line.value.as_deref().is_some_and(has_header) {
-            client.require(Feature::Collections)?;
-        }
-        Ok(Some(line))
+    }
+}
+
+fn next(source: &mut Source<'_>, client: &RingClient) -> Result<Option<Line>, Error> {
+    let Some(line) = source.next()? else {
+        return Ok(None);
     };
-    store_lines(client, next, &progress)
+    // An older node would accept these writes, but misread them.
+    if line.key.starts_with(MARKER) {
+        client.require(Feature::Databases)?;
+    }
+    if line.value.as_deref().is_some_and(has_header) {
+        client.require(Feature::Collections)?;
+    }
+    Ok(Some(line))
+}
+
+fn place_of(line: &Line) -> String {
+    let database = Database::of(&line.key).unwrap_or_default();
+    describe(database.number() as u32, database.name(&line.key))
 }
 
 fn report(failure: Failure, summary: &str) -> ExitCode {
     let (place, reason) = match failure {
         Failure::Input(reason) => (String::new(), reason),
-        Failure::Write(line, reason) => {
-            let database = Database::of(&line.key).unwrap_or_default();
-            (
-                describe(database.number() as u32, database.name(&line.key)) + ": ",
-                reason,
-            )
-        }
+        Failure::Write(line, reason) => (place_of(&line) + ": ", reason),
     };
     error!("{place}{reason}; stopped early; {summary}");
     cli::status(&reason)

@@ -147,7 +147,8 @@ impl<'a> Source<'a> {
         self.omit(1, &format!("{}: {why}", describe(self.database, name)))
     }
 
-    fn omit(&mut self, keys: u64, line: &str) -> Result<(), Error> {
+    /// Counts keys that are not copied, and prints a line about them.
+    pub fn omit(&mut self, keys: u64, line: &str) -> Result<(), Error> {
         self.omitted = self.omitted.saturating_add(keys);
         self.progress
             .skip(keys, || cli::print(&[line.as_bytes(), b"\n"]))
