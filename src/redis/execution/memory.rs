@@ -44,7 +44,7 @@ pub(super) struct BatchMemory {
     shortfalls: BTreeMap<usize, (usize, Use)>,
     /// The most tasks that ask for memory together.
     max_askers: usize,
-    /// The most memory that the connection may have.
+    /// The most memory that the connection may have without a loan.
     claim: usize,
 }
 
@@ -109,10 +109,8 @@ impl BatchMemory {
             // A task that keeps growing would otherwise start again for every few bytes. So would the tasks of a job,
             // each of which makes the value a little longer.
             let growth = if purpose == Use::Step { bytes / 8 } else { 0 };
-            *wanted = bytes
-                + growth
-                    .max(*wanted)
-                    .min(self.claim.saturating_sub(bytes) / 8);
+            let most = self.step.0.lock().reservation.budget().claim_with_loan();
+            *wanted = bytes + growth.max(*wanted).min(most.saturating_sub(bytes) / 8);
         }
     }
 
@@ -247,5 +245,24 @@ impl JobMemory {
             self.paid.set(needed);
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::base::budget::Budget;
+
+    #[test]
+    fn a_job_that_needs_a_loan_gets_room_for_its_value_to_grow() {
+        let budget = Budget::new(16 << 20);
+        budget.lend(40 << 20);
+        let mut memory = BatchMemory::new(budget.open(Duration::ZERO));
+        memory.add_shortfall(0, Shortfall(20 << 20), Use::Step);
+        assert_eq!(memory.poll(0..1), Poll::Ready(Ok(1)));
+        memory.begin_step();
+        assert!(memory.step.take(21 << 20, Use::Step).is_ok());
     }
 }
