@@ -45,7 +45,7 @@ pub(crate) const UNDECLARED_KEY: Reply = Reply::refusal(
 
 /// Why a task has no reply yet. It has left the state as it was.
 pub(crate) enum Interrupt {
-    /// It needs a worker or a long run.
+    /// It needs a worker or a further attempt.
     Slow,
     /// It is a script that wants this other key.
     Moved(KeyBytes),
@@ -75,10 +75,19 @@ impl From<Shortfall> for Interrupt {
     }
 }
 
+/// The attempts at a task, in their order. Its scripts start again in the next one if they have reached a limit.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Attempt {
+    Brief,
+    Long,
+    /// Only one connection at a time can have a loan, so a script asks for one only after it has run out of memory.
+    WithLoan,
+}
+
 /// What the scripts of one task may still take.
 struct Run<'a> {
     memory: &'a JobMemory,
-    effort: Effort,
+    attempt: Attempt,
     limits: Limits,
 }
 
@@ -118,14 +127,14 @@ impl<'a> Evaluation<'a> {
 
     /// Applies a task, and gives its scripts a brief run.
     pub fn apply(&mut self, task: &Task, memory: &JobMemory) -> Result<Reply, Interrupt> {
-        self.apply_and_pay(task, memory, Effort::Brief)
+        self.apply_and_pay(task, memory, Attempt::Brief)
     }
 
     /// Applies a task, and gives its scripts a long run if they need one and the thread can afford it.
     pub fn apply_patiently(&mut self, task: &Task, memory: &JobMemory) -> Result<Reply, Interrupt> {
         // While runaway scripts load the host, a short script can run out of time because its thread was not running.
         // It then gets more attempts before it queues up behind them.
-        let long_run = self.long_run().memory;
+        let long_run = self.limits(Attempt::Long).memory;
         for _ in 0..MAX_BRIEF_RUNS {
             match self.apply(task, memory) {
                 Err(Interrupt::Slow) if self.effort == Effort::Unlimited => (),
@@ -136,20 +145,29 @@ impl<'a> Evaluation<'a> {
             }
         }
         memory.cover(long_run)?;
-        match self.service.interpreters.permit() {
-            Ok(_permit) => self.apply_and_pay(task, memory, Effort::Unlimited),
-            Err(busy) => Ok(busy),
+        let _permit = match self.service.interpreters.permit() {
+            Ok(permit) => permit,
+            Err(busy) => return Ok(busy),
+        };
+        match self.apply_and_pay(task, memory, Attempt::Long) {
+            Err(Interrupt::Slow) => self.apply_and_pay(task, memory, Attempt::WithLoan),
+            result => result,
         }
     }
 
-    /// Returns the most memory that one connection may have.
+    /// Returns the most memory that one connection may have without a loan.
     pub fn claim(&self) -> usize {
         self.service.store.work_memory().requests.claim()
     }
 
-    /// Returns the limits of a long run. They leave room for the script's arguments and for writing its value.
-    fn long_run(&self) -> Limits {
-        let memory = LONG_RUN.memory.min(self.claim() / 3);
+    /// Returns the limits of a script. They leave room for its arguments and for writing its value.
+    fn limits(&self, attempt: Attempt) -> Limits {
+        let claim = match attempt {
+            Attempt::Brief => return BRIEF_RUN,
+            Attempt::Long => self.claim(),
+            Attempt::WithLoan => self.service.store.work_memory().requests.claim_with_loan(),
+        };
+        let memory = LONG_RUN.memory.min(claim / 3);
         Limits { memory, ..LONG_RUN }
     }
 
@@ -158,12 +176,13 @@ impl<'a> Evaluation<'a> {
         &mut self,
         task: &Task,
         memory: &JobMemory,
-        effort: Effort,
+        attempt: Attempt,
     ) -> Result<Reply, Interrupt> {
+        let limits = self.limits(attempt);
         // A brief run is not charged, so that short scripts never wait.
-        let (limits, charged) = match effort {
-            Effort::Brief => (BRIEF_RUN, 0),
-            Effort::Unlimited => (self.long_run(), self.long_run().memory),
+        let charged = match attempt {
+            Attempt::Brief => 0,
+            Attempt::Long | Attempt::WithLoan => limits.memory,
         };
         memory.cover_value(self.state.len())?;
         // A copy of the state would keep an operation from changing the value in place. It pays in advance instead.
@@ -178,7 +197,7 @@ impl<'a> Evaluation<'a> {
             task,
             &mut Run {
                 memory,
-                effort,
+                attempt,
                 limits,
             },
         );
@@ -374,7 +393,7 @@ impl<'a> Evaluation<'a> {
                 cached.has_strayed.store(true, Relaxed);
                 Err(Interrupt::Moved(key))
             }
-            _ if run.effort == Effort::Brief => Err(Interrupt::Slow),
+            _ if run.attempt == Attempt::Brief => Err(Interrupt::Slow),
             (Err(Stopped::Time), _) => Ok(Reply::refused(
                 Refusal::OverLimit,
                 format!(
@@ -382,6 +401,11 @@ impl<'a> Evaluation<'a> {
                     LONG_RUN.time
                 ),
             )),
+            _ if run.attempt == Attempt::Long
+                && self.limits(Attempt::WithLoan).memory > limits.memory =>
+            {
+                Err(Interrupt::Slow)
+            }
             _ => Ok(Reply::refused(
                 Refusal::OverLimit,
                 format!(

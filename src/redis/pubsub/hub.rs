@@ -85,7 +85,10 @@ impl Hub {
     /// Disconnects the subscribers that are furthest behind, until the budget has room for another message.
     fn make_room(&self) {
         let budget = self.messages.budget();
-        if budget.used() <= budget.claim_with_loan() {
+        // Subscriptions can outlast the loan that has admitted them. The messages keep their share nevertheless.
+        let least = self.subscribed.load(Relaxed) + budget.claim() / 4;
+        let limit = budget.claim_with_loan().max(least);
+        if budget.used() <= limit {
             return;
         }
         let mut inboxes = Vec::from_iter(
@@ -93,7 +96,7 @@ impl Hub {
                 .map(|inbox| (inbox.unsent_bytes(), inbox)),
         );
         inboxes.sort_by_key(|(bytes, _)| *bytes);
-        while budget.used() > budget.claim_with_loan()
+        while budget.used() > limit
             && let Some((1.., inbox)) = inboxes.pop()
         {
             inbox.close(TOO_SLOW);
@@ -265,6 +268,32 @@ impl Hub {
                     self.has_monitors.store(false, Relaxed);
                 }
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::redis::pubsub::subscriber::Subscriber;
+
+    #[test]
+    fn messages_can_wait_beside_subscriptions_whose_loan_has_ended() {
+        let budget = Budget::new(1 << 20);
+        let hub = Hub::new(&budget);
+        let mut subscriber = Subscriber::new(&hub, 1, Arc::new(|| ()));
+        let (channel, payload) = (vec![b'c'; 1 << 20], [0; 1000]);
+        assert!(subscriber.check_room(&[&channel]).is_err());
+        budget.lend(2 << 20);
+        assert!(subscriber.check_room(&[&channel]).is_ok());
+        subscriber.add(Kind::Channel, &channel);
+        subscriber.add(Kind::Channel, b"c");
+        budget.lend(0);
+        for is_connected in [true, false] {
+            for _ in 0..120 {
+                hub.publish(&Kind::Channel.name(b"c"), &payload);
+            }
+            assert_eq!(subscriber.inbox.waiting_bytes().is_ok(), is_connected);
         }
     }
 }

@@ -88,7 +88,7 @@ impl Subscriber {
             ));
         }
         // The rest of the budget is left for the messages.
-        let max = self.memory.budget().claim() / 4 * 3;
+        let max = self.memory.budget().claim_with_loan() / 4 * 3;
         let more: usize = texts.iter().map(|text| memory_of(text)).sum();
         if bytes > FEW_SUBSCRIBED && self.hub.subscribed.load(Relaxed) + more > max {
             return Err(Reply::refused(
