@@ -4,7 +4,7 @@
 //! limits here are therefore meant for usual loads. For all others, the node measures its memory, and lowers the limit
 //! for keys and values while it is short. Large requests may borrow the memory that keys and values leave free.
 
-use super::work_memory::WorkMemory;
+use super::work_memory::{WRITE_COPIES, WorkMemory};
 use crate::base::refusal::{RefusalKind, StoreError};
 
 const MIB: usize = 1 << 20;
@@ -97,6 +97,21 @@ impl Container {
         Err(RefusalKind::OverLimit.because(format!(
             "the value has {length} bytes; at most {max} are accepted with --data in a container of {} MiB; raise the \
              container's limit",
+            self.bytes >> 20
+        )))
+    }
+
+    /// Checks that the copies of a value fit beside `counted` bytes while it is written. A forwarded write is received
+    /// whatever its size, and one that replaces a value passes the limit for keys and values.
+    pub fn check_copies(self, length: usize, counted: usize) -> Result<(), StoreError> {
+        let free = self.bytes.saturating_sub(self.overhead() + counted / 4 * 5);
+        let max = free.max(self.bytes / 4) / WRITE_COPIES;
+        if length <= max {
+            return Ok(());
+        }
+        Err(RefusalKind::OutOfSpace.because(format!(
+            "the value has {length} bytes, but a container of {} MiB that is this full has room to write only {max}; \
+             delete keys, or raise the container's limit",
             self.bytes >> 20
         )))
     }

@@ -8,6 +8,7 @@ use std::process::Command;
 use crate::common::load::machine;
 use crate::common::stores::settle;
 use crate::common::{NodeProcess, SOON, command_path, eventually, peak_kilobytes};
+use crate::resp::eval;
 use crate::{connect, is_installed, start};
 
 /// Takes the limit in bytes, and a command.
@@ -124,6 +125,53 @@ fn a_large_request_may_use_the_memory_that_keys_leave_free() {
         assert!(reply.starts_with("-OOM"), "{reply}");
     }
     assert_eq!(client.call("DEL large"), ":1");
+    assert_has_fitted(&node, 256);
+}
+
+#[test]
+fn a_full_node_replaces_no_value_whose_copies_would_not_fit() {
+    long_test!();
+    let _machine = machine();
+    let Some(node) = start_within(128, "") else {
+        return;
+    };
+    let other = NodeProcess::start("storeserver", &["--redis=0", "-h", node.at()]);
+    settle([&node, &other]);
+    let (mut client, set) = (
+        connect(&other),
+        format!("SET large {}", "x".repeat(16_000_000)),
+    );
+    assert_eq!(client.call(&set), "+OK");
+    assert!(fill(&node).unwrap().starts_with("-OOM"));
+    let reply = client.call(&set);
+    assert!(
+        reply.starts_with("-OOM") && reply.contains("room to write only"),
+        "{reply}"
+    );
+    assert_eq!(client.call("STRLEN large"), ":16000000");
+    assert_eq!(client.call("SET large small"), "+OK");
+}
+
+#[test]
+fn scripts_and_subscriptions_may_use_the_memory_that_keys_leave_free() {
+    long_test!();
+    let _machine = machine();
+    let Some(node) = start_within(256, "") else {
+        return;
+    };
+    let (mut client, mut subscriber) = (connect(&node), connect(&node));
+    let script =
+        "local all = {} for i = 1,ARGV[1] do all[i] = string.rep('x',1e5)..i end return #all";
+    let mut take = |megabytes: u32| client.call(&eval(script, &format!("0 {megabytes}0")));
+    assert_eq!(take(25), ":250");
+    assert!(take(100).contains("memory limit"));
+    let channels = String::from_iter((0..60_000).map(|number| format!(" {number}")));
+    assert!(
+        subscriber
+            .call(&format!("SUBSCRIBE{channels}"))
+            .ends_with(":1]")
+    );
+    while !subscriber.receive().unwrap().ends_with(":60000]") {}
     assert_has_fitted(&node, 256);
 }
 
