@@ -79,18 +79,20 @@ fn check(source: &mut Source<'_>) -> Result<(), Error> {
 
 fn copy(source: &mut Source<'_>, client: &RingClient, skips_bad: bool) -> Result<(), Failure> {
     let (progress, mut ahead) = (source.progress.clone(), ReadAhead::default());
-    let is_bad =
-        |reason: &Error| skips_bad && reason.refusal_kind() == Some(RefusalKind::OverLimit);
     loop {
         let suspect = match store_lines(client, &mut ahead, || next(source, client), &progress) {
-            Err(Failure::Write(line, reason)) if is_bad(&reason) => *line,
+            Err(Failure::Write(line, _)) if skips_bad => *line,
             result => return result,
         };
-        // A node may have lower limits than the source knows. The refusal may also have been for another line.
+        // A node can have lower limits than the source knows. Only a write of its own shows whether this key exceeds
+        // them, because a batch can fail as a whole, and a retry within it does not repeat the first refusal.
         match write(client, &mut vec![suspect], &progress) {
-            Err(Failure::Write(line, reason)) if is_bad(&reason) => source
-                .omit(1, &format!("{}: {reason}", place_of(&line)))
-                .map_err(Failure::Input)?,
+            Err(Failure::Write(line, reason))
+                if reason.refusal_kind() == Some(RefusalKind::OverLimit) =>
+            {
+                let text = format!("{}: {reason}", place_of(&line));
+                source.omit(1, &text).map_err(Failure::Input)?;
+            }
             result => result?,
         }
     }
