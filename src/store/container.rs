@@ -26,6 +26,10 @@ const RESTART: usize = PROGRAM + 16 * MIB + RESULTS;
 /// copies of a value, long after its write has been accepted.
 const VALUE_DIVISOR: usize = 24;
 
+/// About this many copies of a value must fit into the free memory while the clients of several nodes keep replacing it
+/// on the disk.
+const DISK_COPIES: usize = 12;
+
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Container {
     pub bytes: usize,
@@ -84,36 +88,36 @@ impl Container {
         counted_in(self.lasting().saturating_sub(self.overhead())).max(self.floor())
     }
 
-    /// Checks the length of a value. A value that was stored under a higher limit may change, but must not grow.
+    /// Checks that a value and its copies fit beside `counted` bytes. The limit for keys and values does not ensure
+    /// that, because it admits every value that replaces one of the same length.
     pub fn check_value(
         self,
         length: usize,
-        stored_length: impl FnOnce() -> usize,
+        counted: usize,
+        stored_length: impl Fn() -> usize,
     ) -> Result<(), StoreError> {
-        let max = self.bytes / VALUE_DIVISOR;
-        if !self.has_disk || length <= max || length <= stored_length() {
-            return Ok(());
+        let (size, max) = (self.bytes >> 20, self.bytes / VALUE_DIVISOR);
+        // A value that was stored under a higher limit may change, but must not grow.
+        if self.has_disk && length > max && length > stored_length() {
+            return Err(RefusalKind::OverLimit.because(format!(
+                "the value has {length} bytes; at most {max} are accepted with --data in a container of {size} MiB; \
+                 raise the container's limit"
+            )));
         }
-        Err(RefusalKind::OverLimit.because(format!(
-            "the value has {length} bytes; at most {max} are accepted with --data in a container of {} MiB; raise the \
-             container's limit",
-            self.bytes >> 20
-        )))
-    }
-
-    /// Checks that the copies of a value fit beside `counted` bytes while it is written. A forwarded write is received
-    /// whatever its size, and one that replaces a value passes the limit for keys and values.
-    pub fn check_copies(self, length: usize, counted: usize) -> Result<(), StoreError> {
         let free = self.bytes.saturating_sub(self.overhead() + counted / 4 * 5);
-        let max = free.max(self.bytes / 4) / WRITE_COPIES;
-        if length <= max {
-            return Ok(());
+        let room = free.max(self.bytes / 4);
+        let mut max = room / WRITE_COPIES;
+        // A full node must still let its clients drain a large collection.
+        if self.has_disk && length > room / DISK_COPIES && length >= stored_length() {
+            max = room / DISK_COPIES;
         }
-        Err(RefusalKind::OutOfSpace.because(format!(
-            "the value has {length} bytes, but a container of {} MiB that is this full has room to write only {max}; \
-             delete keys, or raise the container's limit",
-            self.bytes >> 20
-        )))
+        if length > max {
+            return Err(RefusalKind::OutOfSpace.because(format!(
+                "the value has {length} bytes, but a container of {size} MiB that is this full has room to write only \
+                 {max}; delete keys, or raise the container's limit"
+            )));
+        }
+        Ok(())
     }
 
     /// Returns the most counted bytes that a node can hold, and load again after a restart.
@@ -144,6 +148,15 @@ mod tests {
     fn free_memory_admits_no_more_keys_than_a_restart_could_load() {
         let container = Container::new(200 * MIB, true, Some(2000 * MIB), None);
         assert_eq!(container.safe_limit(90 * MIB, 100 * MIB), 96 * MIB);
+    }
+
+    #[test]
+    fn a_full_node_with_a_disk_lets_a_large_value_shrink_but_does_not_replace_it() {
+        let container = Container::new(200 * MIB, true, None, None);
+        let accepts = |length, counted| container.check_value(length, counted, || 8 * MIB).is_ok();
+        let full = container.default_limit();
+        assert!(accepts(8 * MIB, 8 * MIB) && !accepts(8 * MIB, full));
+        assert!(accepts(8 * MIB - 1, full));
     }
 
     #[test]

@@ -185,8 +185,8 @@ impl Storage {
                         .look_up(key)
                         .map_or(0, |held| held.entry.value_len())
                 };
-                container.check_value(entry.value_len(), stored_length)?;
-                container.check_copies(entry.value_len(), self.memory.counted(*used))?;
+                let counted = self.memory.counted(*used);
+                container.check_value(entry.value_len(), counted, stored_length)?;
             }
             // The check costs a lookup in the table, which is wasted if there is no memory limit.
             if self.memory.limit().is_some() {
