@@ -160,11 +160,6 @@ fn scripts_and_subscriptions_may_use_the_memory_that_keys_leave_free() {
         return;
     };
     let (mut client, mut subscriber) = (connect(&node), connect(&node));
-    let script =
-        "local all = {} for i = 1,ARGV[1] do all[i] = string.rep('x',1e5)..i end return #all";
-    let mut take = |megabytes: u32| client.call(&eval(script, &format!("0 {megabytes}0")));
-    assert_eq!(take(25), ":250");
-    assert!(take(100).contains("memory limit"));
     let channels = String::from_iter((0..60_000).map(|number| format!(" {number}")));
     assert!(
         subscriber
@@ -172,6 +167,12 @@ fn scripts_and_subscriptions_may_use_the_memory_that_keys_leave_free() {
             .ends_with(":1]")
     );
     while !subscriber.receive().unwrap().ends_with(":60000]") {}
+
+    let script =
+        "local all, x = {}, ('x'):rep(1e5) for i = 1,ARGV[1] do all[i] = x..i end return #all";
+    let mut take = |megabytes: u32| client.call(&eval(script, &format!("0 {megabytes}0")));
+    assert_eq!(take(25), ":250");
+    assert!(take(100).contains("memory limit"));
     assert_has_fitted(&node, 256);
 }
 
