@@ -51,7 +51,7 @@ struct Options {
 
     /// Output format [default: tsv]
     ///
-    /// Every format preserves arbitrary bytes, and `storeload` reads all of them except redis.
+    /// Every format preserves arbitrary bytes, and `storeload` reads all of them except those for Redis.
     #[arg(long, value_enum, ignore_case = true)]
     format: Option<DumpFormat>,
 
@@ -79,13 +79,14 @@ pub fn main() -> ExitCode {
         let file = options.file.filter(|file| file.as_os_str() != "-");
         if let Some(name) = file.as_deref().and_then(Path::to_str) {
             if name.starts_with("redis://") || name.starts_with("rediss://") {
-                let advice = "to copy the store to Redis, run `storedump --format redis | redis-cli -u URL --pipe`";
+                let advice = "to copy the store to Redis, run \
+                              `storedump --format redis-eval | redis-cli -u URL --pipe`";
                 return Err(Error::Usage(advice.into()));
             }
             warn_if_not_meant_as_file(name, options.prefix.is_some());
         }
         let client = match (options.format, &file) {
-            (Some(DumpFormat::Redis), None) => connect_within_command(&options.client)?,
+            (Some(format), None) if format.is_redis() => connect_within_command(&options.client)?,
             _ => options.client.ring()?,
         };
         let prefix = options.prefix.unwrap_or_default().into_vec();
@@ -101,7 +102,7 @@ pub fn main() -> ExitCode {
         let format = options
             .format
             .unwrap_or_else(|| default_format(file.as_deref()));
-        let is_marked = options.end && format != DumpFormat::Redis;
+        let is_marked = options.end && !format.is_redis();
         if options.end && !is_marked {
             warn!("--end is ignored, because the redis format has no end marker");
         }

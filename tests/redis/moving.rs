@@ -68,6 +68,7 @@ impl Move {
 
 const LOAD: &str = "storeload redis://$AT";
 const BACK: &str = "storedump --format redis | redis-cli -u redis://$AT --pipe";
+const BACK_IN_SCRIPTS: &str = "storedump --format redis-eval | redis-cli -u redis://$AT --pipe";
 
 #[test]
 fn all_types_databases_and_expiries_survive_the_way_there_and_back() {
@@ -100,12 +101,16 @@ fn all_types_databases_and_expiries_survive_the_way_there_and_back() {
         "copied 1508 keys",
     );
 
-    scene.redis("flushall, rpush list old, set hash old, sadd set old, expire set 1000");
-    scene.says(0, BACK, "errors: 0");
-    assert_eq!(scene.redis("debug digest"), digest);
-    for command in ["ttl hash", "select 15, ttl hash"] {
-        let ttl: u32 = scene.redis(command)[1..].parse().unwrap();
-        assert!(ttl.abs_diff(9000) < 300, "{ttl}");
+    scene.redis("acl setuser writer on nopass ~* +@write +select +ping +echo");
+    let without_scripts = &BACK.replace("$AT", "writer:any@$AT");
+    for line in [without_scripts, BACK_IN_SCRIPTS] {
+        scene.redis("flushall, rpush list old, set hash old, sadd set old, expire set 1000");
+        scene.says(0, line, "errors: 0");
+        assert_eq!(scene.redis("debug digest"), digest);
+        for command in ["ttl hash", "select 15, ttl hash"] {
+            let ttl: u32 = scene.redis(command)[1..].parse().unwrap();
+            assert!(ttl.abs_diff(9000) < 300, "{ttl}");
+        }
     }
 }
 
@@ -133,12 +138,15 @@ fn a_dump_that_fails_makes_redis_cli_fail() {
     let Some(mut scene) = Move::new("") else {
         return;
     };
-    scene.says(0, BACK, "errors: 0");
-    scene.says(0, "storeput @db-k7q2x9vw4m/16/a 1; storeput b 2", "");
-    scene.says(1, BACK, "left out the key @db-k7q2x9vw4m/16/a");
-    assert_eq!(scene.redis("get b"), "\"2");
-    scene.node.kill();
-    scene.says(1, BACK, "nothing listens");
+    for line in [BACK, BACK_IN_SCRIPTS] {
+        scene.node = start(&[]);
+        scene.says(0, line, "errors: 0");
+        scene.says(0, "storeput @db-k7q2x9vw4m/16/a 1; storeput b 2", "");
+        scene.says(1, line, "left out the key @db-k7q2x9vw4m/16/a");
+        assert_eq!(scene.redis("getdel b"), "\"2");
+        scene.node.kill();
+        scene.says(1, line, "nothing listens");
+    }
 }
 
 #[test]
@@ -227,7 +235,7 @@ fn a_user_who_may_only_read_copies_what_it_may_and_no_password_is_shown() {
     scene.says(2, "storeload redis://:secret@$AT --trim", "with a URL");
     scene.says(2, "storeload -h redis://:secret@$AT", "not a URL");
     scene.says(2, "storeload copy redis://:secret@$AT", "unexpected");
-    scene.says(2, "storedump redis://:secret@$AT", "--format redis");
+    scene.says(2, "storedump redis://:secret@$AT", "--format redis-eval");
 }
 
 #[test]
@@ -364,7 +372,34 @@ fn the_certificates_of_plain_openssl_are_accepted_but_only_from_the_given_issuer
 }
 
 #[test]
-fn the_keys_of_a_database_that_the_server_lacks_land_in_no_other() {
+fn the_keys_of_a_database_that_the_server_lacks_replace_no_other_keys_of_the_dump() {
+    let Some(scene) = Move::new("--databases 3") else {
+        return;
+    };
+    let mut store = connect(&scene.node);
+    for database in 0..16 {
+        store.call(&format!("select {database}"));
+        store.pipeline(&Vec::from_iter(
+            (0..20).map(|key| format!("set {key} {database}")),
+        ));
+    }
+    let holds_its_keys = |database: usize| {
+        (0..20).all(|key| {
+            scene.redis(&format!("select {database}, get {key}")) == format!("\"{database}")
+        })
+    };
+    scene.says(1, BACK, "DB index is out of range");
+    assert!((0..3).all(holds_its_keys));
+
+    // This prefix covers the databases 1 and 10 to 15.
+    scene.redis("flushall");
+    let some = BACK.replace("--format", "--prefix @db-k7q2x9vw4m/1 --format");
+    scene.says(1, &some, "errors: 6, replies: 149");
+    assert!(holds_its_keys(1));
+}
+
+#[test]
+fn with_scripts_the_keys_of_a_database_that_the_server_lacks_land_in_no_other() {
     let Some(scene) = Move::new("--databases 2") else {
         return;
     };
@@ -376,7 +411,7 @@ fn the_keys_of_a_database_that_the_server_lacks_land_in_no_other() {
         ));
         store.call(&format!("rpush list{database}{}", " x".repeat(10_000)));
     }
-    scene.says(1, BACK, "DB index is out of range");
+    scene.says(1, BACK_IN_SCRIPTS, "DB index is out of range");
     for database in 0..2 {
         let ask = |command: &str| scene.redis(&format!("select {database}, {command}"));
         assert!((0..20).all(|key| ask(&format!("get {key}")) == format!("\"{database}")));
@@ -388,7 +423,7 @@ fn the_keys_of_a_database_that_the_server_lacks_land_in_no_other() {
     let other = start(&[]);
     scene.says(
         0,
-        &format!("AT=127.0.0.1:{}; {BACK}", port_of(&other)),
+        &format!("AT=127.0.0.1:{}; {BACK_IN_SCRIPTS}", port_of(&other)),
         "errors: 0",
     );
     assert_eq!(

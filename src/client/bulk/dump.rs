@@ -11,7 +11,7 @@ use log::warn;
 use super::json::{self, hex};
 use super::marks::Mark;
 use super::progress::Progress;
-use super::redis_commands::{self, Commands, Untranslatable};
+use super::redis_commands::{self, Commands, Untranslatable, early_databases};
 use super::table::DUMP_HEADER;
 use super::tsv;
 use crate::base::error::Error;
@@ -19,6 +19,7 @@ use crate::base::plural::counted;
 use crate::client::ring::RingClient;
 use crate::client::scan::Scan;
 use crate::hashing::hash_ring::point;
+use crate::protocol::databases::Database;
 use crate::protocol::placement::Key;
 use crate::protocol::scan::network_scan::Chunk;
 use crate::protocol::scan::pages::size;
@@ -41,14 +42,21 @@ pub(crate) enum DumpFormat {
     Json,
     /// Commands for `redis-cli --pipe`, which replace the same keys in a Redis server
     Redis,
+    /// Like redis, but the keys of the databases 1 to 15 are written with EVAL, so that they cannot land in
+    /// database 0 of a server that lacks their own
+    RedisEval,
 }
 
 impl DumpFormat {
+    pub fn is_redis(self) -> bool {
+        matches!(self, DumpFormat::Redis | DumpFormat::RedisEval)
+    }
+
     /// Returns the text that precedes the first pair.
     pub(super) fn header(self) -> String {
         match self {
             DumpFormat::Csv => DUMP_HEADER.join(",") + "\n",
-            DumpFormat::Redis => redis_commands::BEGIN.into(),
+            DumpFormat::Redis | DumpFormat::RedisEval => redis_commands::BEGIN.into(),
             _ => String::new(),
         }
     }
@@ -66,7 +74,7 @@ impl Encoder {
     pub fn new(format: DumpFormat) -> Encoder {
         Encoder {
             format,
-            commands: Commands::default(),
+            commands: Commands::new(format == DumpFormat::RedisEval),
             omitted: 0,
         }
     }
@@ -82,7 +90,7 @@ impl Encoder {
             DumpFormat::Tsv => tsv::encode(key, value, expires_at, lines),
             DumpFormat::Csv => lines.extend(csv_row(key, value, expires_at).into_bytes()),
             DumpFormat::Json => json::encode(key, value, expires_at, lines),
-            DumpFormat::Redis => {
+            DumpFormat::Redis | DumpFormat::RedisEval => {
                 if let Err(Untranslatable) = self.commands.encode(key, value, expires_at, lines) {
                     warn!("left out the key {}", Key::new(key));
                     self.omitted += 1;
@@ -101,7 +109,7 @@ impl Encoder {
             )));
         }
         Ok(match self.format {
-            DumpFormat::Redis => redis_commands::END,
+            DumpFormat::Redis | DumpFormat::RedisEval => redis_commands::END,
             _ => "",
         })
     }
@@ -152,12 +160,29 @@ pub(crate) fn dump_as(
         count += pairs.len() as u64;
         Ok::<(), Error>(())
     };
+    let early = match format {
+        DumpFormat::Redis => early_databases(prefix),
+        _ => Vec::new(),
+    };
+    for database in &early {
+        let prefix = database.prefix();
+        let mut scan = Scan::new(client, &prefix, true);
+        while let Some(Chunk { keys, .. }) = scan.next_chunk()? {
+            // The progress counts the stripes of the last scan, which walks through all keys.
+            write_chunk(Chunk { keys, stripes: 0 })?;
+        }
+    }
+    let is_early = |key: &[u8]| Database::of(key).is_some_and(|database| early.contains(&database));
+    let mut write_rest = |mut chunk: Chunk| {
+        chunk.keys.retain(|pair| !is_early(&pair.key));
+        write_chunk(chunk)
+    };
     if let Some(all) = read_if_few(client, prefix)? {
-        write_chunk(all)?;
+        write_rest(all)?;
     } else {
         let mut scan = Scan::by_stripes(client, prefix, true);
         while let Some(chunk) = scan.next_chunk()? {
-            write_chunk(chunk)?;
+            write_rest(chunk)?;
         }
     }
     write!(output, "{}{}", encoder.finish()?, line(Mark::End(count))).map_err(Error::Output)?;

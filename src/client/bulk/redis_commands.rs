@@ -4,14 +4,15 @@
 //! The output therefore always ends with the first byte of the next command, until [`END`] completes it. If the dump
 //! stops early, the server answers with a protocol error.
 //!
-//! A pipe goes on after an error. If a server refused a `SELECT`, the next keys would therefore overwrite keys in
-//! another database. The commands for the databases 1 to 15 run in a script, which stops if it cannot select its own.
+//! A pipe goes on after an error. If a server lacks a database, its keys therefore land in the database that was
+//! selected before. Only a script can prevent that, but not every user may run scripts. Plain commands limit the damage
+//! through their [order](early_databases).
 
 use std::borrow::Cow;
 use std::io::Write;
 
 use crate::protocol::collections::{Collection, Contents, Kind};
-use crate::protocol::databases::Database;
+use crate::protocol::databases::{DATABASES, Database};
 
 /// The first byte of a command.
 pub(crate) const BEGIN: &str = "*";
@@ -22,6 +23,7 @@ pub(crate) const END: &str = "1\r\n$4\r\nPING\r\n";
 /// The most items that one command adds to a collection. A script can pass on only about 7,000 arguments.
 const MAX_ITEMS: usize = 3_000;
 
+/// A script that runs a command only if it can select the command's database.
 const IN_DATABASE: &[u8] =
     b"redis.call('SELECT',ARGV[1]) redis.call(ARGV[2],KEYS[1],unpack(ARGV,3))";
 
@@ -29,12 +31,20 @@ const IN_DATABASE: &[u8] =
 pub(super) struct Untranslatable;
 
 /// Turns pairs into commands, and remembers the database that the commands have selected.
-#[derive(Default)]
 pub(super) struct Commands {
+    uses_scripts: bool,
     selected: Option<Database>,
 }
 
 impl Commands {
+    /// If `uses_scripts` is true, the writes to the databases 1 to 15 run in scripts.
+    pub fn new(uses_scripts: bool) -> Commands {
+        Commands {
+            uses_scripts,
+            selected: None,
+        }
+    }
+
     /// Appends the commands that replace a key with this value.
     pub fn encode(
         &mut self,
@@ -51,8 +61,22 @@ impl Commands {
             );
         }
         let key = database.name(key);
-        let mut write =
-            |name: &str, arguments: &[&[u8]]| append_write(database, name, key, arguments, output);
+        let mut write = |name: &str, arguments: &[&[u8]]| {
+            if self.uses_scripts && database.number() > 0 {
+                let number = database.number().to_string();
+                let eval = [
+                    b"EVAL",
+                    IN_DATABASE,
+                    b"1",
+                    key,
+                    number.as_bytes(),
+                    name.as_bytes(),
+                ];
+                append(&[&eval, arguments].concat(), output);
+            } else {
+                append(&[&[name.as_bytes(), key], arguments].concat(), output);
+            }
+        };
         match Contents::of(value.into()) {
             Contents::String(string) => write("SET", &[&string]),
             Contents::Collection(mut collection) => {
@@ -70,26 +94,20 @@ impl Commands {
     }
 }
 
-fn append_write(
-    database: Database,
-    name: &str,
-    key: &[u8],
-    arguments: &[&[u8]],
-    output: &mut Vec<u8>,
-) {
-    let number = database.number().to_string();
-    let start: &[&[u8]] = match database.number() {
-        0 => &[name.as_bytes(), key],
-        _ => &[
-            b"EVAL",
-            IN_DATABASE,
-            b"1",
-            key,
-            number.as_bytes(),
-            name.as_bytes(),
-        ],
-    };
-    append(&[start, arguments].concat(), output);
+/// Returns the databases whose keys must precede all others in a dump of `prefix` as plain commands.
+///
+/// They are in descending order, and database 0 follows them. The databases that a server lacks thus come first, and
+/// their keys cannot overwrite those that the dump has for the other databases.
+pub(super) fn early_databases(prefix: &[u8]) -> Vec<Database> {
+    let lies_in_one_database = !prefix.is_empty() && Database::of(prefix).is_some();
+    if lies_in_one_database {
+        return Vec::new();
+    }
+    (1..DATABASES as i64)
+        .rev()
+        .filter_map(Database::new)
+        .filter(|database| database.prefix().starts_with(prefix))
+        .collect()
 }
 
 fn write_items(collection: &Collection<'_>, mut write: impl FnMut(&str, &[&[u8]])) {
