@@ -33,6 +33,9 @@ use crate::sys::Instant;
 /// A pipeline runs once it has this many tasks or messages. A request with more words needs a worker.
 pub(crate) const MAX_PIPELINE: usize = 1024;
 
+/// The most commands for which a pipeline makes room before it has them.
+const MAX_EXPECTED: usize = 32;
+
 /// The first tasks of a pipeline are not examined for a bulk edit, so that short pipelines pay nothing.
 const MIN_BULK: usize = 64;
 
@@ -80,6 +83,16 @@ impl Pipeline {
     /// Returns the number of commands.
     pub fn len(&self) -> usize {
         self.commands.len()
+    }
+
+    /// Makes room for this many more commands, if the pipeline has just got its first.
+    pub fn reserve(&mut self, count: usize) {
+        if self.commands.len() == 1 && self.tasks.len() == 1 {
+            let count = count.min(MAX_EXPECTED);
+            self.commands.reserve(count);
+            self.tasks.reserve(count);
+            self.excerpts.reserve_times(count);
+        }
     }
 
     /// `bytes` is the memory of the commands.

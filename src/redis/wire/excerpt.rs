@@ -33,10 +33,17 @@ pub(crate) struct Excerpts {
 }
 
 impl Excerpts {
+    /// Makes room for this many more requests like those that have been added.
+    pub fn reserve_times(&mut self, count: usize) {
+        self.packed.reserve(count * self.packed.len());
+    }
+
     /// Adds a request, and returns its position.
     pub fn add(&mut self, words: &[&[u8]]) -> usize {
         let position = self.packed.len();
-        self.packed.reserve(TYPICAL_BYTES);
+        if position == 0 {
+            self.packed.reserve(TYPICAL_BYTES);
+        }
         self.packed.extend_from_slice(&words.len().to_ne_bytes());
         for word in words.iter().take(LOGGED.words) {
             self.packed.extend_from_slice(&word.len().to_ne_bytes());

@@ -151,6 +151,7 @@ impl Reply {
 
     pub fn encode(&self, resp: Resp, sink: &mut impl Sink) {
         match (self, resp) {
+            (Reply::Status(text), _) if text == "OK" => sink.put(b"+OK\r\n"),
             (Reply::Status(text), _) => put_line(b'+', text, sink),
             (Reply::Error(text, _), _) => put_line(b'-', text, sink),
             (Reply::Boolean(value), Resp::Two) => put_number(b':', i64::from(*value), sink),

@@ -181,12 +181,26 @@ impl Parser {
 
 /// Parses a line such as `$5`. Returns its number and its length, or None if it is incomplete.
 fn header(input: &[u8], invalid: ProtocolError) -> Result<Option<(i64, usize)>, ProtocolError> {
-    // Most numbers have one or two digits.
+    // Most numbers have up to three digits.
     let digit = |byte: u8| i64::from(byte - b'0');
     match *input {
         [_, one @ b'0'..=b'9', b'\r', b'\n', ..] => return Ok(Some((digit(one), 4))),
         [_, ten @ b'1'..=b'9', one @ b'0'..=b'9', b'\r', b'\n', ..] => {
             return Ok(Some((10 * digit(ten) + digit(one), 5)));
+        }
+        [
+            _,
+            hundred @ b'1'..=b'9',
+            ten @ b'0'..=b'9',
+            one @ b'0'..=b'9',
+            b'\r',
+            b'\n',
+            ..,
+        ] => {
+            return Ok(Some((
+                100 * digit(hundred) + 10 * digit(ten) + digit(one),
+                6,
+            )));
         }
         _ => (),
     }

@@ -107,6 +107,8 @@ impl Session {
                 Handled::NeedsWorker => return Some(Need::Worker),
                 Handled::AfterLogin => return Some(Need::Login),
             }
+            // The requests that have arrived together are probably alike.
+            self.pipeline.reserve(input.len() / length.max(1));
             self.client.traffic.commands += 1;
             self.command_bytes += kept;
             bytes += length;
