@@ -321,9 +321,9 @@ impl RingClient {
         let keys: Vec<Key<'_>> = writes.iter().map(|(key, _)| *key).collect();
         let size = |index: usize| size_of(writes[index]);
         let open = writes.iter().zip(self.ids.several()).enumerate();
+        let now = Instant::now();
         let open = open.map(|(index, ((key, value), id))| {
-            WriteRequest::new((key.bytes.to_vec(), value.clone()), id, Duration::ZERO)
-                .with(terms(index))
+            WriteRequest::of(*key, value.clone(), id, now, Duration::ZERO).with(terms(index))
         });
         let open = Mutex::new(open.collect::<Vec<_>>());
         let call = |batch: &KeyBatch<'_>| self.attempt_batch(&open, batch);
@@ -350,9 +350,9 @@ impl RingClient {
         batch: &KeyBatch<'_>,
     ) -> Result<Vec<Option<Result<Executed, Error>>>, Error> {
         let mut requests = Vec::with_capacity(batch.indexes.len());
-        let mut writes = open.lock();
+        let (mut writes, now) = (open.lock(), Instant::now());
         for index in &batch.indexes {
-            requests.push(attempt(&mut writes[*index], batch.target));
+            requests.push(attempt(&mut writes[*index], batch.target, now));
         }
         drop(writes);
         let is_retry = requests.iter().any(|request| request.is_retry);
@@ -433,9 +433,9 @@ impl Network for RingClient {
 
 /// Returns the next attempt of a write. The timeout starts with the first attempt, because a write in a large
 /// batch may have to wait for many others before it is sent.
-fn attempt(write: &mut WriteRequest, target: Target<'_>) -> WriteRequest {
+fn attempt(write: &mut WriteRequest, target: Target<'_>, now: Instant) -> WriteRequest {
     if write.sent_to == SentTo::Nobody {
-        write.started = Instant::now();
+        write.started = now;
         write.deadline = write.started + CLIENT_TIMEOUT;
     }
     write.attempt(match target {

@@ -7,10 +7,11 @@ use super::primary_clocks::PrimaryClocks;
 use super::write_queue::Destination;
 use crate::base::error::Error;
 use crate::base::location::Location;
-use crate::diststore::{self as wire, TStoreSyncClient};
+use crate::diststore::TStoreSyncClient;
 use crate::protocol::placement::ProcessId;
 use crate::protocol::request::{WriteReply, WriteRequest};
 use crate::protocol::types::SplitStoreClient;
+use crate::protocol::wire::primary_call::encode_call;
 use crate::protocol::wire::{from_request, has_updates, to_updates};
 use crate::rpc::pool::Pool;
 use crate::sys::Instant;
@@ -29,7 +30,7 @@ impl Destination for WriteForwarder {
     fn write(
         &self,
         primary: &ProcessId,
-        writes: &[WriteRequest],
+        writes: &[&WriteRequest],
         on_sent: &dyn Fn(),
     ) -> Vec<WriteReply> {
         // A write is never sent without a deadline on the primary's clock. It could otherwise be delayed
@@ -37,14 +38,7 @@ impl Destination for WriteForwarder {
         let Some(times) = self.convert_times(primary, writes) else {
             return Vec::new();
         };
-        let encode = || {
-            writes
-                .iter()
-                .zip(&times)
-                .map(|(write, times)| from_request(write, *times))
-                .collect()
-        };
-        self.call(primary, writes, encode, on_sent)
+        self.call(primary, writes, &times, on_sent)
             .unwrap_or_default()
     }
 }
@@ -62,26 +56,30 @@ impl WriteForwarder {
         }
     }
 
-    /// Makes one call with `writes`, in the form that `encode` returns, and records the primary's clock from
+    /// Makes one call with `writes`, whose starts and deadlines are `times`, and records the primary's clock from
     /// the reply. Returns None if the call fails.
     fn call(
         &self,
         primary: &ProcessId,
-        writes: &[WriteRequest],
-        encode: impl Fn() -> Vec<wire::Write>,
+        writes: &[&WriteRequest],
+        times: &[(i64, i64)],
         on_sent: &dyn Fn(),
     ) -> Option<Vec<WriteReply>> {
         let generation = primary.generation;
         // The second half of each call only reads the reply, so its arguments are placeholders.
         let result = self.pool.call(&primary.location, |client| {
             if has_updates(writes) {
+                let encoded = writes
+                    .iter()
+                    .zip(times)
+                    .map(|(write, times)| from_request(write, *times));
                 client.send(|sender| {
-                    sender.update_as_primary(to_updates(writes, encode()), generation)
+                    sender.update_as_primary(to_updates(writes, encoded.collect()), generation)
                 })?;
                 on_sent();
                 return client.receive(|receiver| receiver.update_as_primary(Vec::new(), 0));
             }
-            client.send(|sender| sender.write_as_primary(encode(), generation))?;
+            client.send_encoded(&mut encode_call(writes, times, generation))?;
             on_sent();
             client.receive(|receiver| receiver.write_as_primary(Vec::new(), 0))
         });
@@ -103,14 +101,14 @@ impl WriteForwarder {
     fn convert_times(
         &self,
         primary: &ProcessId,
-        writes: &[WriteRequest],
+        writes: &[&WriteRequest],
     ) -> Option<Vec<(i64, i64)>> {
         if self.clocks.is_needed(primary, Instant::now()) {
             // A call without writes does nothing except return the primary's clock.
-            self.call(primary, &[], Vec::new, &|| ())?;
+            self.call(primary, &[], &[], &|| ())?;
         }
         let reading = self.clocks.reading(primary, Instant::now())?;
-        let convert = |write: &WriteRequest| {
+        let convert = |write: &&WriteRequest| {
             (
                 reading.convert(write.started),
                 reading.convert(write.deadline),

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use super::lifetime::Lifetime;
-use super::placement::ProcessId;
+use super::placement::{Key, KeyBytes, ProcessId};
 use super::types::Mutation;
 use super::updates::Update;
 use super::versions::{Entry, Value};
@@ -82,8 +82,10 @@ impl WriteIds {
 /// A write that a client has requested. All attempts of the write have the same id and the same deadline.
 #[derive(Debug, Clone)]
 pub struct WriteRequest {
-    /// The key to write.
-    pub key: Vec<u8>,
+    /// The key to write. It must not change, because `point` is derived from it.
+    pub key: KeyBytes,
+    /// The key's point on the ring, so that a process hashes the key only once.
+    pub(crate) point: u32,
     /// The new value. It is None for a deletion, an increment and a touch.
     pub value: Option<Value>,
     /// How the new entry derives from the key's current entry, if it does.
@@ -105,6 +107,11 @@ pub struct WriteRequest {
     pub sent_to: SentTo,
     /// True if this process chose the id, and starts the write again under a new id if it is rolled back.
     pub may_restart: bool,
+    /// True if no other attempt exists, and none can begin until this one has returned. That is so if the primary's own
+    /// process sends the write for the first time and chooses its id. A result that it returns need not be cached.
+    pub(crate) is_only_attempt: bool,
+    /// The write's position among the writes of its caller.
+    pub(crate) position: usize,
 }
 
 /// Everything that a caller can ask of a write, apart from its key and its value.
@@ -177,10 +184,21 @@ pub enum SentTo {
 impl WriteRequest {
     /// Creates an unconditional write that starts at once. Its deadline is `time` after its start.
     pub fn new((key, value): Mutation, id: WriteId, time: Duration) -> WriteRequest {
-        let started = Instant::now();
+        WriteRequest::of(Key::new(&key), value, id, Instant::now(), time)
+    }
+
+    /// Works like [`new`](WriteRequest::new) for a caller that has hashed the key and read the clock.
+    pub(crate) fn of(
+        key: Key<'_>,
+        value: Option<Value>,
+        id: WriteId,
+        started: Instant,
+        time: Duration,
+    ) -> WriteRequest {
         WriteRequest {
+            key: KeyBytes::from_slice(key.bytes),
+            point: key.point,
             lifetime: value.as_ref().and_then(Lifetime::of_value),
-            key,
             value,
             id,
             is_retry: false,
@@ -190,7 +208,22 @@ impl WriteRequest {
             update: None,
             sent_to: SentTo::Nobody,
             may_restart: false,
+            is_only_attempt: false,
+            position: 0,
         }
+    }
+
+    /// Returns the key with its point.
+    pub(crate) fn key(&self) -> Key<'_> {
+        Key {
+            point: self.point,
+            bytes: &self.key,
+        }
+    }
+
+    /// Returns the length of the new value, or 0 if there is none.
+    pub(crate) fn value_len(&self) -> usize {
+        self.value.as_ref().map_or(0, |value| value.len())
     }
 
     /// Returns this write with the given terms.

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use arc_swap::{ArcSwap, Guard};
 
-use self::queues::{Shared, User, batch_len};
+use self::queues::{Shared, User};
 use crate::base::collector::Collector;
 use crate::base::location::Location;
 use crate::sys::process;
@@ -32,6 +32,11 @@ const MAX_WAIT: Duration = Duration::from_millis(20);
 pub trait Item: Send + 'static {
     /// Returns the item's size, in the same unit as the batcher's `max_size`.
     fn size(&self) -> usize;
+
+    /// Returns how many requests the item stands for.
+    fn count(&self) -> usize {
+        1
+    }
 
     /// Returns true if this item can be sent in the same call as `first`, the first item of the batch.
     fn can_join(&self, _first: &Self) -> bool {
@@ -58,14 +63,14 @@ pub type OnReply<A> = Box<dyn FnOnce(Option<A>) + Send>;
 /// Who gets the reply to an item.
 pub(crate) enum Recipient<Q, A> {
     Callback(OnReply<A>),
-    /// The item has this position in a group. That takes no allocation for each item.
-    Group(Arc<dyn Group<Q, A>>, usize),
+    /// The item is one of a group. That takes no allocation for each item.
+    Group(Arc<dyn Group<Q, A>>),
 }
 
 /// The recipient of the replies to several items.
 pub(crate) trait Group<Q, A>: Send + Sync {
     /// Works like an [`OnReply`], but also gets the item back, so that it needs no copy for another attempt.
-    fn on_reply(self: Arc<Self>, index: usize, item: Q, reply: Option<A>);
+    fn on_reply(self: Arc<Self>, item: Q, reply: Option<A>);
 }
 
 /// Says whether the thread that submits items may make the call to their peer itself.
@@ -141,25 +146,6 @@ impl<Q: Item, A: Send + 'static> Batcher<Q, A> {
         });
         self.submit(items.collect());
         replies.wait()
-    }
-
-    /// Sends `items` to `peer` on this thread, without waiting for the calls in the queue. This suits items that
-    /// fill their calls by themselves. Returns the replies as [`call`](Batcher::call) does.
-    pub(crate) fn call_at_once(&self, peer: &Location, items: &[Q]) -> Vec<Option<A>> {
-        let shared = Guard::into_inner(self.shared());
-        let mut replies = Vec::with_capacity(items.len());
-        while let rest @ [_, ..] = &items[replies.len()..] {
-            let batch = &rest[..batch_len(rest.iter(), shared.max_size)];
-            let answers = (shared.call)(peer, batch, &|| ());
-            let is_complete = answers.len() >= batch.len();
-            replies.extend(answers.into_iter().take(batch.len()).map(Some));
-            // Another call to a peer that hangs would take just as long.
-            if !is_complete {
-                break;
-            }
-        }
-        replies.resize_with(items.len(), || None);
-        replies
     }
 
     /// Sends each item to its peer. May make one call on this thread, and block as long as that takes.

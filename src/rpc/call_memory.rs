@@ -51,24 +51,44 @@ impl<'a> Meter<'a> {
         self.cover(self.bytes, Use::Buffer)
     }
 
-    /// Reserves memory for the handler. It copies all arguments, and encodes them for other nodes a few at a time.
+    /// Reserves memory for the handler.
     pub fn finish(&mut self) -> Result<(), Shortage> {
-        self.cover(2 * self.bytes + 2 * self.longest, Use::Step)
+        self.cover(for_handler(self.bytes, self.longest), Use::Step)
     }
 
     fn cover(&mut self, bytes: usize, purpose: Use) -> Result<(), Shortage> {
         if bytes >= UNIT {
-            let (mut memory, began) = (self.tariff.reservation(), Instant::now());
-            let covered = memory.cover(bytes, purpose);
-            self.waited += began.elapsed();
-            covered?;
+            let mut memory = self.tariff.reservation();
+            if !memory.try_cover(bytes, purpose) {
+                let began = Instant::now();
+                let covered = memory.cover(bytes, purpose);
+                self.waited += began.elapsed();
+                covered?;
+            }
             keep(memory);
         }
         Ok(())
     }
 }
 
+/// Returns the memory for a call whose arguments take `bytes`, of which one string has `longest`. The handler copies
+/// all arguments, and encodes them for other nodes a few at a time.
+pub(crate) fn for_handler(bytes: usize, longest: usize) -> usize {
+    2 * bytes + 2 * longest
+}
+
 impl Tariff<'_> {
+    /// Returns true if this thread's call can have this much memory without a wait.
+    pub(crate) fn try_cover(&self, bytes: usize, purpose: Use) -> bool {
+        if bytes < UNIT {
+            return true;
+        }
+        let mut memory = self.reservation();
+        let is_covered = memory.try_cover(bytes, purpose);
+        keep(memory);
+        is_covered
+    }
+
     /// Takes the reservation of this thread's call, or opens one.
     fn reservation(&self) -> Reservation {
         take().unwrap_or_else(|| self.budget.open(self.max_wait))

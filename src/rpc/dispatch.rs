@@ -33,13 +33,17 @@ use crate::diststore::Refused;
 use crate::rpc::call_memory::{self, Tariff};
 use crate::rpc::caller;
 use crate::rpc::message::other_protocol::{self, MAX_METHOD_NAME};
-use crate::rpc::message::{Input, Output, is_denial, protocols};
+use crate::rpc::message::{Input, Output, USUAL_SIZE, is_denial, protocols};
 use crate::rpc::responder::{DeferredReplies, Responder};
 use crate::rpc::server_state::{Closing, Connection};
 use crate::rpc::stats::CloseReason;
 use crate::rpc::stream::Stream;
 use crate::rpc::tls::identity::ClientCertificates;
 use crate::rpc::tunnel::take_target;
+
+/// How often a server reads more of a call for its fast path, which starts over each time. A call that trickles in
+/// is left to the generated code.
+const MAX_REFILLS: usize = 24;
 
 /// Answers selected calls without the generated code. All other calls go to the generated processor.
 pub trait FastPath: Send + Sync {
@@ -58,6 +62,13 @@ pub trait FastPath: Send + Sync {
         reply: &mut Vec<u8>,
         defer: &mut dyn FnMut() -> Option<Responder>,
     ) -> Option<usize>;
+
+    /// Returns true if `call` is the beginning of a call that [`try_handle`](FastPath::try_handle) should get as a
+    /// whole, even if it has more than 8 KiB.
+    #[doc(hidden)]
+    fn awaits_rest(&self, _call: &[u8]) -> bool {
+        false
+    }
 
     /// Returns how a call of `method` is charged for its memory if it goes to the generated processor.
     #[doc(hidden)]
@@ -122,7 +133,7 @@ impl Protocol for Thrift {
         let principal = connection.principal(&stream, &self.rules.gate);
         let principal = principal.expect("the handshake requires a certificate");
         caller::set_connection(&stream.tcp, principal);
-        let mut fast_path = None;
+        let (mut fast_path, mut buffer_memory) = (None, None);
         let state = &connection.server;
         let is_trusted = state.identity.is_some() || stream.is_local();
         let limits = &state.limits;
@@ -164,8 +175,13 @@ impl Protocol for Thrift {
                     Some(handled) => handled,
                     None => self.dispatch(&mut input, &mut output, is_trusted),
                 };
-            if call_memory::take().is_some() {
+            if let Some(mut memory) = call_memory::take().or(buffer_memory.take()) {
                 output.transport.shrink();
+                // A buffer that has grown for this call may already hold further calls.
+                if let Some(size) = input.transport.shrink() {
+                    memory.set(size);
+                    buffer_memory = Some(memory);
+                }
             }
             let exception = check_handled(handled, &input, &output)?;
             times.stop(exception.is_some(), output.transport.is_refusal());
@@ -189,7 +205,7 @@ impl Protocol for Thrift {
 }
 
 impl Thrift {
-    /// Handles one call without the processor, if it is buffered completely and known.
+    /// Handles one call without the processor, if the fast path knows it and it can be buffered completely.
     fn try_fast_path(
         fast_path: Option<&dyn FastPath>,
         input: &mut Input,
@@ -197,12 +213,24 @@ impl Thrift {
         defer: &mut dyn FnMut() -> Option<Responder>,
     ) -> Option<thrift::Result<()>> {
         let (input, output) = (&mut input.transport, &mut output.transport);
-        let buffered = input.buffered();
-        let Some(length) = fast_path?.try_handle(buffered, output.message(), defer) else {
+        let (fast_path, mut refills) = (fast_path?, 0);
+        let mut offered = input.buffered().len().min(USUAL_SIZE);
+        let length = loop {
+            let call = &input.buffered()[..offered];
+            if let Some(length) = fast_path.try_handle(call, output.message(), defer) {
+                break length;
+            }
             output.message().clear();
-            return None;
+            refills += 1;
+            if refills > MAX_REFILLS || !fast_path.awaits_rest(call) {
+                return None;
+            }
+            if offered == input.buffered().len() && !input.buffer_more() {
+                return None;
+            }
+            offered = input.buffered().len();
         };
-        let is_buffered = (1..=buffered.len()).contains(&length);
+        let is_buffered = (1..=offered).contains(&length);
         assert!(is_buffered, "a fast path has handled {length} bytes");
         input.consume(length);
         output.suppress_reply(false);

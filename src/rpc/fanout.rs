@@ -7,11 +7,12 @@
 use std::io::{self, ErrorKind};
 use std::time::Duration;
 
-use thrift::TransportErrorKind;
 use thrift::protocol::{TBinaryInputProtocol, TBinaryOutputProtocol};
+use thrift::{TThriftClient, TransportErrorKind};
 
 use crate::base::error::Error;
 use crate::base::location::Location;
+use crate::rpc::binary::set_sequence;
 use crate::rpc::message::{Input, Output};
 use crate::rpc::pool::{Pool, PooledConnection};
 use crate::sys::{Instant, wait_readable};
@@ -28,7 +29,10 @@ pub type SinkOutput = TBinaryOutputProtocol<io::Sink>;
 pub struct SplitClient<S, R> {
     sender: S,
     receiver: R,
+    send_encoded: Box<SendEncoded>,
 }
+
+type SendEncoded = dyn Fn(&[u8]) -> io::Result<()> + Send + Sync;
 
 impl<S, R> SplitClient<S, R> {
     /// Splits a connection. `sender` and `receiver` are constructors of the generated client.
@@ -38,6 +42,7 @@ impl<S, R> SplitClient<S, R> {
         (input, output): (Input, Output),
     ) -> SplitClient<S, R> {
         SplitClient {
+            send_encoded: Box::new(output.transport.call_sender()),
             sender: sender(TBinaryInputProtocol::new(io::empty(), true), output),
             receiver: receiver(input, TBinaryOutputProtocol::new(io::sink(), true)),
         }
@@ -56,6 +61,15 @@ impl<S, R> SplitClient<S, R> {
             Err(thrift::Error::Transport(e)) if e.kind == TransportErrorKind::EndOfFile => Ok(()),
             other => other.map(|_| ()),
         }
+    }
+
+    /// Works like [`send`](SplitClient::send) for a call that is already encoded. Fills in its sequence number.
+    pub(crate) fn send_encoded(&mut self, call: &mut [u8]) -> thrift::Result<()>
+    where
+        S: TThriftClient,
+    {
+        set_sequence(self.sender.increment_sequence_number(), call);
+        Ok((self.send_encoded)(call)?)
     }
 
     /// Receives the reply to the call that was sent. `call` must call the same method, with any

@@ -1,8 +1,9 @@
 //! Reads and writes the messages of a connection, and limits their size and duration.
 
 pub(super) mod other_protocol;
+mod read_buffer;
 
-use std::io::{self, BufRead, BufReader, Read, Write};
+use std::io::{self, Read, Write};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
@@ -10,15 +11,14 @@ use std::time::Duration;
 use thrift::TConfiguration;
 use thrift::protocol::{TBinaryInputProtocol, TBinaryOutputProtocol, TInputProtocol};
 
+use self::read_buffer::ReadBuffer;
+pub(super) use self::read_buffer::USUAL_SIZE;
+pub(crate) use self::read_buffer::grown_size;
 use crate::base::refusal::ACCESS_DENIED;
 use crate::rpc::stream::Stream;
 use crate::sys::Instant;
 
-/// The size of the read buffer in bytes. It holds many small messages or the start of a large message.
-/// Longer values are read directly into their destination.
-const BUFFER_SIZE: usize = 8 * 1024;
-
-/// After each message, the write buffer is shrunk to at most this many bytes.
+/// After each message, the buffers are shrunk to at most this many bytes.
 const MAX_KEPT_BUFFER: usize = 64 * 1024;
 
 /// The longest accepted string in bytes. It leaves room for the largest value and its metadata.
@@ -76,7 +76,7 @@ pub(super) fn protocols(
     let is_abandoned = Arc::new(AtomicBool::new(false));
     let reader = MessageReader {
         is_abandoned: is_abandoned.clone(),
-        reader: BufReader::with_capacity(BUFFER_SIZE, stream.clone()),
+        reader: ReadBuffer::new(stream.clone()),
         sent: sent.clone(),
         message_timeout,
         max_message,
@@ -105,7 +105,7 @@ pub(super) fn protocols(
 
 /// Reads from a connection through a buffer, and enforces the limits on each message.
 pub struct MessageReader {
-    reader: BufReader<Stream>,
+    reader: ReadBuffer<Stream>,
     /// True if a message was sent since the last read, so that the next byte starts a new message.
     sent: Arc<AtomicBool>,
     /// Tells the writer to discard its next message.
@@ -142,11 +142,12 @@ impl MessageReader {
     /// bytes do not start a Thrift message.
     pub(super) fn next_message(&mut self, idle_timeout: Duration) -> io::Result<bool> {
         self.reset();
+        self.reader.shrink_to(MAX_KEPT_BUFFER);
         self.is_server = true;
         self.sent.store(false, Relaxed);
         let deadline = Instant::now() + idle_timeout;
         loop {
-            match self.reader.fill_buf() {
+            match self.reader.fill() {
                 Ok([]) => return Ok(false),
                 Ok(bytes) => return other_protocol::check(bytes).map(|()| true),
                 Err(e) if e.kind() == io::ErrorKind::Interrupted => (),
@@ -161,6 +162,18 @@ impl MessageReader {
     pub(crate) fn buffered(&self) -> &[u8] {
         let bytes = self.reader.buffer();
         &bytes[..bytes.len().min(self.max_message)]
+    }
+
+    /// Buffers more of the current message. Returns false if that fails, and leaves it to the next read to say why.
+    pub(super) fn buffer_more(&mut self) -> bool {
+        self.reader.buffer().len() < self.max_message
+            && self.check_deadline().is_ok()
+            && self.reader.read_more().is_ok_and(|count| count > 0)
+    }
+
+    /// Returns a buffer that has grown to its usual size. If it is too full for that, returns the size that it keeps.
+    pub(super) fn shrink(&mut self) -> Option<usize> {
+        (!self.reader.shrink_to(USUAL_SIZE)).then(|| self.reader.size())
     }
 
     /// Gives the message more time, because the server has kept it waiting for this long.
@@ -190,7 +203,7 @@ impl MessageReader {
                 self.check_deadline()?;
                 // Clients do not use `next_message`, so check the first bytes of a reply here.
                 if self.bytes_read == 0 {
-                    other_protocol::check(self.reader.fill_buf()?)?;
+                    other_protocol::check(self.reader.fill()?)?;
                 }
             }
             match self.reader.read(buffer) {
@@ -235,7 +248,7 @@ impl MessageReader {
         if self.sent.swap(false, Relaxed) {
             self.reset();
         }
-        let (stream, timeout) = (self.reader.get_ref(), self.message_timeout);
+        let (stream, timeout) = (&self.reader.source, self.message_timeout);
         let progress = self.bytes_read - self.bytes_credited;
         let deadline = match self.deadline {
             Some(deadline) => stream.limit.postpone(deadline, progress, timeout),
@@ -259,7 +272,7 @@ impl Read for MessageReader {
             Ok(0) if !buffer.is_empty() => self.failure = Some(io::ErrorKind::UnexpectedEof),
             Err(e) => {
                 self.failure = Some(e.kind());
-                self.reader.get_ref().record_failure(e);
+                self.reader.source.record_failure(e);
             }
             Ok(_) => (),
         }
@@ -303,9 +316,19 @@ impl MessageWriter {
         self.is_refusal = false;
     }
 
+    /// Returns a function that sends an encoded call on the same connection.
+    pub(super) fn call_sender(&self) -> impl Fn(&[u8]) -> io::Result<()> + use<> {
+        let (stream, sent, timeout) =
+            (self.stream.clone(), self.sent.clone(), self.message_timeout);
+        move |call| {
+            sent.store(true, Relaxed);
+            stream.write_all(call, timeout)
+        }
+    }
+
     /// Frees most of the buffer, which an idle connection would otherwise keep.
     pub(super) fn shrink(&mut self) {
-        self.message.shrink_to(BUFFER_SIZE);
+        self.message.shrink_to(USUAL_SIZE);
     }
 
     /// The message that is being collected.

@@ -20,12 +20,13 @@
 //! stream that never blocks, for a port that serves many connections in one thread. On a host with few
 //! threads, new connections may have to wait in the `lobby`.
 //! `call_memory` makes large calls wait until the node has memory for them. `caller` tells a handler what its
-//! caller may do, and whether the caller has left.
+//! caller may do, and whether the caller has left. With `binary`, a fast path reads and writes messages in memory.
 //!
 //! [`discover`] finds peers on this host and behind a host name, and checks what they offer.
 
 #[doc(hidden)]
 pub mod batcher;
+pub(crate) mod binary;
 pub(crate) mod call_memory;
 pub(crate) mod caller;
 pub mod dialer;

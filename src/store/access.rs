@@ -1,6 +1,8 @@
 //! The store's operations in the form that a protocol above the store needs: with typed errors, in batches,
 //! and without blocking where that is possible. All expiry times here are dates in milliseconds since 1970.
 
+use std::collections::VecDeque;
+use std::mem;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
@@ -10,7 +12,7 @@ use super::replica_reads::{Answer, ForwardedRead};
 use super::store::Store;
 pub(crate) use super::table::{Count, OVERHEAD as ROW_OVERHEAD};
 pub(crate) use super::writing::turns::Turn;
-use super::writing::writer::{OpenWrite, Writer, Written};
+use super::writing::writer::{OpenWrites, Written};
 use crate::base::batches::fitting;
 use crate::base::collector::Collector;
 use crate::base::refusal::{RefusalKind, StoreError};
@@ -33,28 +35,12 @@ pub(crate) const OPERATION_TIMEOUT: Duration = crate::protocol::types::CALL_TIME
 /// The most writes that are started together. They share a deadline, so even a busy cluster must finish them in time.
 const MAX_WRITES: usize = 1024;
 
-/// One write, deletion or update.
-pub(crate) struct ClientWrite {
-    pub key: Vec<u8>,
-    pub value: Option<Value>,
-    pub terms: Terms,
-    /// This is `UNASSIGNED`, unless the write ends a [`Turn`].
-    pub id: WriteId,
-}
-
-impl ClientWrite {
-    fn value_len(&self) -> usize {
-        self.value.as_ref().map_or(0, |value| value.len())
-    }
-
-    fn into_request(self, writer: &Writer) -> WriteRequest {
-        let request = writer.request((self.key, self.value));
-        WriteRequest {
-            // A write that was rolled back has had no effect, and its condition is checked again.
-            may_restart: true,
-            id: self.id,
-            ..request.with(self.terms)
-        }
+/// Lets the time for these writes begin.
+fn start_clock(writes: &mut [WriteRequest]) {
+    let started = Instant::now();
+    let deadline = started + OPERATION_TIMEOUT;
+    for write in writes {
+        (write.started, write.deadline) = (started, deadline);
     }
 }
 
@@ -84,16 +70,15 @@ impl Found {
 pub(crate) struct Calls<'a> {
     pub store: &'a Store,
     reads: Vec<ForwardedRead>,
-    writes: Vec<OpenWrite>,
+    writes: Vec<OpenWrites>,
 }
 
 impl<'a> Calls<'a> {
-    /// Starts a collection with room for this many writes.
-    pub fn new(store: &'a Store, writes: usize) -> Calls<'a> {
+    pub fn new(store: &'a Store) -> Calls<'a> {
         Calls {
             store,
             reads: Vec::new(),
-            writes: Vec::with_capacity(writes),
+            writes: Vec::new(),
         }
     }
 
@@ -141,21 +126,18 @@ impl<'a> Calls<'a> {
     /// Adds writes of distinct keys that the store [accepts at once](Store::accepts_at_once).
     pub fn write(
         &mut self,
-        writes: Vec<ClientWrite>,
+        mut writes: Vec<WriteRequest>,
         on_done: impl FnOnce(Vec<Written>) + Send + 'static,
     ) {
-        let writer = &self.store.writer;
-        let requests = writes.into_iter().map(|write| write.into_request(writer));
-        self.writes.extend(writer.open(requests, on_done));
+        start_clock(&mut writes);
+        self.writes.push(self.store.writer.open(writes, on_done));
     }
 
     pub fn start(self) {
         self.store
             .lookup
             .start_reads(self.reads, SendMode::Background);
-        self.store
-            .writer
-            .send(self.writes.into_iter(), SendMode::Background);
+        self.store.writer.send(self.writes, SendMode::Background);
     }
 }
 
@@ -284,7 +266,7 @@ impl Store {
                 self.fetcher.fetch_until(key, deadline, purpose)?,
             )]);
         }
-        let mut calls = Calls::new(self, 0);
+        let mut calls = Calls::new(self);
         let found = calls.add_reads(keys, purpose, has_room.clone());
         self.lookup.start_reads(calls.reads, SendMode::MayBlock);
         let mut found = found.wait();
@@ -309,57 +291,65 @@ impl Store {
         self.turn_taker.give_up(key, turn.write);
     }
 
+    /// Creates a write for [`Calls::write`] or [`write_all`](Store::write_all), which give it its deadline. It needs an
+    /// id of its own only if it ends a [`Turn`].
+    pub(crate) fn request(&self, key: &[u8], value: Option<Value>, terms: Terms) -> WriteRequest {
+        let mut request = WriteRequest::of(
+            Key::new(key),
+            value,
+            WriteId::UNASSIGNED,
+            self.view.started,
+            Duration::ZERO,
+        );
+        // A write that was rolled back has had no effect, and its condition is checked again.
+        request.may_restart = true;
+        request.with(terms)
+    }
+
     /// Returns true if [`Calls::write`] can take these writes. Otherwise they need [`write_all`](Store::write_all),
     /// which waits or says what is wrong.
-    pub(crate) fn accepts_at_once(&self, writes: &[ClientWrite]) -> bool {
-        let limits = &self.storage.limits;
-        let fits = |write: &ClientWrite| {
-            limits
-                .check_sizes(write.key.len(), write.value_len())
-                .is_ok()
-        };
-        writes.len() <= MAX_WRITES && writes.iter().all(fits) && self.guard.admits_call_at_once()
+    pub(crate) fn accepts_at_once(&self, writes: &[WriteRequest]) -> bool {
+        writes.len() <= MAX_WRITES
+            && writes.iter().all(|write| self.fits(write))
+            && self.guard.admits_call_at_once()
+    }
+
+    fn fits(&self, write: &WriteRequest) -> bool {
+        self.storage
+            .limits
+            .check_sizes(write.key.len(), write.value_len())
+            .is_ok()
     }
 
     /// Makes writes of distinct keys, and returns their results in order. Each write succeeds or fails alone.
     ///
     /// Many writes may take longer than [`OPERATION_TIMEOUT`] in total. Once one has timed out, no more are started.
-    pub(crate) fn write_all(&self, writes: Vec<ClientWrite>) -> Vec<Written> {
+    pub(crate) fn write_all(&self, writes: Vec<WriteRequest>) -> Vec<Written> {
         let total = writes.len();
-        let mut results = Vec::with_capacity(total);
-        let mut rest = writes.into_iter();
-        while !rest.as_slice().is_empty() {
-            let lengths = rest
-                .as_slice()
+        let (mut results, mut rest) = (Vec::with_capacity(total), VecDeque::from(writes));
+        while !rest.is_empty() {
+            // An oversized write goes alone, because the writer would refuse the whole part for it.
+            let next = rest
                 .iter()
                 .take(MAX_WRITES)
-                .map(ClientWrite::value_len);
-            let count = fitting(lengths, MAX_VALUE);
-            // An oversized write is taken out, because the writer would refuse the whole batch for it.
-            let (mut checks, mut requests) = (Vec::with_capacity(count), Vec::with_capacity(count));
-            for write in rest.by_ref().take(count) {
-                let limits = &self.storage.limits;
-                let check = limits.check_sizes(write.key.len(), write.value_len());
-                if check.is_ok() {
-                    requests.push(write.into_request(&self.writer));
-                }
-                checks.push(check);
-            }
-            let accepted = requests.len();
-            let written = self.writer.write_requests(requests);
-            let written = written.unwrap_or_else(|refusal| vec![Err(refusal); accepted]);
+                .take_while(|write| self.fits(write));
+            let count = fitting(next.map(WriteRequest::value_len), MAX_VALUE).max(1);
+            let mut part: Vec<WriteRequest> = if count == rest.len() {
+                mem::take(&mut rest).into()
+            } else {
+                rest.drain(..count).collect()
+            };
+            start_clock(&mut part);
+            let written = match self.writer.check_writes(&part) {
+                Ok(()) => self.writer.send_and_wait(part),
+                Err(refusal) => vec![Err(refusal); count],
+            };
             let has_timed_out = written.iter().any(|result| {
                 result
                     .as_ref()
                     .is_err_and(StoreError::may_have_taken_effect)
             });
-            let mut written = written.into_iter();
-            for check in checks {
-                match check {
-                    Ok(()) => results.extend(written.next()),
-                    Err(refusal) => results.push(Err(refusal)),
-                }
-            }
+            results.extend(written);
             if has_timed_out {
                 let reason = "the write was not started, because an earlier write has timed out";
                 results.resize(total, Err(RefusalKind::Unavailable.because(reason)));

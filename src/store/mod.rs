@@ -56,9 +56,10 @@
 // 4. The rebalance (`cluster/view.rs`).
 // 5. The membership (`src/node/shared.rs`).
 // 6. The pending writes of one coordinator (`storage/pending_writes.rs`).
-// 7. A stripe of the table (`table/mod.rs`).
-// 8. A shard of the result cache (`dedup/result_cache.rs`).
-// 9. The disk queue (`durable/committer.rs`).
+// 7. The table of the key locks (`storage/key_locks.rs`).
+// 8. A stripe of the table (`table/mod.rs`).
+// 9. A shard of the result cache (`dedup/result_cache.rs`).
+// 10. The disk queue (`durable/committer.rs`).
 //
 // Only the first two are held during a call to another node. Those calls take neither lock at the other node, so
 // nodes cannot wait for each other in a cycle. `writing` describes the exception for legacy nodes.

@@ -4,6 +4,8 @@
 
 pub mod quorum;
 
+use super::rebalance::{Routing, WriteTicket};
+use crate::protocol::placement::{Key, ProcessId};
 use crate::sys::Instant;
 
 pub use super::rebalance::sequence as write_sequence;
@@ -85,5 +87,29 @@ impl write_sequence::WriteSequence {
 
     pub fn wait_until_finished(&self, number: i64, deadline: impl Into<Instant>) -> bool {
         self.wait_until_committed(number, deadline)
+    }
+}
+
+#[doc(hidden)]
+impl Routing {
+    pub fn begin_write(&self, key: Key<'_>) -> Option<WriteTicket> {
+        self.may_write(key).then(|| self.issue_ticket())
+    }
+
+    pub fn targets(&self, write: &WriteTicket, key: Key<'_>) -> Vec<ProcessId> {
+        let mut targets = Vec::new();
+        self.visit_targets(write, key, |target| {
+            if !targets.contains(target) {
+                targets.push(target.clone());
+            }
+        });
+        targets
+    }
+}
+
+#[doc(hidden)]
+impl key_writes::KeyWrites {
+    pub fn targets(&self, routing: &Routing) -> Vec<ProcessId> {
+        routing.targets(self.ticket(), self.key())
     }
 }

@@ -356,7 +356,9 @@ impl Store {
         &self,
         pairs: Vec<Mutation>,
     ) -> Result<Vec<Result<WriteOutcome, Refusal>>, Refusal> {
-        let requests = pairs.into_iter().map(|pair| self.writer.request(pair));
+        let requests = pairs
+            .into_iter()
+            .map(|(key, value)| self.writer.request(&key, value));
         let results = self.writer.write_requests(requests.collect())?.into_iter();
         Ok(results.map(|result| Ok(result?.outcome)).collect())
     }

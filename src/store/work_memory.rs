@@ -9,7 +9,7 @@ use crate::base::budget::Budget;
 use crate::protocol::limits::MAX_VALUE;
 
 /// The copies of a value that exist at once while it is written: the value itself, the stored value with its expiry,
-/// the argument of the call to a replica, and the encoded message.
+/// the value that it replaces, and the encoded message.
 pub(crate) const WRITE_COPIES: usize = 4;
 
 /// Even with short values, scripts and full batches of writes need about this many bytes.

@@ -27,7 +27,7 @@ use thrifty_p2p::store::handler::{SERVICE, StoreHandler};
 use thrifty_p2p::store::limits::StoreLimits;
 use thrifty_p2p::store::store::Store;
 
-use super::decoder::{Bytes, Coverage, Decoder, depth, kind, method, protocol};
+use super::decoder::{Bytes, Coverage, Decoder, depth, kind, method, name_of, protocol};
 use super::seeds::CLUSTER;
 
 /// An examination probes a member for two seconds.
@@ -55,7 +55,7 @@ impl<P: TProcessor> TProcessor for MethodFilter<P> {
     }
 }
 
-/// The most bytes that a server gives its fast path.
+/// The bytes that a server gives its fast path at first.
 const BUFFER: usize = 8 * 1024;
 
 /// A processor in memory. Each input is the requests of one connection.
@@ -72,7 +72,8 @@ impl<P: TProcessor> InMemory<P> {
     fn handle(&self, input: &mut Bytes<'_>, coverage: &mut Coverage) -> thrift::Result<()> {
         let (bytes, mut reply) = (input.transport, Vec::new());
         let buffered = &bytes[..bytes.len().min(BUFFER)];
-        let fast_path = self.fast_path.as_ref();
+        let is_excluded = self.processor.excluded.contains(&&*name_of(bytes));
+        let fast_path = self.fast_path.as_ref().filter(|_| !is_excluded);
         let length = fast_path
             .and_then(|fast_path| fast_path.try_handle(buffered, &mut reply, &mut || None));
         let processed = self.process(input, coverage);

@@ -3,6 +3,7 @@
 //! A message is refused with an explanation if its sender is missing, or if it has an invalid cursor or
 //! version. Other missing fields default to zero or empty.
 
+pub(crate) mod primary_call;
 mod updates;
 mod writes;
 
@@ -15,6 +16,7 @@ use crate::protocol::stripes::{Cursor, STRIPES, stripe_of};
 use crate::protocol::versions::{Entry, Value};
 
 pub use self::updates::{from_update, has_updates, to_updates};
+pub(crate) use self::writes::request_decoder;
 pub use self::writes::{from_request, to_requests};
 
 /// The maximum total number of members in the placements of one message: 128 placements of 128 members. The

@@ -1,5 +1,7 @@
 //! Encodes and decodes updates, each of which wraps a write.
 
+use std::borrow::Borrow;
+
 use super::DecodeError;
 use crate::diststore::{self as wire, UpdateKind};
 use crate::protocol::lifetime::Lifetime;
@@ -8,10 +10,13 @@ use crate::protocol::updates::Update;
 
 /// Returns true if the requests must be sent as updates. As plain writes, they would overwrite or delete values,
 /// or lose their exact expiry or condition.
-pub fn has_updates(requests: &[WriteRequest]) -> bool {
-    requests.iter().any(|request| {
-        request.update.is_some() || exact_expiry(request).is_some() || wants_no_entry(request)
-    })
+pub fn has_updates(requests: &[impl Borrow<WriteRequest>]) -> bool {
+    requests
+        .iter()
+        .map(Borrow::borrow)
+        .any(|request: &WriteRequest| {
+            request.update.is_some() || exact_expiry(request).is_some() || wants_no_entry(request)
+        })
 }
 
 fn exact_expiry(request: &WriteRequest) -> Option<i64> {
@@ -26,7 +31,10 @@ fn wants_no_entry(request: &WriteRequest) -> bool {
 }
 
 /// Wraps the encoded `writes` of `requests` in updates.
-pub fn to_updates(requests: &[WriteRequest], writes: Vec<wire::Write>) -> Vec<wire::Update> {
+pub fn to_updates(
+    requests: &[impl Borrow<WriteRequest>],
+    writes: Vec<wire::Write>,
+) -> Vec<wire::Update> {
     let wrap = |(request, write): (&WriteRequest, wire::Write)| {
         let kind = match request.update {
             None => UpdateKind::PLAIN,
@@ -40,7 +48,12 @@ pub fn to_updates(requests: &[WriteRequest], writes: Vec<wire::Write>) -> Vec<wi
             ..wire::Update::new(kind, write, request.amount())
         }
     };
-    requests.iter().zip(writes).map(wrap).collect()
+    requests
+        .iter()
+        .map(Borrow::borrow)
+        .zip(writes)
+        .map(wrap)
+        .collect()
 }
 
 /// Splits an update into its write and what it does. The second part is None for a plain write.

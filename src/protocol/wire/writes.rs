@@ -6,8 +6,9 @@ use super::DecodeError;
 use crate::base::refusal::StoreError;
 use crate::diststore as wire;
 use crate::protocol::lifetime::Lifetime;
+use crate::protocol::placement::Key;
 use crate::protocol::request::{
-    Condition, Executed, SentTo, WriteId, WriteIds, WriteOutcome, WriteReply, WriteRequest,
+    Condition, Executed, WriteId, WriteIds, WriteOutcome, WriteReply, WriteRequest,
 };
 use crate::protocol::types::{ATTEMPT_LIFETIME_MS, NOT_PRIMARY, PENDING};
 use crate::protocol::versions::Value;
@@ -42,13 +43,27 @@ pub fn to_requests(
     clock: Instant,
     ids: &WriteIds,
 ) -> Result<Vec<WriteRequest>, DecodeError> {
+    let mut decode = request_decoder(deadline, clock, ids);
+    let mut requests = Vec::with_capacity(writes.len());
+    for write in writes {
+        let key = write.key.as_ref().ok_or("received a write without a key")?;
+        requests.push(decode(key, write.value.as_deref(), &write));
+    }
+    Ok(requests)
+}
+
+/// Returns a function that works like [`to_requests`] for one write. It takes the key and the value separately.
+pub(crate) fn request_decoder(
+    deadline: Instant,
+    clock: Instant,
+    ids: &WriteIds,
+) -> impl FnMut(&[u8], Option<&[u8]>, &wire::Write) -> WriteRequest {
     // No caller retries a write that is older than this.
     let lifetime = Duration::from_millis(ATTEMPT_LIFETIME_MS);
     let now = Instant::now();
     let earliest = now.checked_sub(lifetime).unwrap_or(clock);
     let mut new_id = ids.on_demand();
-    let request = |write: wire::Write| -> Result<WriteRequest, DecodeError> {
-        let key = write.key.ok_or("received a write without a key")?;
+    move |key, value, write| {
         let is_named = write.id.is_some();
         let by_clock = |millis: Option<i64>| {
             let millis = u64::try_from(millis?).unwrap_or(0);
@@ -66,47 +81,43 @@ pub fn to_requests(
         let began = began.filter(|began| *began <= now + MAX_DRIFT);
         let until = by_clock(write.deadline);
         let ttl = write.ttl.filter(|ttl| *ttl != 0);
-        let value = write.value.map(|value| Value::of(&key, &value));
-        Ok(WriteRequest {
-            lifetime: ttl.map(Lifetime::For),
-            value,
-            update: None,
-            may_restart: false,
-            key,
-            id: write.id.map_or_else(&mut new_id, WriteId::from),
-            // A write with an id but no deadline may have been delayed while its caller tried another node.
-            is_retry: write.is_retry.unwrap_or(false) || (is_named && until.is_none()),
-            started: match is_named {
-                true => began.unwrap_or(earliest),
-                false => now,
-            },
-            deadline: until.unwrap_or(deadline).min(deadline),
-            sent_to: SentTo::Nobody,
-            condition: write.if_version.map(Condition::Version),
-        })
-    };
-    let mut requests = Vec::with_capacity(writes.len());
-    for request in writes.into_iter().map(request) {
-        requests.push(request?);
+        let id = write.id.clone().map_or_else(&mut new_id, WriteId::from);
+        let started = if is_named {
+            began.unwrap_or(earliest)
+        } else {
+            now
+        };
+        let value = value.map(|value| Value::of(key, value));
+        let mut request = WriteRequest::of(Key::new(key), value, id, started, Duration::ZERO);
+        request.deadline = until.unwrap_or(deadline).min(deadline);
+        request.lifetime = ttl.map(Lifetime::For);
+        request.condition = write.if_version.map(Condition::Version);
+        // A write with an id but no deadline may have been delayed while its caller tried another node.
+        request.is_retry = write.is_retry.unwrap_or(false) || (is_named && until.is_none());
+        request
     }
-    Ok(requests)
 }
 
 /// Encodes a write for its primary. The start time and the deadline are given on the primary's clock.
 pub fn from_request(request: &WriteRequest, (started, deadline): (i64, i64)) -> wire::Write {
     wire::Write {
-        key: Some(request.key.clone()),
+        key: Some(request.key.to_vec()),
         value: request.value.as_ref().map(|value| value.to_vec()),
         id: Some(request.id.into()),
         is_retry: Some(request.is_retry),
         deadline: Some(deadline),
         started: Some(started),
-        if_version: match request.condition {
-            Some(Condition::Version(version)) => Some(version),
-            Some(Condition::NoEntry) => Some(0),
-            Some(Condition::Unchanged(_) | Condition::Evictable(_)) | None => None,
-        },
+        if_version: if_version_of(request),
         ttl: request.lifetime.map(Lifetime::remaining),
+    }
+}
+
+/// Returns the Thrift form of a write's condition.
+pub(super) fn if_version_of(request: &WriteRequest) -> Option<i64> {
+    match request.condition? {
+        Condition::Version(version) => Some(version),
+        Condition::NoEntry => Some(0),
+        Condition::Unchanged(_) | Condition::Evictable(_) => None,
     }
 }
 

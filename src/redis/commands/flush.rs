@@ -12,12 +12,12 @@ use crate::auth::{Names, Right};
 use crate::base::parallel::parallel_map_for_client;
 use crate::base::refusal::StoreError;
 use crate::protocol::databases::Database;
-use crate::protocol::request::{Terms, WriteId};
+use crate::protocol::request::Terms;
 use crate::protocol::scan::pages::Priority;
 use crate::redis::state::client::Client;
 use crate::redis::wire::arguments::is_flush_mode;
 use crate::redis::wire::reply::{OK, Outcome, Reply, SYNTAX_ERROR};
-use crate::store::access::{ClientWrite, Walk};
+use crate::store::access::Walk;
 use crate::store::store::Store;
 use crate::sys::Mutex;
 
@@ -44,8 +44,8 @@ struct Flush<'a> {
 }
 
 impl Flush<'_> {
-    /// Returns the next deletions, or None at the end or after a failure. Blocks while it lists more keys.
-    fn next_batch(&mut self) -> Option<Vec<ClientWrite>> {
+    /// Returns the next keys to delete, or None at the end or after a failure. Blocks while it lists more keys.
+    fn next_batch(&mut self) -> Option<Vec<Vec<u8>>> {
         while self.failure.is_none() && self.listed.is_empty() {
             match self.walk.next_part() {
                 Ok(Some(part)) => {
@@ -62,18 +62,7 @@ impl Flush<'_> {
             return None;
         }
         self.has_begun = true;
-        let deletion = |key| ClientWrite {
-            key,
-            value: None,
-            terms: Terms::write(None),
-            id: WriteId::UNASSIGNED,
-        };
-        Some(
-            self.listed
-                .drain(..self.listed.len().min(BATCH))
-                .map(deletion)
-                .collect(),
-        )
+        Some(self.listed.drain(..self.listed.len().min(BATCH)).collect())
     }
 }
 
@@ -104,7 +93,14 @@ fn flush(store: &Store, database: Option<Database>, arguments: &[&[u8]]) -> Outc
     let next_batch = || flush.lock().next_batch();
     let ended = parallel_map_for_client(&[(); PARALLEL], PARALLEL, |()| {
         while let Some(batch) = next_batch() {
-            if let Some(error) = store.write_all(batch).into_iter().find_map(Result::err) {
+            let deletions = batch
+                .iter()
+                .map(|key| store.request(key, None, Terms::write(None)));
+            if let Some(error) = store
+                .write_all(deletions.collect())
+                .into_iter()
+                .find_map(Result::err)
+            {
                 flush.lock().failure.get_or_insert(error);
             }
         }

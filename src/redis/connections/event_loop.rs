@@ -21,7 +21,7 @@ use log::debug;
 
 use super::connection::{Connection, Next};
 use super::mailbox::Mailbox;
-use crate::redis::execution::need::{Answer, Need, SLICE_BYTES, StoreCall};
+use crate::redis::execution::need::{Answer, Need, SLICE_BYTES};
 use crate::redis::execution::updater::Updater;
 use crate::redis::workers::{Effort, Workers};
 use crate::rpc::server_state::Closing;
@@ -190,11 +190,7 @@ impl EventLoop {
 
     fn start_calls(&mut self, needs: Vec<(Served, Need)>) {
         let service = self.updater.service.clone();
-        let writes = |(_, need): &(Served, Need)| match need {
-            Need::Store(StoreCall::Write(writes)) => writes.len(),
-            _ => 0,
-        };
-        let mut calls = Calls::new(&service.store, needs.iter().map(writes).sum());
+        let mut calls = Calls::new(&service.store);
         let (mut updating, mut jobs) = (Vec::new(), Vec::new());
         for (served, need) in needs {
             let mailbox = self.mailbox.clone();

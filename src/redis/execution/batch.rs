@@ -12,14 +12,16 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::hash::BuildHasher;
 use std::ops::Range;
 use std::task::{Poll, ready};
 use std::{iter, mem};
 
+use foldhash::fast::FixedState;
 use smallvec::SmallVec;
 
 use super::evaluation::{Evaluation, Interrupt, UNDECLARED_KEY};
-use super::memory::{BatchMemory, JobMemory, Shortfall};
+use super::memory::{BatchMemory, INCLUDED, JobMemory, Shortfall};
 use super::need::{Answer, MAX_SILENCE, Need, StoreCall};
 use super::order::{self, Stages};
 use super::outbox::Outbox;
@@ -29,7 +31,7 @@ use crate::base::budget::{Shortage, Use};
 use crate::base::refusal::{RefusalKind, StoreError};
 use crate::node::redis_errors::Refusal;
 use crate::protocol::placement::KeyBytes;
-use crate::protocol::request::Executed;
+use crate::protocol::request::{Executed, WriteRequest};
 use crate::redis::commands::key_state::KeyState;
 use crate::redis::commands::operation::Operation;
 use crate::redis::scripts::interpreters::BRIEF_RUN;
@@ -38,7 +40,7 @@ use crate::redis::state::client::Client;
 use crate::redis::state::service::Service;
 use crate::redis::wire::reply::{Reply, TOO_MUCH_DATA};
 use crate::redis::workers::Effort;
-use crate::store::access::{ClientWrite, Found, OPERATION_TIMEOUT, Purpose};
+use crate::store::access::{Found, OPERATION_TIMEOUT, Purpose};
 use crate::store::store::Store;
 use crate::sys::Instant;
 
@@ -230,12 +232,20 @@ impl Batch {
 
     fn begin_stage(&mut self, length: usize) {
         self.stage = self.stage.end..self.stage.end + length;
-        let key_of = |index: &usize| &self.tasks[*index].0[..];
-        let mut by_key: SmallVec<[usize; 16]> = self.stage.clone().collect();
-        by_key.sort_by_key(key_of);
+        // Sorting by a hash brings equal keys together, and seldom has to compare the keys themselves.
+        let hashed = |index: usize| {
+            let key = &self.tasks[index].0[..];
+            (FixedState::default().hash_one(key), key, index)
+        };
+        let mut by_key = Vec::from_iter(self.stage.clone().map(hashed));
+        by_key.sort_unstable();
         self.lanes.reserve(length);
-        for indexes in by_key.chunk_by(|one, next| key_of(one) == key_of(next)) {
-            self.lanes.push(Lane::new(SmallVec::from_slice(indexes)));
+        for same_key in by_key.chunk_by(|one, next| (one.0, one.1) == (next.0, next.1)) {
+            let mut indexes = SmallVec::new();
+            same_key
+                .iter()
+                .for_each(|(_, _, index)| indexes.push(*index));
+            self.lanes.push(Lane::new(indexes));
         }
         self.defer_lanes();
         self.give_up_after_failure();
@@ -427,17 +437,13 @@ impl Batch {
     }
 
     /// Decides the step of each lane, and returns the direct writes.
-    fn plan_steps(&mut self, store: &Store) -> Vec<ClientWrite> {
+    fn plan_steps(&mut self, store: &Store) -> Vec<WriteRequest> {
         let (mut writes, lanes) = (Vec::new(), self.lanes.len());
         self.memory.begin_step();
         for lane in mem::take(&mut self.lanes) {
             if self.reads_next(&lane) {
                 self.reading.push(lane);
             } else if let Some((write, direct)) = self.plan_direct_write(store, &lane) {
-                if let Err(shortfall) = self.memory.step.take(direct.bytes, Use::Step) {
-                    self.park(lane, shortfall);
-                    continue;
-                }
                 writes.reserve_exact(lanes - writes.len());
                 writes.push(write);
                 self.writing.reserve_exact(lanes - self.writing.len());
@@ -446,12 +452,38 @@ impl Batch {
                 self.updating.push(lane);
             }
         }
+        self.reserve_for(&mut writes);
         // The lanes are taken from the end. The first commands go first, so that their replies can leave early.
         self.reading
             .sort_unstable_by_key(|lane| Reverse(lane.next()));
         self.updating
             .sort_unstable_by_key(|lane| Reverse(lane.next()));
         writes
+    }
+
+    /// Takes the memory for the planned writes. Parks the lanes that get none, and removes their writes.
+    fn reserve_for(&mut self, writes: &mut Vec<WriteRequest>) {
+        let sizes = self.writing.iter().map(|(_, direct)| direct.bytes);
+        if self
+            .memory
+            .step
+            .take(sizes.filter(|bytes| *bytes > INCLUDED).sum(), Use::Step)
+            .is_ok()
+        {
+            return;
+        }
+        for ((lane, direct), write) in mem::take(&mut self.writing)
+            .into_iter()
+            .zip(mem::take(writes))
+        {
+            match self.memory.step.take(direct.bytes, Use::Step) {
+                Ok(()) => {
+                    self.writing.push((lane, direct));
+                    writes.push(write);
+                }
+                Err(shortfall) => self.park(lane, shortfall),
+            }
+        }
     }
 
     fn next_jobs(&mut self) -> Vec<Job> {
@@ -518,7 +550,7 @@ impl Batch {
         }
     }
 
-    fn plan_direct_write(&self, store: &Store, lane: &Lane) -> Option<(ClientWrite, Direct)> {
+    fn plan_direct_write(&self, store: &Store, lane: &Lane) -> Option<(WriteRequest, Direct)> {
         let indexes = lane.waiting().iter().take(lane.max_direct);
         Direct::plan(
             store,

@@ -20,7 +20,7 @@ use crate::base::collector::Slot;
 use crate::base::refusal::StoreError;
 use crate::protocol::collections::Kind;
 use crate::protocol::placement::KeyBytes;
-use crate::protocol::request::{Condition, Executed, Terms};
+use crate::protocol::request::{Condition, Executed, Terms, WriteRequest};
 use crate::redis::commands::key_state::KeyState;
 use crate::redis::commands::operation::{Effect, OnExpiry, Operation};
 use crate::redis::pubsub::announcement::Announcement;
@@ -28,7 +28,7 @@ use crate::redis::state::service::Service;
 use crate::redis::wire::reply::Reply;
 use crate::redis::workers::Effort;
 use crate::store::Entry;
-use crate::store::access::{ClientWrite, OPERATION_TIMEOUT, Purpose, Turn};
+use crate::store::access::{OPERATION_TIMEOUT, Purpose, Turn};
 use crate::sys::Instant;
 
 /// A round begins no further job, script or transaction once its scripts have run for this long.
@@ -58,7 +58,7 @@ pub(crate) struct Waiting {
 /// What a round needs after its tasks have been applied.
 pub(crate) enum Applied {
     Done,
-    Write(ClientWrite),
+    Write(Box<WriteRequest>),
     /// The round must start again on a worker.
     TooSlow,
 }
@@ -185,7 +185,7 @@ impl Group {
             collection,
             began,
         });
-        Applied::Write(write)
+        Applied::Write(Box::new(write))
     }
 
     /// Ends a round with the result of its write. Blocks if the round publishes, which takes unlimited effort.

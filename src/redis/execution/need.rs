@@ -13,8 +13,8 @@ use crate::base::budget::Use;
 use crate::base::refusal::StoreError;
 use crate::diststore::BusMessage;
 use crate::protocol::placement::KeyBytes;
-use crate::protocol::request::Executed;
-use crate::store::access::{Calls, ClientWrite, Found, HasRoom, Purpose};
+use crate::protocol::request::{Executed, WriteRequest};
+use crate::store::access::{Calls, Found, HasRoom, Purpose};
 use crate::store::bus::Answers;
 use crate::store::store::Store;
 use crate::sys::Instant;
@@ -44,7 +44,7 @@ pub(crate) enum StoreCall {
         /// Pays for the values. Without it, no value is dropped for lack of memory.
         memory: Option<Arc<StepMemory>>,
     },
-    Write(Vec<ClientWrite>),
+    Write(Vec<WriteRequest>),
     Publish(Vec<Arc<BusMessage>>),
 }
 

@@ -188,7 +188,7 @@ impl Updater {
             if steps.is_empty() {
                 return;
             }
-            let mut calls = Calls::new(&self.service.store, steps.len());
+            let mut calls = Calls::new(&self.service.store);
             for (group, step) in steps {
                 self.run_round(group, step, Some(&mut calls));
             }
@@ -258,7 +258,7 @@ impl Updater {
         match catch_unwind(AssertUnwindSafe(|| {
             group.apply(&self.service, entry, effort)
         })) {
-            Ok(Applied::Write(write)) => return Step::Call(StoreCall::Write(vec![write])),
+            Ok(Applied::Write(write)) => return Step::Call(StoreCall::Write(vec![*write])),
             Ok(Applied::TooSlow) => return Step::MoveToWorker,
             Ok(Applied::Done) => (),
             Err(_) => group.jobs.clear(),

@@ -9,12 +9,11 @@ use super::task::Task;
 use crate::base::refusal::{RefusalKind, StoreError};
 use crate::protocol::collections::has_header;
 use crate::protocol::lifetime::Lifetime;
-use crate::protocol::request::{Executed, Terms, WriteId};
+use crate::protocol::request::{Executed, Terms, WriteRequest};
 use crate::redis::commands::key_state::Expiry;
 use crate::redis::commands::operation::{OnExpiry, Operation, Put};
 use crate::redis::wire::reply::{Reply, flag};
 use crate::store::Value;
-use crate::store::access::ClientWrite;
 use crate::store::store::Store;
 use crate::store::work_memory::WRITE_COPIES;
 
@@ -33,7 +32,7 @@ impl Direct {
         store: &Store,
         key: &[u8],
         tasks: impl DoubleEndedIterator<Item = &'a Task> + ExactSizeIterator + Clone,
-    ) -> Option<(ClientWrite, Direct)> {
+    ) -> Option<(WriteRequest, Direct)> {
         let mut waiting = tasks.clone().map_while(Task::operation);
         let (mut merged, mut count) = (waiting.next()?, 1);
         let mut sum: Operation;
@@ -81,6 +80,9 @@ impl Direct {
         tasks: impl DoubleEndedIterator<Item = &'a Task>,
         result: Result<Executed, StoreError>,
     ) -> SmallVec<[Reply; 1]> {
+        if self.count == 1 {
+            return SmallVec::from_buf([self.acknowledgement.reply(result)]);
+        }
         let (mut replies, mut reply) = (SmallVec::new(), self.acknowledgement.reply(result));
         for task in tasks.rev() {
             let previous = match (&reply, task.operation()) {
@@ -137,7 +139,7 @@ fn direct_write(
     store: &Store,
     key: &[u8],
     operation: &Operation,
-) -> Option<(ClientWrite, Acknowledgement)> {
+) -> Option<(WriteRequest, Acknowledgement)> {
     let is_over = |expiry: Expiry| match expiry {
         Expiry::Keep | Expiry::Never => false,
         Expiry::At(date) => date <= store.date(),
@@ -183,18 +185,13 @@ pub(crate) fn client_write(
     value: Option<Value>,
     terms: Terms,
     expiry: Expiry,
-) -> ClientWrite {
+) -> WriteRequest {
     let lifetime = match expiry {
         Expiry::Keep | Expiry::Never => None,
         Expiry::At(date) => store.lifetime_until(date),
         Expiry::After(millis) => Lifetime::of_ttl(Duration::from_millis(millis as u64)),
     };
-    ClientWrite {
-        key: key.to_vec(),
-        value,
-        terms: Terms { lifetime, ..terms },
-        id: WriteId::UNASSIGNED,
-    }
+    store.request(key, value, Terms { lifetime, ..terms })
 }
 
 /// Returns true if a write has failed because of the cluster's state, and not because of what it wanted to write.

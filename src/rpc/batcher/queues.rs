@@ -33,7 +33,7 @@ use crate::sys::{Instant, Mutex, mpsc, shares, thread};
 /// delivered first.
 const LARGE_BATCH: usize = 16 * 1024;
 
-/// A sender pauses only if this many items were in its last call or are waiting. With fewer items the peer is not
+/// A sender pauses only if this many requests were in its last call or are waiting. With fewer, the peer is not
 /// busy, and with more the batches are large enough.
 const WORTH_A_PAUSE: Range<usize> = 8..64;
 
@@ -56,9 +56,9 @@ pub(super) struct Shared<Q, A> {
     pub user: User,
     /// Changes only while `queues` is locked, or if the overseer cannot be started.
     has_overseer: AtomicBool,
-    pub call: Arc<Call<Q, A>>,
+    call: Arc<Call<Q, A>>,
     max_wait: Duration,
-    pub max_size: usize,
+    max_size: usize,
     /// The queues of the peers that have work or recently had work. The lock is held briefly, and never
     /// during a call.
     pub queues: Mutex<BTreeMap<Location, Queue<Q, A>>>,
@@ -98,7 +98,7 @@ fn deliver<Q, A>(replies: Option<Replies<Q, A>>) {
     for (item, recipient) in items.into_iter().zip(recipients) {
         match recipient {
             Recipient::Callback(on_reply) => on_reply(replies.next()),
-            Recipient::Group(group, index) => group.on_reply(index, item, replies.next()),
+            Recipient::Group(group) => group.on_reply(item, replies.next()),
         }
     }
 }
@@ -309,7 +309,7 @@ impl<Q: Item, A: Send + 'static> Shared<Q, A> {
     fn make_calls(&self, peer: &Location, sender: Option<&mpsc::Sender<()>>) {
         let mut replies = self.call_next(peer, None, sender);
         while let Some(((items, _), _)) = &replies {
-            let pause = self.pause_after(peer, items.len());
+            let pause = self.pause_after(peer, items);
             if !pause.is_zero() {
                 deliver(replies.take());
                 thread::sleep(pause);
@@ -318,14 +318,15 @@ impl<Q: Item, A: Send + 'static> Shared<Q, A> {
         }
     }
 
-    /// Returns how long to pause after a call with this many items has ended.
-    fn pause_after(&self, peer: &Location, items: usize) -> Duration {
+    /// Returns how long to pause after a call with these items has ended.
+    fn pause_after(&self, peer: &Location, items: &[Q]) -> Duration {
         if let User::Node { max_pause } = self.user
             && let Some(queue) = self.queues.lock().get(peer)
             && let Some(since) = queue.busy_since
             // If nothing has arrived during the call, its items may all have come from one client.
             && !queue.waiting.is_empty()
-            && WORTH_A_PAUSE.contains(&(items + queue.waiting.len()))
+            && let all = items.iter().chain(queue.waiting.iter().map(|(item, _)| item))
+            && WORTH_A_PAUSE.contains(&all.take(WORTH_A_PAUSE.end).map(Item::count).sum())
         {
             return max_pause.min(since.elapsed() / PAUSE_DIVISOR);
         }
@@ -375,10 +376,7 @@ impl<Q: Item, A> Queue<Q, A> {
 }
 
 /// Returns how many of the first `items` fit into one call. The first item always fits.
-pub(super) fn batch_len<'a, Q: Item>(
-    mut items: impl Iterator<Item = &'a Q>,
-    max_size: usize,
-) -> usize {
+fn batch_len<'a, Q: Item>(mut items: impl Iterator<Item = &'a Q>, max_size: usize) -> usize {
     let Some(first) = items.next() else {
         return 0;
     };

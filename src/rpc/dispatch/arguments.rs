@@ -18,6 +18,7 @@ use thrift::protocol::{
 use thrift::{ProtocolError, ProtocolErrorKind};
 
 use crate::base::budget::Shortage;
+use crate::rpc::binary;
 use crate::rpc::call_memory::{ELEMENT, Meter, Tariff};
 use crate::rpc::message::{Input, MAX_LIST, MAX_STRING};
 
@@ -278,8 +279,22 @@ impl TInputProtocol for Arguments<'_> {
 /// Returns the type and the id of the next field. Passing the whole identifier on would take longer than reading it.
 #[inline]
 fn read_field_header(input: &mut Input) -> thrift::Result<(TType, Option<i16>)> {
-    let field = input.read_field_begin()?;
-    Ok((field.field_type, field.id))
+    // Nearly all fields in a batch of writes have these types, for which the Thrift crate takes twice as long.
+    let field_type = match input.transport.buffered().first() {
+        Some(&binary::I64) => TType::I64,
+        Some(&binary::STRING) => TType::String,
+        Some(&binary::STRUCT) => TType::Struct,
+        Some(&binary::BOOL) => TType::Bool,
+        _ => {
+            return input
+                .read_field_begin()
+                .map(|field| (field.field_type, field.id));
+        }
+    };
+    let mut id = [0; 2];
+    input.transport.read_exact(&mut [0])?;
+    input.transport.read_exact(&mut id)?;
+    Ok((field_type, Some(i16::from_be_bytes(id))))
 }
 
 #[inline(never)] // The buffer of `io::copy` would otherwise enlarge the stack of every connection.

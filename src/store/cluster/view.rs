@@ -8,6 +8,7 @@
 //! Every change to the rebalance publishes a new snapshot and wakes the threads that are waiting for one.
 //! Stopping the store wakes them too.
 
+use std::borrow::Borrow;
 use std::ops::{Deref, DerefMut};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -156,29 +157,31 @@ impl View {
         }
     }
 
-    /// Calls `take` to take [`WriteTicket`]s from the routing snapshot, and repeats that until the snapshot is
-    /// still the latest one afterwards. Returns the tickets.
-    pub fn take_tickets<T>(&self, take: impl Fn(&Routing) -> T) -> T {
+    /// Takes a ticket for a batch of writes or a replay. Returns it with the snapshot under which it is counted.
+    pub fn take_ticket(&self) -> (WriteTicket, Arc<Routing>) {
         loop {
-            let routing = self.routing();
-            let tickets = take(&routing);
+            let routing = self.routing().clone();
+            let ticket = routing.issue_ticket();
             // If a new snapshot was published meanwhile, the rebalance may have found no tickets for the
-            // old placement and moved on. A write with these tickets could then miss the new replicas.
+            // old placement and moved on. A write with this ticket could then miss the new replicas.
             if self.is_latest(&routing) {
-                return tickets;
+                return (ticket, routing);
             }
-            // The rebalance may instead have seen these tickets and be waiting for them, so let it continue.
-            drop(tickets);
+            // The rebalance may instead have seen this ticket and be waiting for it, so let it continue.
+            drop(ticket);
             self.rebalance().advance();
         }
     }
 
-    /// Releases the ticket of a write that has ended, and advances a rebalance that may be waiting for it.
-    pub fn return_ticket(&self, ticket: WriteTicket) {
+    /// Releases the tickets of writes that have ended, and advances a rebalance that may be waiting for them.
+    pub fn return_tickets<T: Borrow<WriteTicket>>(&self, holders: impl AsRef<[T]>) {
         let routing = self.routing();
-        let is_older = routing.is_later_than(&ticket);
-        drop(ticket);
-        // A new placement may have arrived after the snapshot was loaded. Its rebalance may have seen this
+        let is_older = holders
+            .as_ref()
+            .iter()
+            .any(|holder| routing.is_later_than(holder.borrow()));
+        drop(holders);
+        // A new placement may have arrived after the snapshot was loaded. Its rebalance may have seen a
         // ticket before it was dropped, and would keep waiting unless it is advanced here.
         if is_older || !self.is_latest(&routing) {
             self.rebalance().advance();

@@ -41,10 +41,10 @@ use crate::protocol::updates::Update;
 use crate::protocol::versions::writer_of;
 use crate::store::cluster::peers::Peers;
 use crate::store::cluster::view::View;
+use crate::store::rebalance::Routing;
 use crate::store::replica_reads::Lookup;
 use crate::store::replicated_write::Sum;
 use crate::store::storage::Storage;
-use crate::sys::Instant;
 
 /// The longest time that a call can take to reach this node, in milliseconds. After a longer delay, the
 /// caller would have stopped waiting for the reply.
@@ -94,6 +94,15 @@ impl Deduplicator {
         })
     }
 
+    /// Returns true if this node can tell by itself that no earlier attempt of a write has a result or is running. That
+    /// is so for nearly all writes. The others need [`known_reply`](Deduplicator::known_reply).
+    pub fn is_new(&self, request: &WriteRequest, routing: &Routing) -> bool {
+        request.is_only_attempt
+            || (!request.is_retry
+                && routing.holds(request.key())
+                && self.look_up(request) == WriteStatus::Unknown)
+    }
+
     /// Asks the other members about the writes whose results this node may lack, and returns their combined
     /// replies by write id. A write that no member knows is not in the map.
     ///
@@ -101,10 +110,11 @@ impl Deduplicator {
     /// each.
     pub fn ask_peers<'a>(
         &self,
-        writes: impl Iterator<Item = (Key<'a>, &'a WriteRequest)>,
+        writes: impl Iterator<Item = &'a WriteRequest>,
     ) -> HashMap<WriteId, WriteReply> {
         let mut asked = Vec::new();
-        for (key, request) in writes {
+        for request in writes {
+            let key = request.key();
             if !self.may_be_known_elsewhere(key, request) {
                 continue;
             }
@@ -118,19 +128,14 @@ impl Deduplicator {
         self.look_up_at_peers(asked)
     }
 
-    /// Returns the reply to a request that must not be executed, or None if the primary may execute it.
+    /// Returns the reply to a request that must not be executed, or None if the primary may execute it before its
+    /// deadline.
     /// `peer_replies` is the result of [`ask_peers`](Deduplicator::ask_peers).
     pub fn known_reply(
         &self,
-        key: Key<'_>,
         request: &WriteRequest,
         peer_replies: &HashMap<WriteId, WriteReply>,
     ) -> Option<WriteReply> {
-        // The cache is only sure to keep a write's result until the write's deadline. An attempt that arrives
-        // later could miss the result of an earlier attempt and apply the write twice, so it is not executed.
-        if Instant::now() >= request.deadline {
-            return Some(WriteReply::Pending);
-        }
         let peer_reply = peer_replies.get(&request.id);
         let is_disputed = || peer_reply.is_some_and(|reply| rank(reply) > 0);
         match self.look_up(request) {
@@ -143,7 +148,7 @@ impl Deduplicator {
                 // A replica caches the result while the write is still pending. Until the write commits, it
                 // can be rolled back or get a larger version, so the result is looked up again after the
                 // wait.
-                let is_committed = self.lookup.wait_for_write(key, outcome.version);
+                let is_committed = self.lookup.wait_for_write(request.key(), outcome.version);
                 if is_committed
                     && self.look_up(request) == WriteStatus::Known(outcome)
                     && self.record_replayed(request, outcome)

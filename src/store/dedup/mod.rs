@@ -14,6 +14,9 @@
 //! | The cluster has restarted. | The disk keeps the id of the last write of each key. | [`transfer`] |
 //! | The result may be elsewhere. | It asks all members before it executes the write. | `deduplicator` |
 //!
+//! The primary caches nothing for a write that its own process has just started and whose result it returns at once,
+//! because nobody else could retry that write. The other replicas cannot know this in advance, and cache every result.
+//!
 //! Attempts stop before their result is forgotten. Each attempt carries a deadline on the primary's own clock, the
 //! primary starts no attempt after its deadline, and results are cached for longer than any deadline.
 //!

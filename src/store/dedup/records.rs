@@ -102,8 +102,10 @@ impl Records {
         decode(self.queue.encoded(number))
     }
 
-    pub fn oldest(&self) -> Option<Record> {
-        self.numbers().next().map(|number| self.get(number))
+    /// Returns the time at which the first record in the queue was cached.
+    pub fn oldest_time(&self) -> Option<u64> {
+        let [_, _, at, ..] = self.queue.encoded(self.numbers().next()?);
+        Some(at)
     }
 
     /// Returns the record of a write, and its number.
@@ -141,18 +143,23 @@ impl Records {
 
     /// Removes a record. It stays in the queue with the status `Unknown`, so that the numbers remain valid.
     pub fn remove(&mut self, number: u64) {
+        self.unlist(number);
         let record = self.get(number);
-        let hash = self.hasher.of(record.id);
-        if let Ok(entry) = self.by_id.find_entry(hash, |short| *short == number as u16) {
-            entry.remove();
-        }
         let status = WriteStatus::Unknown;
         self.set(number, Record { status, ..record });
     }
 
+    /// Removes a record from the index, unless that has been done.
+    fn unlist(&mut self, number: u64) {
+        let hash = self.hasher.of(self.queue.id_of(number as u16));
+        if let Ok(entry) = self.by_id.find_entry(hash, |short| *short == number as u16) {
+            entry.remove();
+        }
+    }
+
     /// Drops the oldest record. The queue must not be empty.
     pub fn pop(&mut self) {
-        self.remove(self.queue.first);
+        self.unlist(self.queue.first);
         self.queue.first += 1;
         if self.queue.first.is_multiple_of(SEGMENT) {
             self.queue.segments.pop_front();

@@ -1,7 +1,7 @@
 //! `ResultCache`: the results of recent writes by their write ids, so that no write is executed twice.
 //!
-//! All attempts of a write carry the same id. The primary caches the result under that id, and so does every
-//! replica that stores the write. A later attempt is answered with the cached result. The idea comes from
+//! All attempts of a write carry the same id. If there can be another attempt, the primary caches the result under
+//! that id, and so does every replica that stores the write. A later attempt gets the cached result. The idea is from
 //! RIFL (Lee et al., "Implementing Linearizability at Large Scale and Low Latency", SOSP 2015). RIFL drops a
 //! result when the client acknowledges it. This cache drops a result after a fixed time instead, which is
 //! safe because retries stop before that time is over.
@@ -281,8 +281,8 @@ impl Shard {
     /// Evicts up to `LOCKED_SCAN` expired writes. Returns true if there may be more.
     fn drop_some_expired(&mut self, now_ms: u64) -> bool {
         for _ in 0..LOCKED_SCAN {
-            let oldest = self.records.oldest();
-            if oldest.is_none_or(|record| record.at + RETENTION_MS >= now_ms) {
+            let oldest = self.records.oldest_time();
+            if oldest.is_none_or(|at| at + RETENTION_MS >= now_ms) {
                 self.records.shrink();
                 return false;
             }
@@ -293,7 +293,7 @@ impl Shard {
 
     /// Evicts the oldest writes until the oldest remaining write is unexpired and there is room for one more.
     fn evict(&mut self, now_ms: u64) {
-        while let Some(Record { at, .. }) = self.records.oldest() {
+        while let Some(at) = self.records.oldest_time() {
             let has_expired = at + RETENTION_MS < now_ms;
             if !has_expired && self.records.len() < MAX_IN_SHARD >> self.halvings {
                 break;

@@ -20,6 +20,7 @@ use crate::protocol::placement::Key;
 use crate::protocol::request::{WriteId, WriteOutcome};
 use crate::protocol::types::ATTEMPT_LIFETIME_MS;
 use crate::protocol::versions::{rollback_of, writer_of, written_at};
+use crate::store::rebalance::Routing;
 use crate::store::replicated_write::ids_of;
 use crate::store::storage::pending_writes::PendingEntry;
 
@@ -64,15 +65,16 @@ impl Deduplicator {
     /// Returns the versions that a replicated write skips, whose writes therefore never take effect.
     ///
     /// `version` is the version of the new write, and `replaces` is the version that its primary replaced.
-    /// `held` is the version that this node's table had when the write arrived.
+    /// `held` is the version that this node's table had when the write arrived. This node must not have rejoined
+    /// between the loading of `routing` and that moment.
     pub fn skipped(
         &self,
+        routing: &Routing,
         key: Key<'_>,
         replaces: Option<i64>,
         held: i64,
         version: i64,
     ) -> Option<Skipped> {
-        let routing = self.view.routing();
         let started = || self.view.node.time() - self.view.clock_ms() as i64;
         // Detect whether this node was declared down and rejoined after `held` was written. If so, it may
         // have missed a write that skipped `held` (left it without effect). Until it has copied the key
@@ -93,7 +95,7 @@ impl Deduplicator {
         if !skipped.is_empty() {
             self.forget_pending(|write| {
                 skipped.iter().any(|range| {
-                    is_skipped(write.version, &range.versions) && range.key == write.key
+                    is_skipped(write.version, &range.versions) && *range.key == *write.key
                 })
             });
         }
@@ -116,7 +118,7 @@ impl Deduplicator {
     /// key. It then receives no further writes of the key, so it would never learn which results are still
     /// valid.
     pub fn leave_to_replicas(&self, key: Key<'_>) {
-        self.forget_pending(|write| write.key == key.bytes);
+        self.forget_pending(|write| *write.key == *key.bytes);
     }
 
     /// Forgets the successful results of the pending writes that `is_selected` accepts.

@@ -163,7 +163,7 @@ impl Deduplicator {
                 let is_replayed = routing.is_gone(&coordinator)
                     && self.storage.table.version(key) == Some(write.version);
                 if wanted(key.point) && !is_replayed {
-                    found.push((write.key, write.version));
+                    found.push((write.key.into_vec(), write.version));
                 }
             }
         }

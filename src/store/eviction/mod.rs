@@ -237,7 +237,8 @@ impl Evictor {
             return None;
         }
         // A deletion that was not executed is not retried. The next round chooses again.
-        self.primary.write_as_primary(routing.me(), &requests);
+        self.primary
+            .write_as_primary(routing.me(), &Vec::from_iter(&requests));
         let count = self.remove_ended(&mut requests);
         self.stalled.lock().append(&mut requests);
         Some(count)

@@ -21,14 +21,19 @@ pub fn to_key_value(key: Vec<u8>, entry: &Entry) -> wire::KeyValue {
 /// Fails if the key is missing or too long, or if the version is invalid.
 pub fn from_key_value(pair: wire::KeyValue) -> Result<(Vec<u8>, Entry), DecodeError> {
     let version = pair.version.unwrap_or(0);
-    if !is_valid(version) {
-        return Err(format!("{version} is not a valid version"));
-    }
     let key = pair.key.ok_or("received a key-value pair without a key")?;
-    StoreLimits::default().check(key.len(), 0, 0, 0)?;
+    check_entry(&key, version)?;
     let value = pair.value.map(|value| Value::of(&key, &value));
     let value = value.map(|value| value.until(pair.expires_at));
     Ok((key, Entry { version, value }))
+}
+
+/// Checks the key and the version of an entry that another node has sent.
+pub(super) fn check_entry(key: &[u8], version: i64) -> Result<(), DecodeError> {
+    if !is_valid(version) {
+        return Err(format!("{version} is not a valid version"));
+    }
+    StoreLimits::default().check(key.len(), 0, 0, 0)
 }
 
 /// Encodes a pending write for one of the key's replicas.

@@ -8,10 +8,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::fence;
 
+use smallvec::SmallVec;
+
 use super::participants::Authority;
 use super::sequence::WriteSequence;
 use super::sides::Sides;
-use super::ticket::{WriteCounter, WriteTicket};
+use super::ticket::{CountedBatch, WriteCounter, WriteTicket};
 use super::{Phase, Reason, RebalanceStatus, Wait};
 use crate::base::location::Location;
 use crate::protocol::placement::{Key, Placement, ProcessId};
@@ -422,52 +424,60 @@ impl Routing {
         false
     }
 
-    /// Starts a write of `key` and returns its ticket. Returns None unless this node is serving and is the
-    /// key's primary.
-    ///
-    /// The caller must check afterwards that this snapshot is still the latest. With an outdated snapshot,
-    /// the node may already have told its peers that its older writes have ended, and they could miss this
-    /// write.
-    pub fn begin_write(&self, key: Key<'_>) -> Option<WriteTicket> {
-        if !self.is_serving() || !self.current().is_primary(&self.me, key) {
-            return None;
-        }
-        Some(self.issue_ticket())
+    /// Returns true if this node is serving and is the primary of `key`.
+    pub(crate) fn may_write(&self, key: Key<'_>) -> bool {
+        self.is_serving() && self.current().is_primary(&self.me, key)
     }
 
-    /// Counts a write or a replay as in progress. As with [`begin_write`](Routing::begin_write), the caller must check
-    /// afterwards that this snapshot is still the latest.
+    /// Counts a batch of writes or a replay as in progress.
+    ///
+    /// The caller must check afterwards that this snapshot is still the latest. With an outdated snapshot,
+    /// the node may already have told its peers that its older writes have ended, and they could miss these
+    /// writes.
     pub fn issue_ticket(&self) -> WriteTicket {
         self.write_counter.fetch_add(1, SeqCst);
         // The increment must be visible before the caller checks the snapshot again. This fence pairs
         // with the fence in `Drain::is_done`.
         fence(SeqCst);
-        WriteTicket {
+        let batch = Arc::new(CountedBatch {
             write_counter: self.write_counter.clone(),
             sequence: self.sequence.clone(),
             placements: self.placements.clone(),
-            acked_by: Vec::new(),
-        }
+        });
+        let acked_by = SmallVec::new();
+        WriteTicket { batch, acked_by }
     }
 
-    /// Returns the replicas that a write of `key` has not reached yet, excluding replicas that are gone.
-    /// When the list is empty, the write can be applied at this node.
-    pub fn targets(&self, write: &WriteTicket, key: Key<'_>) -> Vec<ProcessId> {
+    /// Visits the replicas that a write of `key` has not reached yet, excluding replicas that are gone. Each is visited
+    /// once for every placement in which it is a replica. If there are none, the write can be applied at this node.
+    pub(crate) fn visit_targets(
+        &self,
+        write: &WriteTicket,
+        key: Key<'_>,
+        mut visit: impl FnMut(&ProcessId),
+    ) {
         let Some(replicas) = self.replicas else {
-            return Vec::new();
+            return;
         };
+        if self.active_peers.is_empty() {
+            return;
+        }
         // The write goes to the replicas in every placement that is on the list or was on it when the
         // write started. Skipping an older placement would give stale values to nodes that still read by it.
-        let forgotten = write.placements.iter().filter(|old| !self.knows(old.id()));
-        let placements = self.placements.iter().chain(forgotten);
-        let mut targets: Vec<ProcessId> = Vec::new();
-        for owner in placements.flat_map(|known| known.owners(key, replicas)) {
-            let has_write = owner == write.sequence.coordinator() || write.acked_by.contains(owner);
-            if !has_write && !targets.contains(owner) && !self.is_gone(owner) {
-                targets.push(owner.clone());
+        let forgotten = write
+            .batch
+            .placements
+            .iter()
+            .filter(|old| !self.knows(old.id()));
+        for placement in self.placements.iter().chain(forgotten) {
+            for owner in placement.owners(key, replicas) {
+                let has_write =
+                    owner == write.sequence().coordinator() || write.acked_by.contains(owner);
+                if !has_write && !self.is_gone(owner) {
+                    visit(owner);
+                }
             }
         }
-        targets
     }
 
     /// Returns true if the process is not gone and is a replica of `key` in any placement on the list.
@@ -527,18 +537,18 @@ impl Routing {
     /// Returns true if the placement list has just one placement, and had only that placement when the write
     /// started. In that case no other process has coordinated writes of this node's keys.
     pub fn has_one_placement_since(&self, write: &WriteTicket) -> bool {
-        self.placements.len() == 1 && self.placements == write.placements
+        self.placements.len() == 1 && self.placements == write.batch.placements
     }
 
     /// Returns true if a placement was installed between the start of the write and this snapshot. The
     /// rebalance may then be waiting for the write to end.
     pub fn is_later_than(&self, write: &WriteTicket) -> bool {
-        !Arc::ptr_eq(&write.write_counter, &self.write_counter)
+        !Arc::ptr_eq(&write.batch.write_counter, &self.write_counter)
     }
 
     /// Returns true if this process still coordinates the write. After this node has rejoined as a new
     /// process, the replicas that hold the pending write complete it instead.
     pub fn coordinates(&self, write: &WriteTicket) -> bool {
-        Arc::ptr_eq(&write.sequence, &self.sequence)
+        Arc::ptr_eq(write.sequence(), &self.sequence)
     }
 }

@@ -4,6 +4,7 @@
 //! its rollback. Until then the write is *pending*, and replicas must not return it to readers.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 
 use crate::protocol::placement::ProcessId;
 use crate::protocol::versions::next_version;
@@ -26,16 +27,43 @@ pub struct WriteSequence {
 struct Numbers {
     /// The highest sequence number assigned so far.
     last: i64,
-    /// The sequence numbers of the pending writes, in ascending order. Most writes commit in that order too.
-    pending: VecDeque<i64>,
+    /// The sequence numbers of the pending writes, in ascending order. No range is empty or touches the next.
+    pending: VecDeque<Range<i64>>,
     /// The number of threads that are waiting for a write to commit.
     waiting: usize,
 }
 
 impl Numbers {
     fn first_pending(&self) -> i64 {
-        let first = self.pending.front().copied();
-        first.unwrap_or(self.last + 1)
+        self.pending
+            .front()
+            .map_or(self.last + 1, |first| first.start)
+    }
+
+    /// Returns the position of the range that has this number, if the number is pending.
+    fn find(&self, number: i64) -> Option<usize> {
+        let at = self.pending.partition_point(|range| range.end <= number);
+        self.pending.get(at)?.contains(&number).then_some(at)
+    }
+
+    /// Marks consecutive numbers as committed.
+    fn commit(&mut self, numbers: Range<i64>) {
+        let found = self.find(numbers.start);
+        debug_assert!(
+            found.is_some_and(|at| numbers.end <= self.pending[at].end),
+            "a write must be committed only once"
+        );
+        let Some(at) = found else {
+            return;
+        };
+        let later = numbers.end..self.pending[at].end;
+        self.pending[at].end = numbers.start;
+        if !later.is_empty() {
+            self.pending.insert(at + 1, later);
+        }
+        if self.pending[at].is_empty() {
+            self.pending.remove(at);
+        }
     }
 }
 
@@ -76,20 +104,42 @@ impl WriteSequence {
 
     /// Registers a new pending write and returns its sequence number.
     pub fn begin(&self) -> i64 {
+        self.begin_batch(1).start
+    }
+
+    /// Registers at least one new pending write, and returns the sequence numbers.
+    pub(crate) fn begin_batch(&self, count: usize) -> Range<i64> {
+        assert!(count > 0, "a batch must have a write");
         let mut numbers = self.numbers.lock();
-        numbers.last += 1;
-        let number = numbers.last;
-        numbers.pending.push_back(number);
-        number
+        let batch = numbers.last + 1..numbers.last + 1 + count as i64;
+        numbers.last = batch.end - 1;
+        match numbers.pending.back_mut() {
+            Some(last) if last.end == batch.start => last.end = batch.end,
+            _ => numbers.pending.push_back(batch.clone()),
+        }
+        batch
     }
 
     /// Marks the write with this sequence number as committed, and wakes the threads that are waiting.
     /// A write that is dropped before it is replicated must be marked too, or its number would stay pending.
     pub fn commit(&self, number: i64) {
+        self.commit_all([number]);
+    }
+
+    /// Works like [`commit`](WriteSequence::commit) for several writes. It is fastest if their numbers ascend.
+    pub(crate) fn commit_all(&self, committed: impl IntoIterator<Item = i64>) {
+        let mut committed = committed.into_iter().peekable();
+        if committed.peek().is_none() {
+            return;
+        }
         let mut numbers = self.numbers.lock();
-        let position = numbers.pending.binary_search(&number);
-        let was_pending = position.is_ok_and(|at| numbers.pending.remove(at).is_some());
-        debug_assert!(was_pending, "a write must be committed only once");
+        while let Some(first) = committed.next() {
+            let mut end = first + 1;
+            while committed.next_if_eq(&end).is_some() {
+                end += 1;
+            }
+            numbers.commit(first..end);
+        }
         if numbers.waiting > 0 {
             self.committed.notify_all();
         }
@@ -121,7 +171,7 @@ impl WriteSequence {
     pub fn wait_until_committed(&self, number: i64, deadline: impl Into<Instant>) -> bool {
         let mut numbers = self.numbers.lock();
         numbers.waiting += 1;
-        let is_pending = |numbers: &mut Numbers| numbers.pending.binary_search(&number).is_ok();
+        let is_pending = |numbers: &mut Numbers| numbers.find(number).is_some();
         let is_committed = wait_while(&self.committed, &mut numbers, deadline.into(), is_pending);
         numbers.waiting -= 1;
         is_committed
@@ -164,6 +214,26 @@ mod tests {
         assert_eq!(sequence.first_pending(), 3);
         sequence.commit(3);
         assert_eq!(sequence.first_pending(), 4);
+    }
+
+    #[test]
+    fn the_writes_of_batches_may_be_committed_in_any_order() {
+        let sequence = sequence();
+        assert_eq!(
+            [sequence.begin_batch(4), sequence.begin_batch(3)],
+            [1..5, 5..8]
+        );
+        let pending = || {
+            Vec::from_iter(
+                (0..9).filter(|number| !sequence.wait_until_committed(*number, Instant::now())),
+            )
+        };
+        sequence.commit_all([4, 5, 2]);
+        assert_eq!(pending(), [1, 3, 6, 7]);
+        sequence.commit_all([7, 1]);
+        assert_eq!((pending(), sequence.first_pending()), (vec![3, 6], 3));
+        sequence.commit_all([3, 6]);
+        assert_eq!((pending(), sequence.first_pending()), (vec![], 8));
     }
 
     #[test]

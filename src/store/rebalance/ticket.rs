@@ -1,4 +1,4 @@
-//! `WriteTicket`: counts a write while it is in progress, so that a rebalance can wait for it to end.
+//! `WriteTicket`: counts a batch of writes while it is in progress, so that a rebalance can wait for it to end.
 //!
 //! Writers do not take the rebalance lock, so the two sides rely on the order of their operations. A writer
 //! first increments the counter, and then checks that its routing snapshot is still the latest. The
@@ -9,6 +9,8 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicUsize, fence};
+
+use smallvec::SmallVec;
 
 use super::sequence::WriteSequence;
 use crate::protocol::placement::{Placement, ProcessId};
@@ -46,18 +48,32 @@ impl Drain {
     }
 }
 
-/// Represents a write in progress at its primary. The write is counted until the ticket is dropped.
+/// Represents the writes of one key while they are in progress at their primary.
 #[derive(Debug)]
 pub struct WriteTicket {
-    pub(super) write_counter: Arc<WriteCounter>,
-    pub(super) sequence: Arc<WriteSequence>,
-    /// The placement list at the time when the write started.
-    pub(super) placements: Arc<Vec<Arc<Placement>>>,
+    pub(super) batch: Arc<CountedBatch>,
     /// The other replicas that have acknowledged the write.
-    pub(super) acked_by: Vec<ProcessId>,
+    pub(super) acked_by: SmallVec<[ProcessId; 2]>,
+}
+
+/// Writes that have started together. They are counted until the last of their tickets is dropped.
+#[derive(Debug)]
+pub(super) struct CountedBatch {
+    pub write_counter: Arc<WriteCounter>,
+    pub sequence: Arc<WriteSequence>,
+    /// The placement list at the time when the writes started.
+    pub placements: Arc<Vec<Arc<Placement>>>,
 }
 
 impl WriteTicket {
+    /// Returns a ticket for another key of the same batch.
+    pub(crate) fn share(&self) -> WriteTicket {
+        WriteTicket {
+            batch: self.batch.clone(),
+            acked_by: SmallVec::new(),
+        }
+    }
+
     /// Records that `node` has acknowledged the write.
     pub fn add_ack(&mut self, node: ProcessId) {
         self.acked_by.push(node);
@@ -65,7 +81,7 @@ impl WriteTicket {
 
     /// Returns the write sequence of the process that coordinates this write.
     pub fn sequence(&self) -> &Arc<WriteSequence> {
-        &self.sequence
+        &self.batch.sequence
     }
 
     /// Discards all acknowledgements. The caller does this when the write has changed, for example into a
@@ -75,7 +91,7 @@ impl WriteTicket {
     }
 }
 
-impl Drop for WriteTicket {
+impl Drop for CountedBatch {
     fn drop(&mut self) {
         self.write_counter.fetch_sub(1, SeqCst);
     }

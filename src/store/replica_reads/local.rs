@@ -32,12 +32,14 @@ pub(crate) enum Purpose {
     Transaction,
     /// This node is about to write the key.
     Write,
+    /// The same for a node that has a write ticket as the key's primary, and is therefore its first replica.
+    WriteAsPrimary,
 }
 
 impl Purpose {
     fn accepts_from_any_replica(self, entry: Option<&Entry>) -> bool {
         match self {
-            Purpose::Value => true,
+            Purpose::Value | Purpose::WriteAsPrimary => true,
             Purpose::Version => entry.is_none_or(|entry| !entry.is_tombstone()),
             Purpose::Transaction => entry.is_some_and(|entry| !entry.is_tombstone()),
             Purpose::Write => false,
@@ -68,10 +70,29 @@ impl LocalReads {
         purpose: Purpose,
         copy: impl FnOnce(&Row<'_>) -> Entry,
     ) -> Answer {
+        if !self.are_possible() {
+            return None;
+        }
+        let entry = self.peek(routing, key, purpose, copy)?;
+        self.confirm(routing).then_some(entry)
+    }
+
+    /// Returns false if there is a legacy node. It does not replicate the puts that it receives, and must be asked too.
+    pub(super) fn are_possible(&self) -> bool {
+        !self.view.node.has_legacy()
+    }
+
+    /// Does the part of a [`read`](LocalReads::read) that is needed for each key. The answer counts only if
+    /// [`confirm`](LocalReads::confirm) returns true afterwards.
+    pub(super) fn peek(
+        &self,
+        routing: &Routing,
+        key: Key<'_>,
+        purpose: Purpose,
+        copy: impl FnOnce(&Row<'_>) -> Entry,
+    ) -> Answer {
         let is_first_replica = || routing.read_route(key) == ReadRoute::Local;
-        // A legacy node does not replicate the puts that it receives, so it must be asked too.
-        if self.view.node.has_legacy() || !(is_settled_replica(routing, key) || is_first_replica())
-        {
+        if !(is_settled_replica(routing, key) || is_first_replica()) {
             return None;
         }
         let entry = match self.storage.table.look_up_with(key, copy) {
@@ -81,12 +102,15 @@ impl LocalReads {
         if !purpose.accepts_from_any_replica(entry.as_ref()) && !is_first_replica() {
             return None;
         }
-        // These checks come last, because the thread may have been paused before it read the table. In that time the
-        // other members may have gone on without this node, or the key may have moved away.
-        if !self.view.is_current(routing) || !self.view.is_latest(routing) {
-            return None;
-        }
         Some(entry)
+    }
+
+    /// Returns true if the entries that have been read with `routing` are the latest.
+    ///
+    /// This check comes last, because the thread may have been paused before it read the table. In that time the
+    /// other members may have gone on without this node, or a key may have moved away.
+    pub(super) fn confirm(&self, routing: &Routing) -> bool {
+        self.view.is_current(routing) && self.view.is_latest(routing)
     }
 
     /// Records that the primary has returned this version of `key`, which proves that it is committed. The next read

@@ -221,7 +221,8 @@ impl Lookup {
         max_copied: usize,
     ) -> Vec<RemoteKey<'a>> {
         let (routing, mut remote) = (self.view.routing(), Vec::new());
-        let (mut local, mut copied) = (Vec::new(), 0);
+        let (mut peeked, mut local, mut copied) = (Vec::with_capacity(keys.len()), Vec::new(), 0);
+        let may_peek = self.local.are_possible();
         for (index, key) in keys.iter().enumerate().take(results.len()) {
             if copied > max_copied {
                 results.truncate(index);
@@ -230,12 +231,17 @@ impl Lookup {
             if results[index].is_some() {
                 continue;
             }
-            results[index] = self.local.read(&routing, *key, purpose, |row| row.entry());
-            if results[index].is_none() {
+            if may_peek {
+                results[index] = self.local.peek(&routing, *key, purpose, |row| row.entry());
+            }
+            if results[index].is_some() {
+                peeked.push(index);
+            } else {
                 match self.view.read_route(*key) {
                     ReadRoute::Local => {
                         let is_local = || self.view.read_route(*key) == ReadRoute::Local;
                         results[index] = self.read_local(*key, is_local);
+                        local.extend(results[index].is_some().then_some(index));
                     }
                     ReadRoute::Remote(placement_id, replica) => remote.push(RemoteKey {
                         index,
@@ -249,13 +255,15 @@ impl Lookup {
                 }
             }
             copied += results[index].as_ref().map_or(0, copied_bytes);
-            if purpose != Purpose::Write && results[index].is_some() {
-                local.push(index);
-            }
         }
-        if purpose == Purpose::Write {
+        // The caller's next attempt reads these keys again.
+        if !peeked.is_empty() && !self.local.confirm(&routing) {
+            peeked.drain(..).for_each(|index| results[index] = None);
+        }
+        if matches!(purpose, Purpose::Write | Purpose::WriteAsPrimary) {
             return remote;
         }
+        local.append(&mut peeked);
         self.local_reads.fetch_add(local.len() as u64, Relaxed);
         self.forwarded_reads.fetch_add(remote.len() as u64, Relaxed);
         // A legacy node does not replicate the puts that it receives, so it may have a newer value.

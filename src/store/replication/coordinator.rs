@@ -16,7 +16,7 @@ use super::execution::{Appended, Execution};
 use super::full_replicas::FullReplicas;
 use super::key_writes::KeyWrites;
 use super::replay::{end_replay, on_superseded};
-use super::sender::{ReplicaResult, send_writes};
+use super::sender::{Failure, Shipment, send_writes};
 use super::stragglers::{Audience, Stragglers};
 use crate::diststore::ReplicateResult;
 use crate::protocol::placement::ProcessId;
@@ -30,6 +30,7 @@ use crate::store::partitions::losses::PartitionLosses;
 use crate::store::rebalance::Routing;
 use crate::store::replicated_write::PendingWrite;
 use crate::store::storage::Storage;
+use crate::store::table::TableWriter;
 use crate::sys::{Instant, Mutex};
 
 /// How long the coordinator keeps resending a batch before it hands the remaining writes to a background
@@ -38,15 +39,6 @@ const ROUNDS_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// How long a write waits for this node to update its routing after the members have changed.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// A replica to which the writes of one key are sent in the current round.
-struct Target {
-    /// The position of the key's execution in the round's list.
-    index: usize,
-    replica: ProcessId,
-    /// The version of the key's last write at the time of sending.
-    version: i64,
-}
 
 /// The sending side of replication, for both new writes and replays. It is shared between threads.
 pub(crate) struct Coordinator {
@@ -108,8 +100,9 @@ impl Coordinator {
                 break;
             }
         }
+        let now_ms = self.view.clock_ms();
         for execution in &mut executions {
-            execution.detach_requests();
+            execution.detach_requests(&self.dedup.recent, now_ms);
         }
         self.stalled.lock().append(&mut executions);
         self.view.notify();
@@ -126,10 +119,14 @@ impl Coordinator {
     /// Returns false if another round is unlikely to succeed soon. That is the case if a replica did not
     /// reply, if a replica rejected a write that cannot be rolled back, or if this node's disk has failed.
     pub(super) fn replicate_round(&self, executions: &mut [Execution], waiting: usize) -> bool {
-        // Both steps are repeated in every round. The previous round may have changed a write's version,
-        // and a newer primary may have skipped a replayed write since then, which invalidates its result.
+        // The previous round may have changed a write's version.
+        let mut locks = self.storage.locks.table();
+        executions
+            .iter()
+            .for_each(|execution| execution.publish_version(&mut locks));
+        drop(locks);
+        // A newer primary may have skipped a replayed write since then, which invalidates its result.
         for execution in executions.iter_mut() {
-            execution.publish_version();
             execution.drop_id_if_skipped(&self.dedup);
         }
         // The local disk syncs while the calls are in flight, so that the two delays overlap.
@@ -137,71 +134,59 @@ impl Coordinator {
 
         // The targets are recomputed in every round, because replicas may have joined or died.
         let routing = self.view.routing().clone();
-        let targets = targets_of(executions, &routing);
-        let mut outgoing = Vec::with_capacity(targets.len());
-        for target in &targets {
-            let writes = &executions[target.index].writes;
-            for write in writes.writes() {
-                outgoing.push((&target.replica, writes, write));
-            }
-        }
-        let audience = audience_of(waiting, executions, &targets);
+        let mut shipments = Shipment::plan(executions, &routing);
+        let audience = audience_of(waiting, executions, &shipments);
         let on_reply = |replica: &ProcessId, reply: &ReplicateResult| {
             if self.full_replicas.on_reply(replica, reply) {
                 self.view.notify();
             }
         };
         self.stragglers.on_own_sync(self.storage.disk().sync_time());
-        let mut results = send_writes(
+        send_writes(
             &self.peers,
             &self.stragglers,
             &self.notices,
             audience,
             &routing,
-            &outgoing,
+            (executions, &mut shipments),
             on_reply,
-        )
-        .into_iter();
+        );
         // The coordinator is a replica too. If it committed before its own disk had the write, a power cut
         // could leave an acknowledged write on fewer disks than promised.
         let mut may_retry_soon = self.storage.disk().wait(receipt);
 
         let mut out_of_step = BTreeSet::new();
-        for Target {
-            index,
-            replica,
-            version,
-        } in targets
-        {
-            let writes = &mut executions[index].writes;
-            let results_of_replica = results.by_ref().take(writes.writes().len());
-            match first_failure(results_of_replica, &routing) {
-                None => writes.add_ack(replica, version),
-                Some(ReplicaResult::Unknown) => may_retry_soon = false,
-                Some(ReplicaResult::Newer(newer, committed)) => {
-                    // The replica has sent a committed entry that this node missed. Storing it replaces the
-                    // outdated write here, and lets this node pass the entry on to the other replicas.
-                    if let Some(entry) = committed {
-                        self.losses
-                            .compare(&self.storage.table, writes.key(), &entry);
-                        self.dedup.on_missed(writes.key(), entry.version);
-                        self.storage.keep(writes.key(), entry);
+        for mut shipment in shipments {
+            let mut failures = std::mem::take(&mut shipment.failures);
+            let replica = &shipment.replica;
+            for key in shipment.keys() {
+                let writes = &mut executions[key.index].writes;
+                match failures.remove(&key.index) {
+                    None => writes.add_ack(replica.clone(), key.version),
+                    Some(Failure::Unknown) => may_retry_soon = false,
+                    Some(Failure::Newer(newer, committed)) => {
+                        // The replica has sent a committed entry that this node missed. Storing it replaces the
+                        // outdated write here, and lets this node pass the entry on to the other replicas.
+                        if let Some(entry) = committed {
+                            self.losses
+                                .compare(&self.storage.table, writes.key(), &entry);
+                            self.dedup.on_missed(writes.key(), entry.version);
+                            self.storage.keep(writes.key(), entry);
+                        }
+                        writes.on_newer(replica, newer, self.view.node.time());
                     }
-                    writes.on_newer(&replica, newer, self.view.node.time());
-                }
-                Some(ReplicaResult::Rejected(error)) => {
-                    debug!("replica {} rejected a write: {error}", replica.location);
-                    // Other replicas may have stored the write, so the client cannot be refused until
-                    // a rollback has reached them.
-                    let is_rolling_back = writes.give_up(error.clone(), &routing);
-                    self.full_replicas
-                        .on_rejected(&replica, &error, is_rolling_back);
-                    may_retry_soon &= is_rolling_back;
-                }
-                // The two nodes disagree about the members. The write stays unacknowledged and is sent
-                // again after they have exchanged their membership records.
-                Some(ReplicaResult::Stored(_) | ReplicaResult::Fenced) => {
-                    out_of_step.insert(replica);
+                    Some(Failure::Rejected(error)) => {
+                        debug!("replica {} rejected a write: {error}", replica.location);
+                        // Other replicas may have stored the write, so the client cannot be refused until
+                        // a rollback has reached them.
+                        let is_rolling_back = writes.give_up(error.clone(), &routing);
+                        self.full_replicas
+                            .on_rejected(replica, &error, is_rolling_back);
+                        may_retry_soon &= is_rolling_back;
+                    }
+                    // The write stays unacknowledged, and is sent again after the two nodes have exchanged their
+                    // membership records.
+                    Some(Failure::OutOfStep) => _ = out_of_step.insert(replica.clone()),
                 }
             }
         }
@@ -245,55 +230,67 @@ impl Coordinator {
         executions: &mut Vec<Execution>,
         replies: &mut [WriteReply],
     ) {
-        let (time, now_ms) = (self.view.node.time(), self.view.clock_ms());
-        for mut execution in std::mem::take(executions) {
-            let routing = self.view.routing();
+        // This is the latest snapshot, so it includes the replicas that were added during the round.
+        let (time, routing) = (self.view.node.time(), self.view.routing().clone());
+        let mut complete = std::mem::take(executions);
+        for execution in complete.extract_if(.., |execution| !self.is_complete(execution, &routing))
+        {
             if !routing.coordinates(execution.writes.ticket()) {
                 // This node was declared down and has rejoined as a new process. The replicas replay the
                 // writes of the old process, so this node must neither commit nor roll back those writes.
                 self.abandon(&execution.writes);
-                self.view.return_ticket(execution.writes.into_ticket());
-                continue;
-            }
-            // The coordinator does not send writes to itself, so it must check its own table for a newer
-            // version. Otherwise it could commit a dead primary's write whose rollback is in that table.
-            // A plain put commits in any case, and can have skipped a write only during a rebalance.
-            let mut own_version = 0;
-            if !execution.writes.are_plain_puts() || !routing.is_settled() {
-                own_version = self
-                    .storage
-                    .table
-                    .version(execution.writes.key())
-                    .unwrap_or(0);
-            }
-            execution.writes.on_own(own_version);
-            execution.drop_id_if_skipped(&self.dedup);
-
-            // This check uses the latest snapshot, so that it includes replicas added during the round.
-            let is_replicated = execution.writes.targets(&routing).is_empty();
-            // A node that has lost its lease or its contact with the cluster may already have been replaced.
-            // It must check that itself, because the key may have no other replica to reject the write.
-            let may_commit = routing.may_commit(execution.writes.ticket());
-            if is_replicated && execution.writes.is_superseded() {
-                self.abandon(&execution.writes);
-                let repeated =
-                    on_superseded(&self.view, &self.storage, &self.dedup, execution, &routing);
-                executions.extend(repeated);
-            } else if !(is_replicated
-                && self.record(&execution.writes, &routing)
-                && may_commit
-                && self.view.is_current(&routing))
+                self.view.return_tickets([execution.writes.into_ticket()]);
+            } else if execution.writes.is_superseded() && execution.writes.are_replicated(&routing)
             {
-                executions.push(execution);
-            } else if execution.writes.restart_ttl(time) {
-                let writes = &execution.writes;
-                self.dedup
-                    .record_sums(&writes.writes()[0].sums, writes.version());
-                executions.push(execution);
+                self.abandon(&execution.writes);
+                executions.extend(on_superseded(
+                    &self.view,
+                    &self.storage,
+                    &self.dedup,
+                    execution,
+                    &routing,
+                ));
             } else {
-                self.commit(execution, own_version, now_ms, replies);
+                executions.push(execution);
             }
         }
+        // A node that has lost its lease or its contact with the cluster may already have been replaced.
+        // It must check that itself, because a key may have no other replica to reject the write.
+        let may_commit = |first: &Execution| {
+            routing.may_commit(first.writes.ticket()) && self.view.is_current(&routing)
+        };
+        if !complete.first().is_some_and(may_commit) {
+            return executions.append(&mut complete);
+        }
+        for execution in complete.extract_if(.., |execution| execution.writes.restart_ttl(time)) {
+            let writes = &execution.writes;
+            self.dedup
+                .record_sums(&writes.writes()[0].sums, writes.version());
+            executions.push(execution);
+        }
+        self.commit(complete, &routing, replies);
+    }
+
+    /// Returns true if nothing about the writes of one key stands in the way of their commit.
+    fn is_complete(&self, execution: &mut Execution, routing: &Routing) -> bool {
+        if !routing.coordinates(execution.writes.ticket()) {
+            return false;
+        }
+        // The coordinator does not send writes to itself, so it must check its own table for a newer
+        // version. Otherwise it could commit a dead primary's write whose rollback is in that table.
+        // A plain put commits in any case, and can have skipped a write only during a rebalance.
+        execution.own_version = 0;
+        if !execution.writes.are_plain_puts() || !routing.is_settled() {
+            execution.own_version = self
+                .storage
+                .table
+                .version(execution.writes.key())
+                .unwrap_or(0);
+        }
+        execution.writes.on_own(execution.own_version);
+        execution.drop_id_if_skipped(&self.dedup);
+        let writes = &execution.writes;
+        writes.are_replicated(routing) && !writes.is_superseded() && self.record(writes, routing)
     }
 
     /// Records new writes in the lineage before they commit. Returns false if that fails.
@@ -312,15 +309,46 @@ impl Coordinator {
         }
     }
 
-    /// Commits the writes of one key. Applies them to this node's table, caches their results, fills in their
-    /// replies and unlocks the key. `own_version` is the table's version before the commit, if that matters.
+    /// Commits writes that `routing`'s process coordinates, fills in their replies, and unlocks their keys.
     fn commit(
         &self,
-        execution: Execution,
-        own_version: i64,
-        now_ms: u64,
+        mut executions: Vec<Execution>,
+        routing: &Routing,
         replies: &mut [WriteReply],
     ) {
+        let (table, now_ms) = (self.storage.table.writer(), self.view.clock_ms());
+        for execution in &executions {
+            self.apply(execution, &table, routing);
+            self.report_results(execution, now_ms, replies);
+        }
+        let from_clients = executions
+            .iter()
+            .filter(|execution| execution.writes.are_from_clients());
+        if let Some(oldest) = from_clients
+            .map(|execution| execution.writes.version())
+            .min()
+        {
+            self.view.routing().note_clients_write();
+            self.losses.on_committed(oldest);
+        }
+        let writes = executions
+            .iter()
+            .flat_map(|execution| execution.writes.writes());
+        routing
+            .sequence()
+            .commit_all(writes.map(|write| write.sequence));
+        self.storage.locks.unlock_all(
+            executions
+                .iter_mut()
+                .flat_map(|execution| &mut execution.lock),
+        );
+        // The tickets hold up rebalances, so they are released last. A rebalance that copies a key afterwards
+        // is then sure to find both the new entry and the cached results.
+        self.view.return_tickets(executions);
+    }
+
+    /// Makes the writes of one key readable on this node.
+    fn apply(&self, execution: &Execution, table: &TableWriter<'_>, routing: &Routing) {
         let writes = &execution.writes;
         let key = writes.key();
         // Writes go to legacy nodes before they are replicated, so a rollback must also cancel the write
@@ -330,41 +358,40 @@ impl Coordinator {
             self.legacy.on_rolled_back(key, writes.version());
         }
         if execution.replay_of.is_some() {
-            end_replay(&self.storage, &execution);
+            end_replay(&self.storage, execution);
         } else if let Some(last) = writes.last() {
             // This node may hold a dead primary's pending write that the new entry skips, so that it never
             // takes effect. Its cached result must be forgotten, or a retry would be told that it succeeded.
             let replaces = writes.writes()[0].replaces;
-            let skipped = self.dedup.skipped(key, replaces, own_version, last.version);
+            let skipped =
+                self.dedup
+                    .skipped(routing, key, replaces, execution.own_version, last.version);
             self.dedup.forget(skipped.as_slice());
-            self.storage.table.apply(key, last.clone());
-            if writes.are_from_clients() {
-                self.view.routing().note_clients_write();
-                self.losses.on_committed(last.version);
-            }
+            table.apply(key, last);
         }
         self.storage.hints.on_committed(key.bytes);
-        // The results are cached while the key is still locked, so that the next attempt of a write finds
-        // its result and is not executed again.
-        // Only a replay (the resending of an existing entry) can lack an id, and no caller waits for it.
-        let all = writes.writes().iter();
-        let requests = all.flat_map(|write| write.ids().map(move |id| (id, write)));
-        for (nth, (id, write)) in requests.enumerate() {
-            self.dedup
-                .recent
-                .record(id, key.point, write.outcome, now_ms);
-            if let Some(&index) = execution.indexes.get(nth)
-                && let Some(reply) = replies.get_mut(index)
-            {
-                *reply = match writes.refusal() {
-                    Some(reason) => WriteReply::Refused(reason.clone()),
-                    None => WriteReply::Done(write.outcome),
-                };
+    }
+
+    /// Caches the results of one key's writes, and stores them in `replies`. The key must still be locked, so that the
+    /// next attempt of a write finds its result and is not executed again.
+    fn report_results(&self, execution: &Execution, now_ms: u64, replies: &mut [WriteReply]) {
+        let (writes, mut indexes) = (&execution.writes, execution.indexes.iter());
+        for write in writes.writes() {
+            // Only a replay (the resending of an existing entry) can lack an id, and no caller waits for it.
+            for id in write.ids() {
+                if execution.is_cached {
+                    self.dedup
+                        .recent
+                        .record(id, writes.key().point, write.outcome, now_ms);
+                }
+                if let Some(index) = indexes.next() {
+                    replies[*index] = match writes.refusal() {
+                        Some(reason) => WriteReply::Refused(reason.clone()),
+                        None => WriteReply::Done(write.outcome),
+                    };
+                }
             }
         }
-        // The ticket holds up rebalances, so it is released last. A rebalance that copies the key afterwards
-        // is then sure to find both the new entry and the cached results.
-        self.view.return_ticket(execution.writes.finish());
     }
 
     /// Exchanges membership records with a replica that disagrees about the members, and waits until this
@@ -382,58 +409,16 @@ impl Coordinator {
     }
 }
 
-/// Returns what must be sent in this round: a target for each pair of a key and a replica that has not yet
-/// acknowledged the key's writes.
-fn targets_of(executions: &[Execution], routing: &Routing) -> Vec<Target> {
-    let mut targets = Vec::new();
-    for (index, Execution { writes, .. }) in executions.iter().enumerate() {
-        let version = writes.version();
-        for replica in writes.targets(routing) {
-            targets.push(Target {
-                index,
-                replica,
-                version,
-            });
-        }
-    }
-    targets
-}
-
 /// Returns who is waiting for a round. A request is a bystander unless it needs every replica that the round calls.
-fn audience_of(waiting: usize, executions: &[Execution], targets: &[Target]) -> Audience {
+fn audience_of(waiting: usize, executions: &[Execution], shipments: &[Shipment]) -> Audience {
     if waiting == 0 {
         return Audience::Nobody;
     }
-    let (mut replicas, mut needs) = (Vec::new(), 0);
-    for Target { index, replica, .. } in targets {
-        needs += executions[*index].indexes.len();
-        if !replicas.contains(&replica) {
-            replicas.push(replica);
-        }
-    }
-    if needs < waiting * replicas.len() {
+    let keys = shipments.iter().flat_map(Shipment::keys);
+    let needs: usize = keys.map(|key| executions[key.index].indexes.len()).sum();
+    if needs < waiting * shipments.len() {
         Audience::Bystanders
     } else {
         Audience::Writers
     }
-}
-
-/// Returns the first of `results` that does not count as an acknowledgement, or None if they all count.
-fn first_failure(
-    results: impl Iterator<Item = ReplicaResult>,
-    routing: &Routing,
-) -> Option<ReplicaResult> {
-    let mut failure = None;
-    // The loop must not stop early, because the caller reads the next target's results from the same
-    // iterator.
-    for result in results {
-        let is_ack = match result {
-            ReplicaResult::Stored(placement_id) => routing.counts_ack_from(placement_id),
-            _ => false,
-        };
-        if !is_ack && failure.is_none() {
-            failure = Some(result);
-        }
-    }
-    failure
 }

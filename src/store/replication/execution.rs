@@ -1,14 +1,19 @@
 //! `Execution`: the writes of one key that this node is coordinating, together with their lock, their
 //! deadline and the requests that wait for them.
 
-use smallvec::{SmallVec, smallvec};
+use std::borrow::Borrow;
+
+use smallvec::SmallVec;
 
 use super::key_writes::KeyWrites;
 use crate::protocol::placement::ProcessId;
 use crate::store::dedup::deduplicator::Deduplicator;
+use crate::store::dedup::result_cache::ResultCache;
 use crate::store::durable::committer::Receipt;
 use crate::store::durable::row::RowWrite;
-use crate::store::storage::key_locks::KeyGuard;
+use crate::store::rebalance::WriteTicket;
+use crate::store::replicated_write::PendingWrite;
+use crate::store::storage::key_locks::{KeyGuard, LockTable};
 use crate::sys::Instant;
 
 /// The positions of one key's requests in a batch. There is nearly always just one.
@@ -22,6 +27,10 @@ pub(crate) struct Execution {
     pub deadline: Option<Instant>,
     /// For each id of the writes, the index of its request in the primary's batch. Empty if no caller waits.
     pub indexes: Indexes,
+    /// False while nobody can retry any of the writes, so that their results need not be cached.
+    pub is_cached: bool,
+    /// The key's version in this node's table when the writes were last checked for their commit, if that matters.
+    pub own_version: i64,
     /// The lock on the key. It is None if this node is completing (replaying) a dead coordinator's write.
     pub lock: Option<KeyGuard>,
     /// The entry that was last queued for this node's disk.
@@ -40,7 +49,27 @@ pub(crate) struct Appended {
     pub receipt: Receipt,
 }
 
+impl Borrow<WriteTicket> for Execution {
+    fn borrow(&self) -> &WriteTicket {
+        self.writes.ticket()
+    }
+}
+
 impl Execution {
+    /// Creates an execution that has no deadline, no waiting requests and no lock.
+    pub fn of(writes: KeyWrites) -> Execution {
+        Execution {
+            writes,
+            deadline: None,
+            indexes: Indexes::new(),
+            is_cached: true,
+            own_version: 0,
+            lock: None,
+            appended: Appended::default(),
+            replay_of: None,
+        }
+    }
+
     /// Creates an execution that completes (replays) a pending write of `coordinator`, which is gone.
     /// `sequence` is the number that the coordinator gave the write.
     pub fn replay(writes: KeyWrites, coordinator: ProcessId, sequence: i64) -> Execution {
@@ -50,24 +79,8 @@ impl Execution {
                 version: writes.version(),
                 receipt: Receipt::default(),
             },
-            writes,
-            deadline: None,
-            indexes: Indexes::new(),
-            lock: None,
             replay_of: Some((coordinator, sequence)),
-        }
-    }
-
-    /// Creates the execution that tells the replicas of a locked key that a condition was not met. `index` is
-    /// the position of the conditional request in the primary's batch.
-    pub fn for_unmet_condition(writes: KeyWrites, index: usize, lock: KeyGuard) -> Execution {
-        Execution {
-            appended: Appended::default(),
-            writes,
-            deadline: None,
-            indexes: smallvec![index],
-            lock: Some(lock),
-            replay_of: None,
+            ..Execution::of(writes)
         }
     }
 
@@ -75,12 +88,12 @@ impl Execution {
     ///
     /// The receiver then rejects older writes from other coordinators. If it accepted such a write, a
     /// rollback of this execution could overwrite that write with the previous value.
-    pub fn publish_version(&self) {
+    pub fn publish_version(&self, locks: &mut LockTable<'_>) {
         if let Some(lock) = &self.lock
             && let Some(last) = self.writes.last()
             && !self.writes.is_replay()
         {
-            lock.set_version(last.version);
+            locks.set_version(lock, last.version);
         }
     }
 
@@ -109,7 +122,12 @@ impl Execution {
 
     /// Detaches the writes from their requests. The callers are told to retry, and a retry finds the result
     /// by the write's id.
-    pub fn detach_requests(&mut self) {
+    pub fn detach_requests(&mut self, cache: &ResultCache, now_ms: u64) {
         self.indexes.clear();
+        self.is_cached = true;
+        // The only attempt of a write has not been marked as running yet.
+        for id in self.writes.writes().iter().flat_map(PendingWrite::ids) {
+            cache.begin(id, self.writes.key().point, now_ms);
+        }
     }
 }

@@ -6,6 +6,7 @@
 //! a rollback is not safe, the replica must even store the value that it rejected.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 
@@ -62,26 +63,9 @@ impl FullReplicas {
             .any(|shortage| *shortage == Shortage::Brief)
     }
 
-    /// Returns true if another replica of `key` is making room.
-    pub fn is_making_room_for(&self, key: Key<'_>, routing: &Routing) -> bool {
-        let full = self.0.load();
-        full.iter()
-            .any(|(node, shortage)| *shortage == Shortage::Brief && routing.is_owner(node, key))
-    }
-
-    /// Fails with `OutOfSpace` if another replica is known to have no room for the values of `writes`.
-    pub fn check(&self, writes: &KeyWrites, routing: &Routing) -> Result<(), StoreError> {
-        for (node, shortage) in self.0.load().iter() {
-            let reason = match shortage {
-                Shortage::Disk(reason) => reason,
-                Shortage::Memory(reason) if writes.need_memory() => reason,
-                Shortage::Memory(_) | Shortage::Brief => continue,
-            };
-            if routing.is_owner(node, writes.key()) {
-                return Err(RefusalKind::OutOfSpace.because(format!("{}: {reason}", node.location)));
-            }
-        }
-        Ok(())
+    /// Returns what the other nodes lack at present.
+    pub fn shortages(&self) -> Shortages {
+        Shortages(self.0.load_full())
     }
 
     /// Asks each listed node whether it is still full, and removes the nodes that have room again or do not
@@ -109,5 +93,32 @@ impl FullReplicas {
             }
             full
         });
+    }
+}
+
+/// The state of [`FullReplicas`] at one moment.
+pub(crate) struct Shortages(Arc<BTreeMap<ProcessId, Shortage>>);
+
+impl Shortages {
+    /// Returns true if another replica of `key` is making room.
+    pub fn is_making_room_for(&self, key: Key<'_>, routing: &Routing) -> bool {
+        self.0
+            .iter()
+            .any(|(node, shortage)| *shortage == Shortage::Brief && routing.is_owner(node, key))
+    }
+
+    /// Fails with `OutOfSpace` if another replica is known to have no room for the values of `writes`.
+    pub fn check(&self, writes: &KeyWrites, routing: &Routing) -> Result<(), StoreError> {
+        for (node, shortage) in self.0.iter() {
+            let reason = match shortage {
+                Shortage::Disk(reason) => reason,
+                Shortage::Memory(reason) if writes.need_memory() => reason,
+                Shortage::Memory(_) | Shortage::Brief => continue,
+            };
+            if routing.is_owner(node, writes.key()) {
+                return Err(RefusalKind::OutOfSpace.because(format!("{}: {reason}", node.location)));
+            }
+        }
+        Ok(())
     }
 }

@@ -110,15 +110,17 @@ impl KeyWrites {
         before: Option<Entry>,
         writes: Vec<PendingWrite>,
     ) -> KeyWrites {
-        KeyWrites::start(key, ticket, before, writes.into())
+        KeyWrites::start(key, ticket, before, writes.into(), None)
     }
 
-    /// Works like [`new`](KeyWrites::new), but needs no allocation for a single write.
+    /// Works like [`new`](KeyWrites::new), but needs no allocation for a single write. `ttl` is the time to live
+    /// that the last write gives its value, in milliseconds.
     pub(crate) fn start(
         key: Key<'_>,
         ticket: WriteTicket,
         before: Option<Entry>,
         writes: Writes,
+        ttl: Option<i64>,
     ) -> KeyWrites {
         let entries = before.iter().chain(writes.iter().map(|write| &write.entry));
         debug_assert!(
@@ -134,7 +136,7 @@ impl KeyWrites {
                 before,
                 is_conditional: false,
                 was_renumbered: false,
-                ttl: None,
+                ttl,
             },
         }
     }
@@ -155,7 +157,7 @@ impl KeyWrites {
             sums: pending.sums,
         };
         KeyWrites {
-            key: pending.key.into(),
+            key: pending.key,
             point: pending.point,
             ticket,
             writes: smallvec![write],
@@ -179,7 +181,7 @@ impl KeyWrites {
         sums: Vec<Sum>,
     ) -> KeyWrites {
         let pending = PendingEntry {
-            key: key.bytes.to_vec(),
+            key: KeyBytes::from_slice(key.bytes),
             point: key.point,
             version: entry.version,
             replaces: None,
@@ -200,14 +202,6 @@ impl KeyWrites {
         );
         if let State::Writing { is_conditional, .. } = &mut self.state {
             *is_conditional = true;
-        }
-        self
-    }
-
-    /// Records that the last write gives its value this time to live, in milliseconds.
-    pub(crate) fn with_ttl(mut self, millis: Option<i64>) -> KeyWrites {
-        if let State::Writing { ttl, .. } = &mut self.state {
-            *ttl = millis;
         }
         self
     }
@@ -304,9 +298,11 @@ impl KeyWrites {
         &self.ticket
     }
 
-    /// Returns the other live replicas that have not acknowledged the writes yet.
-    pub fn targets(&self, routing: &Routing) -> Vec<ProcessId> {
-        routing.targets(&self.ticket, self.key())
+    /// Returns true if all other live replicas have acknowledged the writes.
+    pub(super) fn are_replicated(&self, routing: &Routing) -> bool {
+        let mut are_replicated = true;
+        routing.visit_targets(&self.ticket, self.key(), |_| are_replicated = false);
+        are_replicated
     }
 
     /// Returns the version of the last write, which is the key's version after the commit.
@@ -560,11 +556,11 @@ impl KeyWrites {
     }
 
     /// Ends the writes, which allows the replicas to mark them as committed and to serve them to readers.
-    /// Returns the ticket, which the caller must release.
+    /// Returns the ticket, which the caller must release unless it has another of the same batch.
     pub fn finish(self) -> WriteTicket {
-        for write in &self.writes {
-            self.ticket.sequence().commit(write.sequence);
-        }
+        self.ticket
+            .sequence()
+            .commit_all(self.writes.iter().map(|write| write.sequence));
         self.ticket
     }
 }

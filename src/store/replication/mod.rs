@@ -42,7 +42,7 @@
 mod commit_notices;
 pub(super) mod coordinator;
 pub(super) mod execution;
-mod full_replicas;
+pub(super) mod full_replicas;
 pub mod key_writes;
 pub(super) mod receiver;
 mod replay;

@@ -9,24 +9,47 @@ use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
 
 use crate::base::refusal::{RefusalKind, StoreError};
-use crate::diststore::{self as wire, Rejection, ReplicateResult};
-use crate::protocol::placement::{Key, ProcessId};
-use crate::protocol::wire::to_read_result;
+use crate::diststore::{Rejection, ReplicateResult};
+use crate::protocol::placement::{Key, KeyBytes, ProcessId};
+use crate::protocol::wire::{DecodeError, to_read_result};
 use crate::store::cluster::view::View;
 use crate::store::dedup::deduplicator::Deduplicator;
-use crate::store::dedup::skipped::Skipped;
 use crate::store::durable::row::RowWrite;
 use crate::store::partitions::losses::PartitionLosses;
-use crate::store::peer_wire::decode_replicated;
 use crate::store::rebalance::sequence::WriteSequence;
-use crate::store::replicated_write::ids_of;
+use crate::store::replicated_write::PendingWrite;
 use crate::store::storage::Storage;
 use crate::store::storage::pending_writes::{PendingEntry, PendingFromPrimary};
-use crate::store::table::Applied;
+use crate::store::table::{Applied, TableWriter};
 use crate::sys::{ArcMutexGuard, Instant, Mutex, RawMutex};
 
 /// The locked list of the pending writes that one coordinator has sent to this node.
 type PendingGuard = ArcMutexGuard<RawMutex, PendingFromPrimary>;
+
+/// A write in a `replicate` call with its key, or the reason why it could not be decoded.
+pub(crate) type Received<'a> = Result<(Key<'a>, PendingWrite), DecodeError>;
+
+/// What the writes of one call share while they are stored.
+struct Call<'a> {
+    pending: PendingGuard,
+    table: TableWriter<'a>,
+    clock_ms: u64,
+    row_writes: Vec<RowWrite>,
+    /// The writes that have been offered to the table, in order.
+    offered: Vec<Offered<'a>>,
+}
+
+/// A write that has been offered to the table.
+struct Offered<'a> {
+    /// The position of the write in its call.
+    index: usize,
+    key: Key<'a>,
+    version: i64,
+    replaces: Option<i64>,
+    /// The version that the table had before.
+    previous_version: i64,
+    is_stored: bool,
+}
 
 /// The receiving side of replication. It is shared between threads.
 pub(crate) struct ReplicaReceiver {
@@ -80,7 +103,7 @@ impl ReplicaReceiver {
     pub fn apply_replicated(
         &self,
         primary: &ProcessId,
-        writes: Vec<wire::Copy>,
+        writes: Vec<Received<'_>>,
         placement_id: u64,
         committed_before: i64,
     ) -> ReplicateResult {
@@ -90,7 +113,7 @@ impl ReplicaReceiver {
         if is_fenced() || self.view.routing().awaits_verdict {
             return fenced_reply(self.view.routing().current().id());
         }
-        let mut pending = self.storage.pending.of(primary);
+        let pending = self.storage.pending.of(primary);
         let current = self.view.routing().current().id();
         // Check again now that the list is locked. If the sender has just been declared down, this node may
         // already have read the list to complete (replay) its writes, and would overlook a write added now.
@@ -104,34 +127,52 @@ impl ReplicaReceiver {
         }
 
         // The primary notes this too, but it may be gone by the time that a partition heals.
-        let is_from_client = |write: &wire::Copy| {
-            write.must_keep != Some(true) && (write.value.is_some() || write.existed == Some(true))
+        let is_from_client = |write: &PendingWrite| {
+            !write.must_keep && (!write.entry.is_tombstone() || write.outcome.existed)
         };
-        if writes.iter().any(is_from_client) {
-            self.view.routing().note_clients_write();
-        }
-
         let routing = self.view.routing().clone();
+        if writes
+            .iter()
+            .flatten()
+            .any(|(_, write)| is_from_client(write))
+        {
+            routing.note_clients_write();
+        }
         let mut unrecorded = Vec::new();
-        for write in &writes {
-            if let Some(version) = write.version
-                && !routing.has_recorded(version, write.value.is_none())
+        for (_, write) in writes.iter().flatten() {
+            let version = write.entry.version;
+            if !routing.has_recorded(version, write.entry.is_tombstone())
                 && (is_from_client(write) || routing.is_of_term(version))
             {
                 unrecorded.push(version);
             }
         }
-        let mut row_writes = Vec::new();
-        let mut skipped = Vec::new();
-        let mut rejections = Vec::new();
-        for (index, write) in writes.into_iter().enumerate() {
-            if let Err(rejection) =
-                self.store_write(write, &mut pending, &mut row_writes, &mut skipped)
-            {
-                rejections.push(Rejection {
-                    index: Some(index as i32),
-                    ..*rejection
-                });
+
+        let mut call = Call {
+            pending,
+            table: self.storage.table.writer(),
+            clock_ms: self.view.clock_ms(),
+            row_writes: Vec::new(),
+            offered: Vec::with_capacity(writes.len()),
+        };
+        let rejections = self.store_writes(writes, &mut call);
+        let Call {
+            mut pending,
+            row_writes,
+            offered,
+            ..
+        } = call;
+        let (routing, mut skipped) = (self.view.routing().clone(), Vec::new());
+        for write in &offered {
+            skipped.extend(self.dedup.skipped(
+                &routing,
+                write.key,
+                write.replaces,
+                write.previous_version,
+                write.version,
+            ));
+            if write.is_stored && !routing.is_current_replica(write.key) {
+                self.leftovers.fetch_add(1, SeqCst);
             }
         }
         self.commit_before(&mut pending, committed_before);
@@ -202,29 +243,62 @@ impl ReplicaReceiver {
         self.leftovers.load(SeqCst)
     }
 
-    /// Stores one write as pending, and adds its row to `row_writes`. If the write skips older pending
-    /// writes, so that they never take effect, their versions are added to `skipped`.
-    fn store_write(
+    /// Stores the writes of a call as pending, and returns the rejections.
+    fn store_writes<'a>(&self, writes: Vec<Received<'a>>, call: &mut Call<'a>) -> Vec<Rejection> {
+        let mut rejections = Vec::new();
+        let mut reject = |index: usize, rejection: Box<Rejection>| {
+            let index = Some(index as i32);
+            rejections.push(Rejection {
+                index,
+                ..*rejection
+            });
+        };
+        let locks = self.storage.locks.table();
+        let own_version = |write: &Received<'_>| {
+            write
+                .as_ref()
+                .map_or(0, |(key, _)| locks.pending_version(*key))
+        };
+        let own_versions = Vec::from_iter(writes.iter().map(own_version));
+        drop(locks);
+        for (index, (write, own_version)) in writes.into_iter().zip(own_versions).enumerate() {
+            let result = match write {
+                Ok((key, write)) => self.store_write(index, key, write, own_version, call),
+                Err(reason) => Err(rejected(RefusalKind::Invalid.because(reason))),
+            };
+            result.unwrap_or_else(|rejection| reject(index, rejection));
+        }
+        // This node may have begun its own write of a key since the first check, too early to see the entry
+        // that was just stored. Checking again ensures that at least one of the two writes notices the other.
+        let locks = self.storage.locks.table();
+        for write in call.offered.iter().filter(|write| write.is_stored) {
+            let result = check_own_write(locks.pending_version(write.key), write.version);
+            result.unwrap_or_else(|rejection| reject(write.index, rejection));
+        }
+        rejections
+    }
+
+    /// Stores one write as pending. `own_version` is the version of the key that this node is writing, or 0.
+    fn store_write<'a>(
         &self,
-        encoded: wire::Copy,
-        pending: &mut PendingGuard,
-        row_writes: &mut Vec<RowWrite>,
-        skipped: &mut Vec<Skipped>,
+        index: usize,
+        key: Key<'a>,
+        write: PendingWrite,
+        own_version: i64,
+        call: &mut Call<'a>,
     ) -> Result<(), Box<Rejection>> {
-        let (key, write) = decode_replicated(encoded)
-            .map_err(|reason| rejected(RefusalKind::Invalid.because(reason)))?;
         // Only a delayed message can have such a write, so nobody waits for the reply.
-        if Some(write.sequence) < pending.closed_before {
+        if Some(write.sequence) < call.pending.closed_before {
             return Err(rejected(
                 RefusalKind::Invalid.because("the write has already been committed"),
             ));
         }
-        let (key, version) = (Key::new(&key), write.entry.version);
+        let (version, clock_ms) = (write.entry.version, call.clock_ms);
         let cache_results = || {
-            for id in ids_of(write.id, &write.sums) {
+            for id in write.ids() {
                 self.dedup
                     .recent
-                    .record(id, key.point, write.outcome, self.view.clock_ms());
+                    .record(id, key.point, write.outcome, clock_ms);
             }
         };
         // The result of a rollback is cached even if a newer write makes this node reject the entry below.
@@ -232,7 +306,7 @@ impl ReplicaReceiver {
         if write.outcome.is_undone {
             cache_results();
         }
-        self.check_own_write(key, version)?;
+        check_own_write(own_version, version)?;
         if !write.must_keep {
             self.storage
                 .check_replicated_write(key, &write.entry)
@@ -243,32 +317,29 @@ impl ReplicaReceiver {
             self.losses.compare(&self.storage.table, key, &write.entry);
         }
 
-        // The row is encoded first, because the table takes ownership of the entry.
-        let mut row_write = None;
-        if self.storage.disk().is_durable() {
-            let result = write.id.map(|id| (id, write.outcome));
-            row_write = Some(RowWrite::write(key, &write.entry, result));
-        }
-        let (applied, previous_version) = self.storage.table.swap_in_replicated(key, write.entry);
-        skipped.extend(
-            self.dedup
-                .skipped(key, write.replaces, previous_version, version),
-        );
-        let is_pending = match applied {
+        let (applied, previous_version) = call.table.swap_in_replicated(key, &write.entry);
+        call.offered.push(Offered {
+            index,
+            key,
+            version,
+            replaces: write.replaces,
+            previous_version,
+            is_stored: !matches!(applied, Applied::Older(_)),
+        });
+        let (is_pending, is_saved) = match applied {
             Applied::Older(newer) => {
                 return Err(self.reject_as_outdated(key, newer, write.must_keep));
             }
-            Applied::Kept => true,
-            Applied::Known(is_committed) => {
-                // This write only reports an unmet condition and repeats the key's current entry. It is not
-                // saved, because that would overwrite the id of the write that created the entry on disk.
-                if write.outcome.is_unmet {
-                    row_write = None;
-                }
-                !is_committed
-            }
+            Applied::Kept => (true, true),
+            // A write that only reports an unmet condition repeats the key's current entry. It is not
+            // saved, because that would overwrite the id of the write that created the entry on disk.
+            Applied::Known(is_committed) => (!is_committed, !write.outcome.is_unmet),
         };
-        row_writes.extend(row_write);
+        if is_saved && self.storage.disk().is_durable() {
+            let result = write.id.map(|id| (id, write.outcome));
+            call.row_writes
+                .push(RowWrite::write(key, &write.entry, result));
+        }
 
         // If the primary dies, this node may be the next primary and must recognize a retry of the write.
         if write.id.is_some() {
@@ -277,7 +348,7 @@ impl ReplicaReceiver {
         }
         if is_pending {
             let entry = PendingEntry {
-                key: key.bytes.to_vec(),
+                key: KeyBytes::from_slice(key.bytes),
                 point: key.point,
                 version,
                 replaces: write.replaces,
@@ -287,31 +358,14 @@ impl ReplicaReceiver {
             };
             // A delayed message can arrive after the coordinator has reported the write as committed. No
             // later message would commit the entry, so it is committed here.
-            let was_added = pending.add(write.sequence, entry);
+            let was_added = call.pending.add(write.sequence, entry);
             if !was_added {
                 self.storage.table.mark_committed(key, version);
             }
             // During a rebalance, this node may serve the key's reads while another node is its primary.
             self.storage.hints.on_stored(key.bytes);
         }
-        if !self.view.routing().is_current_replica(key) {
-            self.leftovers.fetch_add(1, SeqCst);
-        }
-        // This node may have begun its own write of the key since the first check, too early to see the entry
-        // that was just stored. Checking again ensures that at least one of the two writes notices the other.
-        self.check_own_write(key, version)
-    }
-
-    /// Rejects `version` if this node, as the key's primary, is itself writing the same or a newer version.
-    /// The table cannot detect this conflict, because a primary's write enters the table only when it
-    /// commits.
-    fn check_own_write(&self, key: Key<'_>, version: i64) -> Result<(), Box<Rejection>> {
-        let own_version = self.storage.locks.pending_version(key);
-        if own_version < version {
-            return Ok(());
-        }
-        let reason = "this replica is itself writing a newer version of the key".to_owned();
-        Err(Box::new(Rejection::new(0, reason, own_version, None)))
+        Ok(())
     }
 
     /// Returns the rejection of a write that is older than the version `newer` in this node's table.
@@ -330,6 +384,16 @@ impl ReplicaReceiver {
         let reason = "this replica already has a newer version of the key".to_owned();
         Box::new(Rejection::new(0, reason, newer, committed))
     }
+}
+
+/// Rejects `version` if this node, as the key's primary, is itself writing the same or a newer version.
+/// The table cannot detect this conflict, because a primary's write enters the table only when it commits.
+fn check_own_write(own_version: i64, version: i64) -> Result<(), Box<Rejection>> {
+    if own_version < version {
+        return Ok(());
+    }
+    let reason = "this replica is itself writing a newer version of the key".to_owned();
+    Err(Box::new(Rejection::new(0, reason, own_version, None)))
 }
 
 /// Returns the reply to a coordinator that this node considers gone. `placement_id` is this node's placement.

@@ -41,7 +41,7 @@ pub(super) fn start_replays(view: &View, storage: &Storage, executions: &mut Vec
             }
             match pending.orphaned(storage.table.look_up(pending.key())) {
                 Orphan::Replay(entry) => {
-                    let ticket = view.take_tickets(Routing::issue_ticket);
+                    let (ticket, _) = view.take_ticket();
                     let writes = KeyWrites::replay(pending, entry, ticket);
                     executions.push(Execution::replay(writes, coordinator.clone(), sequence));
                 }
@@ -84,9 +84,9 @@ pub(super) fn on_superseded(
     if replay.writes.is_kept(routing) {
         let held = storage.table.look_up(replay.writes.key());
         let committed = held.filter(|held| held.is_committed).map(|held| held.entry);
-        let ticket = view.take_tickets(Routing::issue_ticket);
+        let (ticket, _) = view.take_ticket();
         let spare_ticket = replay.writes.replay_again(ticket, committed);
-        view.return_ticket(spare_ticket);
+        view.return_tickets([spare_ticket]);
         return Some(replay);
     }
     // A replica of the key will receive the newer entry, so it leaves the write pending and may replay it
@@ -96,7 +96,7 @@ pub(super) fn on_superseded(
         dedup.leave_to_replicas(replay.writes.key());
         end_replay(storage, &replay);
     }
-    view.return_ticket(replay.writes.finish());
+    view.return_tickets([replay.writes.finish()]);
     None
 }
 

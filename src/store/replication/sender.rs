@@ -1,15 +1,16 @@
 //! The sending end of the `replicate` call. It groups writes into few messages and decodes the replies.
 
+use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use log::debug;
 
 use super::commit_notices::CommitNotices;
-use super::key_writes::KeyWrites;
+use super::execution::Execution;
 use super::stragglers::{Audience, Stragglers};
-use crate::base::batches::batches;
+use crate::base::batches::fitting;
 use crate::base::error::Error;
-use crate::base::location::Location;
 use crate::base::refusal::StoreError;
 use crate::diststore::{self as wire, TStoreSyncClient};
 use crate::protocol::placement::ProcessId;
@@ -18,8 +19,9 @@ use crate::protocol::versions::Entry;
 use crate::protocol::wire::from_read_result;
 use crate::rpc::fanout::call_all_until;
 use crate::store::cluster::peers::Peers;
-use crate::store::peer_wire::encode_replicated;
+use crate::store::peer_wire::replicate::encode_call;
 use crate::store::rebalance::Routing;
+use crate::store::rebalance::sequence::WriteSequence;
 use crate::store::replicated_write::PendingWrite;
 use crate::sys::Instant;
 
@@ -33,95 +35,226 @@ const OVERHEAD: usize = 32;
 /// The number of bytes that each increment in a write adds to a message.
 const SUM_SIZE: usize = 38;
 
-/// One write for one replica. The fields are the replica, the group that the write belongs to, and the write.
-pub(super) type Outgoing<'a> = (&'a ProcessId, &'a KeyWrites, &'a PendingWrite);
+/// The writes that one replica gets in a round, and what has become of them.
+pub(super) struct Shipment {
+    pub replica: ProcessId,
+    /// A message names a single coordinator. After this node has rejoined as a new process, writes of the old process
+    /// must not be sent under the new process id, so they get a shipment of their own.
+    coordinator: Arc<WriteSequence>,
+    /// The writes of one key follow each other in order.
+    writes: Vec<Outgoing>,
+    /// How many of the writes have been answered or given up.
+    settled: usize,
+    /// The first failure of each execution whose writes the replica has not all acknowledged.
+    pub failures: BTreeMap<usize, Failure>,
+}
 
-/// A replica's response to one write.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum ReplicaResult {
-    /// The replica has stored the write. The field is the id of the replica's current placement.
-    Stored(u64),
+/// One write in a shipment.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct Outgoing {
+    /// The position of the key's execution in the round's list.
+    pub index: usize,
+    /// The position of the write among the writes of its key.
+    nth: usize,
+    /// The version of the key's last write at the time of sending.
+    pub version: i64,
+}
+
+/// A response to a write that does not count as an acknowledgement.
+#[derive(Debug, Clone)]
+pub(super) enum Failure {
     /// The replica has a newer version of the key, and the first field is that version. If the rejected write
     /// was a replay or was otherwise marked `must_keep`, the second field is the replica's committed entry.
     Newer(i64, Option<Entry>),
-    /// The replica accepts no writes from this process, because it does not know the process or considers it
-    /// gone. A replica whose disk has failed gives this response too.
-    Fenced,
+    /// The two nodes disagree about the members: the replica considers this process gone, or has stored the write
+    /// under a placement that does not count here. A replica whose disk has failed gives this response too.
+    OutOfStep,
     /// The replica has refused to store the write, for example because it has no room.
     Rejected(StoreError),
     /// There was no answer, so the replica may or may not have stored the write.
     Unknown,
 }
 
-/// Sends writes to their replicas, and returns one result for each element of `outgoing`.
+impl Outgoing {
+    fn write<'a>(&self, executions: &'a [Execution]) -> (&'a [u8], &'a PendingWrite) {
+        let writes = &executions[self.index].writes;
+        (writes.key().bytes, &writes.writes()[self.nth])
+    }
+
+    fn size(&self, executions: &[Execution]) -> usize {
+        let (key, write) = self.write(executions);
+        key.len() + write.entry.value_len() + OVERHEAD + write.sums.len() * SUM_SIZE
+    }
+}
+
+impl Shipment {
+    /// Returns what each replica must get, because it has not acknowledged it yet.
+    pub fn plan(executions: &[Execution], routing: &Routing) -> Vec<Shipment> {
+        let mut shipments: Vec<Shipment> = Vec::new();
+        for (index, Execution { writes, .. }) in executions.iter().enumerate() {
+            let (coordinator, version) = (writes.ticket().sequence(), writes.version());
+            routing.visit_targets(writes.ticket(), writes.key(), |replica| {
+                let is_same = |it: &Shipment| {
+                    it.replica == *replica && Arc::ptr_eq(&it.coordinator, coordinator)
+                };
+                let at = shipments
+                    .iter()
+                    .position(is_same)
+                    .unwrap_or(shipments.len());
+                if at == shipments.len() {
+                    shipments.push(Shipment {
+                        replica: replica.clone(),
+                        coordinator: coordinator.clone(),
+                        writes: Vec::with_capacity(executions.len() - index),
+                        settled: 0,
+                        failures: BTreeMap::new(),
+                    });
+                }
+                let outgoing = &mut shipments[at].writes;
+                if outgoing.last().is_none_or(|last| last.index != index) {
+                    outgoing.extend((0..writes.writes().len()).map(|nth| Outgoing {
+                        index,
+                        nth,
+                        version,
+                    }));
+                }
+            });
+        }
+        shipments
+    }
+
+    /// Returns the first write of each key.
+    pub fn keys(&self) -> impl Iterator<Item = &Outgoing> {
+        self.writes.iter().filter(|write| write.nth == 0)
+    }
+
+    fn unsettled(&self) -> &[Outgoing] {
+        &self.writes[self.settled..]
+    }
+
+    /// Records the replica's reply to the message with the next `count` writes.
+    fn on_reply(&mut self, count: usize, reply: wire::ReplicateResult, routing: &Routing) {
+        if reply.is_fenced == Some(true) {
+            return self.fail(count, &Failure::OutOfStep);
+        }
+        // The reply lists only the rejected writes. The replica has stored all other writes.
+        let message = self.settled..self.settled + count;
+        let mut rejected = BTreeMap::new();
+        for rejection in reply.rejections.unwrap_or_default() {
+            if let Some(Ok(nth)) = rejection.index.map(usize::try_from) {
+                rejected.insert(nth, decode_rejection(rejection));
+            }
+        }
+        let is_ack = routing.counts_ack_from(reply.placement_id.unwrap_or(0) as u64);
+        for (nth, write) in self.writes[message].iter().enumerate() {
+            let failure = match rejected.remove(&nth) {
+                Some(failure) => failure,
+                None if is_ack => continue,
+                None => Failure::OutOfStep,
+            };
+            self.failures.entry(write.index).or_insert(failure);
+        }
+        self.settled += count;
+    }
+
+    /// Records that the next `count` writes have failed.
+    fn fail(&mut self, count: usize, failure: &Failure) {
+        for write in &self.writes[self.settled..][..count] {
+            self.failures
+                .entry(write.index)
+                .or_insert_with(|| failure.clone());
+        }
+        self.settled += count;
+    }
+
+    fn give_up(&mut self) {
+        self.fail(self.unsettled().len(), &Failure::Unknown);
+    }
+}
+
+/// Sends the shipments of these executions, and records in them which writes have failed.
 ///
-/// Different replicas are called in parallel, and the messages for one replica are sent one after another.
-/// A replica that leaves an ordinary message unanswered gets no further messages in this round.
+/// Different replicas are called in parallel, and the messages for one replica are sent one after another, which keeps
+/// a key's writes in order. A replica that leaves an ordinary message unanswered gets no further one in this round.
 pub(super) fn send_writes(
     peers: &Peers,
     stragglers: &Stragglers,
     notices: &CommitNotices,
     audience: Audience,
     routing: &Routing,
-    outgoing: &[Outgoing<'_>],
-    on_reply: impl Fn(&ProcessId, &wire::ReplicateResult) + Sync,
-) -> Vec<ReplicaResult> {
-    let items = outgoing
-        .iter()
-        .enumerate()
-        .map(|(index, item @ (replica, writes, _))| {
-            let mut size = size_in_message(item);
-            // Only these rounds call stragglers.
-            if audience == Audience::Nobody {
-                size <<= stragglers.halvings(replica);
-            }
-            // A message names a single coordinator. After this node has rejoined as a new process, writes
-            // of the old process must not be sent under the new process id, so they get separate messages.
-            let coordinator = Arc::as_ptr(writes.ticket().sequence());
-            ((*replica, coordinator), index, size)
-        });
-    let mut waiting = batches(items, MAX_BATCH);
-    let mut results = vec![ReplicaResult::Unknown; outgoing.len()];
-    let placement_id = routing.current().id();
-    while !waiting.is_empty() {
-        // Each pass sends only the first waiting message of each replica. This keeps a key's writes in
-        // order when they are spread over several messages.
-        let mut locations: Vec<Location> = Vec::new();
-        let mut messages = Vec::new();
-        for batch in std::mem::take(&mut waiting) {
-            let (replica, _) = batch.target;
-            if audience != Audience::Nobody && stragglers.contains(replica) {
+    (executions, shipments): (&[Execution], &mut [Shipment]),
+    on_reply: impl Fn(&ProcessId, &wire::ReplicateResult),
+) {
+    // The first answer ends a replica's time as a straggler, but its link is as slow as before.
+    let max_size = |shipment: &Shipment| MAX_BATCH >> stragglers.halvings(&shipment.replica);
+    let max_sizes = Vec::from_iter(shipments.iter().map(max_size));
+    loop {
+        let (mut locations, mut messages) = (Vec::new(), Vec::new());
+        for (at, shipment) in shipments.iter_mut().enumerate() {
+            let replica = &shipment.replica;
+            if shipment.unsettled().is_empty() || locations.contains(&replica.location) {
                 continue;
             }
-            if locations.contains(&replica.location) {
-                waiting.push(batch);
-            } else {
-                locations.push(replica.location.clone());
-                messages.push(batch);
+            // Only the rounds that nobody waits for call stragglers.
+            if audience != Audience::Nobody && stragglers.contains(replica) {
+                shipment.give_up();
+                continue;
             }
+            let sizes = shipment
+                .unsettled()
+                .iter()
+                .map(|write| write.size(executions));
+            messages.push((at, fitting(sizes, max_sizes[at])));
+            locations.push(replica.location.clone());
         }
+        if messages.is_empty() {
+            return;
+        }
+
+        let message = |nth: usize| {
+            let (at, count) = messages[nth];
+            (&shipments[at], &shipments[at].unsettled()[..count])
+        };
+        // In a small cluster all replicas get the same writes, and the message is encoded only for the first.
+        let latest: RefCell<(&[Outgoing], Vec<u8>)> = RefCell::default();
         let send = |client: &mut SplitStoreClient, nth: usize| {
-            send_message(client, placement_id, outgoing, &messages[nth].indexes)
+            let ((shipment, writes), mut latest) = (message(nth), latest.borrow_mut());
+            if latest.0 != writes {
+                // The message also reports which earlier writes are committed, so under load commits need no message.
+                let (coordinator, committed_before) = (
+                    shipment.coordinator.coordinator(),
+                    shipment.coordinator.first_pending(),
+                );
+                let encoded = writes.iter().map(|write| write.write(executions));
+                *latest = (
+                    writes,
+                    encode_call(
+                        coordinator,
+                        encoded,
+                        routing.current().id(),
+                        committed_before,
+                    ),
+                );
+            }
+            client.send_encoded(&mut latest.1)
         };
         // `receive` reads the reply without sending anything, so the arguments of `replicate` are
         // placeholders.
         let receive = |client: &mut SplitStoreClient, _| {
             client.receive(|receiver| receiver.replicate(Default::default(), Vec::new(), 0, 0))
         };
-        let sent = Instant::now();
+        let (sent, mut replies) = (Instant::now(), vec![None; messages.len()]);
         let done = |nth: usize, reply: Result<wire::ReplicateResult, Error>| {
-            let (replica, _) = messages[nth].target;
-            let indexes = &messages[nth].indexes;
+            let (Shipment { replica, .. }, writes) = message(nth);
             match reply {
                 Ok(reply) => {
                     stragglers.on_answer(replica, sent.elapsed());
-                    let sequences = indexes.iter().map(|index| outgoing[*index].2.sequence);
+                    let sequences = writes
+                        .iter()
+                        .map(|write| write.write(executions).1.sequence);
                     notices.on_answer(replica, sequences.fold(0, i64::max), sent);
                     on_reply(replica, &reply);
-                    for (index, result) in indexes.iter().zip(decode_results(reply, indexes.len()))
-                    {
-                        results[*index] = result;
-                    }
+                    replies[nth] = Some(reply);
                 }
                 // "Unknown method" is treated like an unreachable replica. It means that the replica has
                 // exited and that another program, such as a legacy node, now listens at its address.
@@ -135,7 +268,7 @@ pub(super) fn send_writes(
             Audience::Bystanders => stragglers.grace(routing).map(|grace| sent + grace),
             Audience::Writers | Audience::Nobody => None,
         };
-        let timeout = |nth: usize| stragglers.timeout(messages[nth].target.0);
+        let timeout = |nth: usize| stragglers.timeout(&message(nth).0.replica);
         call_all_until(
             cutoff,
             timeout,
@@ -145,81 +278,36 @@ pub(super) fn send_writes(
             receive,
             done,
         );
-        for message in &messages {
-            if results[message.indexes[0]] == ReplicaResult::Unknown {
-                let (replica, _) = message.target;
-                stragglers.on_silence(replica, routing);
-                // The replica's other messages would time out too, unless this one was a single, huge value.
-                if size_in_message(&outgoing[message.indexes[0]]) <= MAX_BATCH {
-                    waiting.retain(|later| later.target.0 != replica);
-                }
+
+        for ((at, count), reply) in messages.into_iter().zip(replies) {
+            if let Some(reply) = reply {
+                shipments[at].on_reply(count, reply, routing);
+                continue;
+            }
+            let replica = shipments[at].replica.clone();
+            stragglers.on_silence(&replica, routing);
+            // The replica's other messages would time out too, unless this one was a single, huge value.
+            if shipments[at].unsettled()[0].size(executions) > MAX_BATCH {
+                shipments[at].fail(count, &Failure::Unknown);
+            } else {
+                let of_replica = shipments.iter_mut().filter(|it| it.replica == replica);
+                of_replica.for_each(Shipment::give_up);
             }
         }
     }
-    results
-}
-
-fn size_in_message((_, writes, write): &Outgoing<'_>) -> usize {
-    writes.key().bytes.len() + write.entry.value_len() + OVERHEAD + write.sums.len() * SUM_SIZE
-}
-
-/// Sends one `replicate` message with the elements of `outgoing` at `indexes`, without waiting for the reply.
-/// All these writes must have the same coordinator.
-fn send_message(
-    client: &mut SplitStoreClient,
-    placement_id: u64,
-    outgoing: &[Outgoing<'_>],
-    indexes: &[usize],
-) -> thrift::Result<()> {
-    let (_, first_writes, _) = outgoing[indexes[0]];
-    let sequence = first_writes.ticket().sequence();
-    let coordinator = sequence.coordinator().into();
-    // Each message also reports which earlier writes are committed, so under load a commit needs no message.
-    let committed_before = sequence.first_pending();
-    let encoded = indexes.iter().map(|index| {
-        let (_, writes, write) = outgoing[*index];
-        encode_replicated(writes.key().bytes.to_vec(), write)
-    });
-    client.send(|sender| {
-        sender.replicate(
-            coordinator,
-            encoded.collect(),
-            placement_id as i64,
-            committed_before,
-        )
-    })
-}
-
-/// Decodes a replica's reply to a message with `count` writes into one result for each write.
-fn decode_results(reply: wire::ReplicateResult, count: usize) -> Vec<ReplicaResult> {
-    if reply.is_fenced == Some(true) {
-        return vec![ReplicaResult::Fenced; count];
-    }
-    // The reply lists only the rejected writes. The replica has stored all other writes.
-    let placement_id = reply.placement_id.unwrap_or(0) as u64;
-    let mut results = vec![ReplicaResult::Stored(placement_id); count];
-    for rejection in reply.rejections.unwrap_or_default() {
-        if let Some(index) = rejection.index
-            && let Ok(index) = usize::try_from(index)
-            && index < count
-        {
-            results[index] = decode_rejection(rejection);
-        }
-    }
-    results
 }
 
 /// Decodes a replica's rejection of one write.
-fn decode_rejection(rejection: wire::Rejection) -> ReplicaResult {
+fn decode_rejection(rejection: wire::Rejection) -> Failure {
     if let Some(newer) = rejection.newer {
         let committed = rejection.finished.and_then(from_read_result);
-        return ReplicaResult::Newer(newer, committed);
+        return Failure::Newer(newer, committed);
     }
     let reason = rejection.reason.unwrap_or_default();
     let error = StoreError::from_wire(rejection.kind, reason);
     if rejection.is_disk_full == Some(true) {
-        ReplicaResult::Rejected(StoreError::disk_full(error.into()))
+        Failure::Rejected(StoreError::disk_full(error.into()))
     } else {
-        ReplicaResult::Rejected(error)
+        Failure::Rejected(error)
     }
 }

@@ -36,7 +36,7 @@ use crate::store::table::{Page, Table, Usage};
 pub(crate) struct Storage {
     pub table: Arc<Table>,
     /// The keys that this node is writing as their primary.
-    pub locks: KeyLocks,
+    pub locks: Arc<KeyLocks>,
     /// The number of expired values that this node has found when it wrote their keys as the primary.
     pub expired: AtomicU64,
     /// The writes that other nodes have replicated to this node and that must not be read yet.
@@ -71,7 +71,7 @@ impl Storage {
         let newest = move |key: Key<'_>| {
             // The lock must be read before the table. A write that commits in between is in the table by then.
             // In the opposite order, the write could be missed in both places.
-            let pending = locks.pending_version(key);
+            let pending = locks.table().pending_version(key);
             pending.max(table.version(key).unwrap_or(0))
         };
         let (engine, sync) = (directory.engine().clone(), directory.sync());

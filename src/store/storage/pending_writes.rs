@@ -13,21 +13,24 @@
 //!
 //! A reply from the primary can clear the table's mark earlier (`replica_reads::local`).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use crate::protocol::placement::{Key, ProcessId};
+use crate::protocol::placement::{Key, KeyBytes, ProcessId};
 use crate::protocol::request::{WriteId, WriteOutcome};
 use crate::protocol::versions::Entry;
 use crate::store::replicated_write::Sum;
 use crate::store::table::Held;
 use crate::sys::{ArcMutexGuard, Mutex, RawMutex};
 
+/// The number of writes for which a coordinator's list keeps room however few are pending.
+const KEPT_CAPACITY: usize = 256;
+
 /// A replicated write that this node does not yet know to be committed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PendingEntry {
     /// The bytes of the write's key.
-    pub key: Vec<u8>,
+    pub key: KeyBytes,
     /// The point of the key on the ring.
     pub point: u32,
     /// The version of the write.
@@ -86,7 +89,8 @@ pub struct PendingWrites {
 /// The pending writes that one coordinator has sent to this node.
 #[derive(Debug, Default)]
 pub struct PendingFromPrimary {
-    by_sequence: BTreeMap<i64, PendingEntry>,
+    /// The writes with their sequence numbers, in ascending order. Nearly all arrive and commit in that order.
+    by_sequence: VecDeque<(i64, PendingEntry)>,
     /// All writes of the coordinator with smaller sequence numbers are committed.
     committed_before: i64,
     /// The writes with smaller sequence numbers must not be stored again, because the tombstones that have replaced
@@ -123,7 +127,7 @@ impl PendingWrites {
             let writes = self.of(&coordinator);
             let mut all = writes.by_sequence.iter();
             let (sequence, _) =
-                all.find(|(_, write)| write.version == version && write.key == key)?;
+                all.find(|(_, write)| write.version == version && *write.key == *key)?;
             Some((coordinator, *sequence))
         });
         // A write has several coordinators if its primary is gone and another replica replays it. Only a live
@@ -136,9 +140,9 @@ impl PendingWrites {
         let mut keys = Vec::new();
         for coordinator in self.coordinators() {
             let writes = self.of(&coordinator);
-            for write in writes.by_sequence.values() {
+            for (_, write) in &writes.by_sequence {
                 if write.version == version {
-                    keys.push(write.key.clone());
+                    keys.push(write.key.to_vec());
                 }
             }
         }
@@ -177,15 +181,32 @@ impl PendingFromPrimary {
         if self.is_committed(sequence) {
             return false;
         }
-        // A replay is resent without its id once its sender knows that the write was skipped. This node may have
-        // cached the result from the first message, and it needs the id to forget that result.
-        if let Some(previous) = self.by_sequence.get(&sequence)
-            && previous.version == write.version
-        {
-            write.id = write.id.or(previous.id);
+        match self.position_of(sequence) {
+            Err(at) => self.by_sequence.insert(at, (sequence, write)),
+            Ok(at) => {
+                let (_, previous) = &mut self.by_sequence[at];
+                // A replay is resent without its id once its sender knows that the write was skipped. This node may
+                // have cached the result from the first message, and it needs the id to forget that result.
+                if previous.version == write.version {
+                    write.id = write.id.or(previous.id);
+                }
+                *previous = write;
+            }
         }
-        self.by_sequence.insert(sequence, write);
         true
+    }
+
+    /// Returns the position of the write with this sequence number, or else the position at which it belongs.
+    fn position_of(&self, sequence: i64) -> Result<usize, usize> {
+        if self
+            .by_sequence
+            .back()
+            .is_none_or(|(last, _)| *last < sequence)
+        {
+            return Err(self.by_sequence.len());
+        }
+        self.by_sequence
+            .binary_search_by_key(&sequence, |(number, _)| *number)
     }
 
     /// Returns true if the write with this sequence number is known to be committed.
@@ -198,29 +219,32 @@ impl PendingFromPrimary {
     pub fn commit_before(&mut self, sequence: i64) -> Vec<PendingEntry> {
         // Batches can arrive out of order, and an older batch must not lower the boundary again.
         self.committed_before = self.committed_before.max(sequence);
-        let count = self.by_sequence.range(..self.committed_before).count();
-        let mut committed = Vec::with_capacity(count);
-        while let Some(first) = self.by_sequence.first_entry()
-            && *first.key() < self.committed_before
-        {
-            committed.push(first.remove());
+        let (Ok(count) | Err(count)) = self.position_of(self.committed_before);
+        // The next batch is probably as large as this one.
+        let needed = KEPT_CAPACITY.max(self.by_sequence.len());
+        let committed = self
+            .by_sequence
+            .drain(..count)
+            .map(|(_, write)| write)
+            .collect();
+        if self.by_sequence.capacity() > 4 * needed {
+            self.by_sequence.shrink_to(needed);
         }
         committed
     }
 
     /// Returns all pending writes of this coordinator, each with its sequence number.
     pub fn all(&self) -> Vec<(i64, PendingEntry)> {
-        let all = self.by_sequence.iter();
-        all.map(|(sequence, write)| (*sequence, write.clone()))
-            .collect()
+        self.by_sequence.iter().cloned().collect()
     }
 
     /// Removes the write with this sequence number, provided that it still has this version.
     pub fn remove(&mut self, sequence: i64, version: i64) {
         // A rollback may have replaced the write since the caller looked, and the rollback must stay pending.
-        let write = self.by_sequence.get(&sequence);
-        if write.is_some_and(|write| write.version == version) {
-            self.by_sequence.remove(&sequence);
+        if let Ok(at) = self.position_of(sequence)
+            && self.by_sequence[at].1.version == version
+        {
+            self.by_sequence.remove(at);
         }
     }
 }
@@ -236,7 +260,7 @@ mod tests {
 
     fn write(key: &[u8], version: i64) -> PendingEntry {
         PendingEntry {
-            key: key.to_vec(),
+            key: key.into(),
             point: 0,
             version,
             replaces: None,

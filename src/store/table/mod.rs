@@ -26,6 +26,7 @@ mod rows;
 mod sorted;
 mod stripe;
 mod sweep;
+mod writer;
 
 use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
@@ -53,6 +54,7 @@ pub use self::released::Tombstone;
 pub(crate) use self::row::{Row, Usage};
 pub(crate) use self::sorted::Span;
 pub(crate) use self::sweep::Deletion;
+pub(crate) use self::writer::TableWriter;
 pub use crate::protocol::stripes::{Cursor, STRIPES, stripe_at, stripe_of};
 
 /// The number of points sampled per stripe to estimate a count.
@@ -180,45 +182,17 @@ impl Table {
     /// Stores `entry` as committed, unless the table has the same or a higher version. Returns true if it was
     /// stored. A pending entry with the same version becomes committed. The key must be shorter than 4 GiB.
     pub fn apply(&self, key: Key<'_>, entry: Entry) -> bool {
-        let shared = Row::share(key, &entry);
-        let (applied, _) = self.apply_row(Row::new(key, &entry, shared.as_ref()));
-        if applied == Applied::Known(false) {
-            self.mark_committed(key, entry.version);
-        }
-        applied == Applied::Kept
+        self.writer().apply(key, &entry)
     }
 
     /// Stores a replicated write as pending, unless the table has the same or a higher version.
     pub fn apply_replicated(&self, key: Key<'_>, entry: Entry) -> Applied {
-        self.swap_in_replicated(key, entry).0
+        self.writer().swap_in_replicated(key, &entry).0
     }
 
-    /// Like [`apply_replicated`](Table::apply_replicated), but also returns the key's previous version, or 0 if it
-    /// had none.
-    pub(crate) fn swap_in_replicated(&self, key: Key<'_>, entry: Entry) -> (Applied, i64) {
-        let shared = Row::share(key, &entry);
-        let mut row = Row::new(key, &entry, shared.as_ref());
-        row.is_pending = true;
-        self.apply_row(row)
-    }
-
-    fn apply_row(&self, mut row: Row<'_>) -> (Applied, i64) {
-        row.stamp = self.stamp();
-        let mut stripe = self.stripe(stripe_at(row.point));
-        stripe.put_if_newer(&row, |held| {
-            let before = held.map_or(0, |held| held.version);
-            match held {
-                Some(_) if before > row.version => return (Applied::Older(before), before),
-                Some(held) if before == row.version => {
-                    return (Applied::Known(held.is_committed()), before);
-                }
-                _ => self.add(&row, 1),
-            }
-            if let Some(replaced) = held {
-                self.add(&replaced, -1);
-            }
-            (Applied::Kept, before)
-        })
+    /// Returns the means to store the entries of one batch.
+    pub(crate) fn writer(&self) -> TableWriter<'_> {
+        TableWriter::new(self)
     }
 
     /// Marks the write with `version` as committed, if it is still the key's entry.
@@ -378,20 +352,31 @@ impl Table {
         (self.bytes() + rows * overhead).saturating_sub(rows * OVERHEAD)
     }
 
-    /// Adds a row to the totals if `sign` is 1, or subtracts it if `sign` is -1.
-    fn add(&self, row: &Row<'_>, sign: i64) {
-        let (count, bytes) = if row.is_tombstone {
-            (&self.tombstones, &self.tombstone_bytes)
-        } else {
-            (&self.keys, &self.value_bytes)
+    /// Changes the totals for a row that is added, for a row that is removed, or for one that replaces another.
+    fn count_change(&self, added: Option<&Row<'_>>, removed: Option<&Row<'_>>) {
+        let totals = [
+            &self.keys,
+            &self.value_bytes,
+            &self.tombstones,
+            &self.tombstone_bytes,
+            &self.expiring,
+            &self.brief_bytes,
+        ];
+        let share = |row: &Row<'_>| {
+            let size = row.size() as i64;
+            let brief_until = written_at(row.version) + BRIEF_LIFE.as_millis() as i64;
+            match row.expires_at() {
+                _ if row.is_tombstone => [0, 0, 1, size, 0, 0],
+                Some(time) if time <= brief_until => [1, size, 0, 0, 1, size],
+                Some(_) => [1, size, 0, 0, 1, 0],
+                None => [1, size, 0, 0, 0, 0],
+            }
         };
-        bytes.fetch_add(sign * row.size() as i64, Relaxed);
-        count.fetch_add(sign, Relaxed);
-        if let Some(time) = row.expires_at() {
-            self.expiring.fetch_add(sign, Relaxed);
-            if time <= written_at(row.version) + BRIEF_LIFE.as_millis() as i64 {
-                self.brief_bytes
-                    .fetch_add(sign * row.size() as i64, Relaxed);
+        let (added, removed) = (added.map_or([0; 6], share), removed.map_or([0; 6], share));
+        for (nth, total) in totals.into_iter().enumerate() {
+            // Most writes replace a similar value, and all threads share these counters.
+            if added[nth] != removed[nth] {
+                total.fetch_add(added[nth] - removed[nth], Relaxed);
             }
         }
     }

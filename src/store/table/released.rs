@@ -63,9 +63,9 @@ impl Table {
     pub fn merge(&self, other: &Table) {
         for stripe in &other.stripes {
             let taken = mem::take(&mut *stripe.lock());
-            for row in taken.rows() {
-                other.add(&row, -1);
-                self.apply_row(row);
+            for mut row in taken.rows() {
+                other.count_change(None, Some(&row));
+                self.writer().apply_row(&mut row);
             }
         }
     }

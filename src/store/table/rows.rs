@@ -66,9 +66,13 @@ impl Rows {
 
     /// Replaces the row in a slot that is in use.
     pub fn replace(&mut self, slot: Slot, row: &Row<'_>) {
-        let home = self.store_content(row, Home::of(self.slots.get(slot)));
-        let resized = self.slots.resize(slot, row.encoded_len());
-        assert_eq!(resized, slot, "a key must keep its slot");
+        let old = self.slots.get(slot);
+        let (old_home, old_len) = (Home::of(old), old.len());
+        let home = self.store_content(row, old_home);
+        if row.encoded_len() != old_len {
+            let resized = self.slots.resize(slot, row.encoded_len());
+            assert_eq!(resized, slot, "a key must keep its slot");
+        }
         row.encode(self.slots.get_mut(slot), home);
     }
 

@@ -1,5 +1,6 @@
 //! `Stripe`: the rows in one range of points, with an index by point and an index by key.
 
+use std::cell::Cell;
 use std::sync::Arc;
 
 use super::LOCKED_SCAN;
@@ -11,6 +12,9 @@ use super::row::Row;
 use super::rows::{Rows, Slot};
 use crate::protocol::placement::{Key, Placement, ProcessId};
 
+/// The number of keys whose slots a stripe remembers.
+const RECENT: usize = 8;
+
 #[derive(Debug, Default)]
 pub(super) struct Stripe {
     rows: Rows,
@@ -20,6 +24,9 @@ pub(super) struct Stripe {
     /// listing from paying for the keys that were deleted recently.
     by_key: KeyIndex,
     census: Option<Box<Census>>,
+    /// The points and slots of keys that were looked up recently. A write comes to its key twice, to read it or store
+    /// it and then to commit it, and the second time needs no search. A slot may have another key by then.
+    recent: [Cell<(u32, Slot)>; RECENT],
 }
 
 impl Stripe {
@@ -44,7 +51,7 @@ impl Stripe {
     }
 
     pub fn find(&self, key: Key<'_>) -> Option<Row<'_>> {
-        Some(self.rows.get(self.search(key).1?))
+        Some(self.rows.get(self.slot_of(key).ok()?))
     }
 
     /// Returns the rows from `first` on, ordered by point.
@@ -78,37 +85,35 @@ impl Stripe {
     pub fn put_if_newer<T>(
         &mut self,
         row: &Row<'_>,
-        inspect: impl FnOnce(Option<Row<'_>>) -> T,
+        inspect: impl FnOnce(Option<&Row<'_>>) -> T,
     ) -> T {
-        let (position, slot) = self.search(row.key());
-        let held = slot.map(|slot| self.rows.get(slot));
-        let is_newer = held.is_none_or(|held| held.version < row.version);
-        let result = inspect(held);
-        if is_newer {
-            self.put_at((position, slot), row);
+        let found = self.slot_of(row.key());
+        let held = found.ok().map(|slot| self.rows.get(slot));
+        let result = inspect(held.as_ref());
+        if held.is_none_or(|held| held.version < row.version) {
+            if let Some(census) = &mut self.census {
+                match &held {
+                    Some(held) => census.replace(held, row),
+                    None => census.add(row, 1),
+                }
+            }
+            let was_listed = held.is_some_and(|held| held.may_have_value());
+            self.put_at(found, row, was_listed);
         }
         result
     }
 
-    /// Stores a row. `found` is the result of searching for its key.
-    fn put_at(&mut self, found: (Position, Option<Slot>), row: &Row<'_>) {
-        if let Some(census) = &mut self.census {
-            match found.1 {
-                Some(slot) => census.replace(&self.rows.get(slot), row),
-                None => census.add(row, 1),
-            }
-        }
-        let key = row.key();
-        let (slot, was_listed) = match found {
-            (_, Some(slot)) => {
-                let was_listed = self.rows.get(slot).may_have_value();
+    /// Stores a row. `found` is the result of looking for its key, and `was_listed` says if the key is in `by_key`.
+    fn put_at(&mut self, found: Result<Slot, Position>, row: &Row<'_>, was_listed: bool) {
+        let slot = match found {
+            Ok(slot) => {
                 self.rows.replace(slot, row);
-                (slot, was_listed)
+                slot
             }
-            (position, None) => {
+            Err(position) => {
                 let slot = self.rows.insert(row);
-                self.by_point.insert(position, key.point, slot);
-                (slot, false)
+                self.by_point.insert(position, row.point, slot);
+                slot
             }
         };
         if row.may_have_value() && !was_listed {
@@ -120,7 +125,7 @@ impl Stripe {
 
     /// Marks the row of `key` as committed, if it has this version.
     pub fn mark_committed(&mut self, key: Key<'_>, version: i64) {
-        let (_, Some(slot)) = self.search(key) else {
+        let Ok(slot) = self.slot_of(key) else {
             return;
         };
         let row = self.rows.get(slot);
@@ -135,7 +140,7 @@ impl Stripe {
 
     /// Works like [`find`](Stripe::find), and gives the row a new time stamp if it has a value.
     pub fn find_and_restamp(&mut self, key: Key<'_>, stamp: Stamp) -> Option<Row<'_>> {
-        let slot = self.search(key).1?;
+        let slot = self.slot_of(key).ok()?;
         if !self.rows.get(slot).is_tombstone {
             Row::restamp(self.rows.encoded_mut(slot), stamp);
         }
@@ -174,6 +179,19 @@ impl Stripe {
             });
         }
         true
+    }
+
+    /// Returns the slot of `key`, or else the position at which the key belongs in `by_point`.
+    fn slot_of(&self, key: Key<'_>) -> Result<Slot, Position> {
+        let recent = &self.recent[key.point as usize % RECENT];
+        let (point, slot) = recent.get();
+        if point == key.point && self.rows.is_used(slot) && self.rows.key(slot) == key.bytes {
+            return Ok(slot);
+        }
+        let (position, slot) = self.search(key);
+        let slot = slot.ok_or(position)?;
+        recent.set((key.point, slot));
+        Ok(slot)
     }
 
     /// Returns the position at which `key` belongs in `by_point`, and its slot if it has a row.

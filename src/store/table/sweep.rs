@@ -24,7 +24,7 @@ impl Table {
         let Some(row) = rows.find(key).filter(|row| row.version == version) else {
             return false;
         };
-        self.add(&row, -1);
+        self.count_change(None, Some(&row));
         rows.remove(key);
         true
     }
@@ -60,7 +60,7 @@ impl Table {
                     age: time_between(row.stamp, now).saturating_sub(elapsed),
                 });
                 if !keep(row.key(), tombstone) {
-                    self.add(&row, -1);
+                    self.count_change(None, Some(&row));
                     dropped += usize::from(!row.is_tombstone);
                     let (point, bytes) = (row.point, &KeyBytes::from_slice(row.key().bytes));
                     rows.remove(Key { point, bytes });

@@ -2,6 +2,10 @@
 
 use crate::base::refusal::StoreError;
 use crate::protocol::versions::Entry;
+use crate::rpc::binary::{
+    I32, I64, LIST, REPLY, Reader, STOP, STRING, STRUCT, put_bytes_field, put_header,
+    put_i64_field, put_list_field,
+};
 
 /// The names of the methods.
 const FETCH: &[u8] = b"fetch";
@@ -9,30 +13,20 @@ pub(super) const FETCH_AS_OWNER: &[u8] = b"fetch_as_owner";
 const WRITE: &[u8] = b"write";
 const INCREMENT: &[u8] = b"increment";
 
-/// The first bytes of a strict message header: the protocol version and the message type (call or reply).
-const CALL: &[u8] = &[0x80, 1, 0, 1];
-const REPLY: &[u8] = &[0x80, 1, 0, 2];
-
-/// Thrift type codes, as used in field and list headers.
-const I32: u8 = 8;
-const I64: u8 = 10;
-const STRING: u8 = 11;
-const STRUCT: u8 = 12;
-const LIST: u8 = 15;
-
-/// Ends a struct.
-const STOP: u8 = 0;
-
 /// A key and its value.
 type Pair<'a> = (&'a [u8], &'a [u8]);
 
 /// Parses a `write` call at the start of `bytes`. Returns the sequence number, the key and value, and the
 /// remaining bytes, or `None` if there is no complete `write` call.
 pub(super) fn split_write(bytes: &[u8]) -> Option<([u8; 4], Pair<'_>, &[u8])> {
-    let (sequence, rest) = split_call(WRITE, bytes)?;
-    let (key, rest) = split_bytes(rest.strip_prefix(&[STRING, 0, 1])?)?;
-    let (value, rest) = split_bytes(rest.strip_prefix(&[STRING, 0, 2])?)?;
-    Some((sequence, (key, value), rest.strip_prefix(&[STOP])?))
+    let mut reader = Reader::new(bytes);
+    let sequence = reader.call(WRITE)?;
+    let pair = (
+        reader.field(STRING, 1)?.bytes()?,
+        reader.field(STRING, 2)?.bytes()?,
+    );
+    reader.stop()?;
+    Some((sequence, pair, reader.rest))
 }
 
 /// Encodes the reply to a `write` call.
@@ -51,13 +45,15 @@ pub(super) struct Increment<'a> {
 /// Parses an `increment` call at the start of `bytes`. Returns the sequence number, the arguments and the
 /// remaining bytes, or `None` if there is no complete `increment` call.
 pub(super) fn split_increment(bytes: &[u8]) -> Option<([u8; 4], Increment<'_>, &[u8])> {
-    let (sequence, rest) = split_call(INCREMENT, bytes)?;
-    let (key, rest) = split_bytes(rest.strip_prefix(&[STRING, 0, 1])?)?;
-    let (amount, rest) = rest.strip_prefix(&[I64, 0, 2])?.split_first_chunk()?;
-    let (ttl, rest) = rest.strip_prefix(&[I64, 0, 3])?.split_first_chunk()?;
-    let (amount, ttl) = (i64::from_be_bytes(*amount), i64::from_be_bytes(*ttl));
-    let arguments = Increment { key, amount, ttl };
-    Some((sequence, arguments, rest.strip_prefix(&[STOP])?))
+    let mut reader = Reader::new(bytes);
+    let sequence = reader.call(INCREMENT)?;
+    let arguments = Increment {
+        key: reader.field(STRING, 1)?.bytes()?,
+        amount: reader.field(I64, 2)?.i64()?,
+        ttl: reader.field(I64, 3)?.i64()?,
+    };
+    reader.stop()?;
+    Some((sequence, arguments, reader.rest))
 }
 
 /// Encodes the reply to an `increment` call.
@@ -71,8 +67,7 @@ fn number_reply(method: &[u8], sequence: [u8; 4], result: Result<i64, &StoreErro
     put_reply_header(method, sequence, &mut reply);
     match result {
         Ok(number) => {
-            reply.extend_from_slice(&[I64, 0, 0]);
-            reply.extend_from_slice(&number.to_be_bytes());
+            put_i64_field(0, number, &mut reply);
             reply.push(STOP);
         }
         Err(error) => put_refused(error, &mut reply),
@@ -83,9 +78,10 @@ fn number_reply(method: &[u8], sequence: [u8; 4], result: Result<i64, &StoreErro
 /// Parses a `fetch` call at the start of `bytes`. Returns the sequence number, the key and the remaining
 /// bytes, or `None` if there is no complete `fetch` call.
 pub(super) fn split_fetch(bytes: &[u8]) -> Option<([u8; 4], &[u8], &[u8])> {
-    let (sequence, rest) = split_call(FETCH, bytes)?;
-    let (key, rest) = split_bytes(rest.strip_prefix(&[STRING, 0, 1])?)?;
-    Some((sequence, key, rest.strip_prefix(&[STOP])?))
+    let mut reader = Reader::new(bytes);
+    let (sequence, key) = (reader.call(FETCH)?, reader.field(STRING, 1)?.bytes()?);
+    reader.stop()?;
+    Some((sequence, key, reader.rest))
 }
 
 /// The arguments of `fetch_as_owner`.
@@ -98,32 +94,26 @@ pub(super) struct FetchAsOwner<'a> {
 /// Parses a `fetch_as_owner` call at the start of `bytes`. Returns the sequence number, the arguments and the
 /// remaining bytes, or `None` if there is no complete `fetch_as_owner` call.
 pub(super) fn split_fetch_as_owner(bytes: &[u8]) -> Option<([u8; 4], FetchAsOwner<'_>, &[u8])> {
-    let (sequence, rest) = split_call(FETCH_AS_OWNER, bytes)?;
-    let (count, mut rest) = split_count(rest.strip_prefix(&[LIST, 0, 1, STRING])?)?;
-    let mut keys = Vec::new();
-    for _ in 0..count {
-        let key;
-        (key, rest) = split_bytes(rest)?;
-        keys.push(key);
-    }
-    let (id, rest) = rest.strip_prefix(&[I64, 0, 2])?.split_first_chunk()?;
-    let placement_id = u64::from_be_bytes(*id);
-    let arguments = FetchAsOwner { keys, placement_id };
-    Some((sequence, arguments, rest.strip_prefix(&[STOP])?))
+    let mut reader = Reader::new(bytes);
+    let sequence = reader.call(FETCH_AS_OWNER)?;
+    let arguments = FetchAsOwner {
+        keys: reader
+            .field(LIST, 1)?
+            .list(STRING, size_of::<u32>(), Reader::bytes)?,
+        placement_id: reader.field(I64, 2)?.i64()? as u64,
+    };
+    reader.stop()?;
+    Some((sequence, arguments, reader.rest))
 }
 
 /// Appends a `ReadResult`.
 fn put_result(held: Option<&Entry>, reply: &mut Vec<u8>) {
     if let Some(value) = held.and_then(|entry| entry.value.as_ref()) {
-        reply.extend_from_slice(&[STRING, 0, 1]);
-        put_bytes(value, reply);
+        put_bytes_field(1, value, reply);
     }
-    let version = held.map_or(0, |entry| entry.version);
-    reply.extend_from_slice(&[I64, 0, 2]);
-    reply.extend_from_slice(&version.to_be_bytes());
+    put_i64_field(2, held.map_or(0, |entry| entry.version), reply);
     if let Some(expires_at) = held.and_then(Entry::expires_at) {
-        reply.extend_from_slice(&[I64, 0, 3]);
-        reply.extend_from_slice(&expires_at.to_be_bytes());
+        put_i64_field(3, expires_at, reply);
     }
     reply.push(STOP);
 }
@@ -150,8 +140,7 @@ fn put_fetch_reply(held: Option<&Entry>, reply: &mut Vec<u8>) {
 
 /// Appends the result of `fetch_as_owner`.
 pub(super) fn put_fetch_as_owner_reply(held: &[Option<Entry>], reply: &mut Vec<u8>) {
-    reply.extend_from_slice(&[LIST, 0, 0, STRUCT]);
-    put_count(held.len(), reply);
+    put_list_field(0, held.len(), reply);
     held.iter()
         .for_each(|held| put_result(held.as_ref(), reply));
     reply.push(STOP);
@@ -160,8 +149,7 @@ pub(super) fn put_fetch_as_owner_reply(held: &[Option<Entry>], reply: &mut Vec<u
 /// Appends a `Refused` exception as the result of a call.
 pub(super) fn put_refused(error: &StoreError, reply: &mut Vec<u8>) {
     reply.extend_from_slice(&[STRUCT, 0, 1]);
-    reply.extend_from_slice(&[STRING, 0, 1]);
-    put_bytes(error.reason().as_bytes(), reply);
+    put_bytes_field(1, error.reason().as_bytes(), reply);
     if let Some(kind) = error.kind().to_wire() {
         reply.extend_from_slice(&[I32, 0, 2]);
         reply.extend_from_slice(&kind.0.to_be_bytes());
@@ -171,39 +159,7 @@ pub(super) fn put_refused(error: &StoreError, reply: &mut Vec<u8>) {
 
 /// Appends the header of a reply.
 pub(super) fn put_reply_header(method: &[u8], sequence: [u8; 4], message: &mut Vec<u8>) {
-    message.extend_from_slice(REPLY);
-    put_bytes(method, message);
-    message.extend_from_slice(&sequence);
-}
-
-/// Appends a length-prefixed byte string.
-fn put_bytes(bytes: &[u8], message: &mut Vec<u8>) {
-    put_count(bytes.len(), message);
-    message.extend_from_slice(bytes);
-}
-
-/// Appends a length or a number of elements.
-fn put_count(count: usize, message: &mut Vec<u8>) {
-    message.extend_from_slice(&(count as u32).to_be_bytes());
-}
-
-/// Parses the header of a call to `method`. Returns the sequence number and the bytes after the header.
-fn split_call<'a>(method: &[u8], bytes: &'a [u8]) -> Option<([u8; 4], &'a [u8])> {
-    let (name, rest) = split_bytes(bytes.strip_prefix(CALL)?)?;
-    let (sequence, rest) = rest.split_first_chunk()?;
-    (name == method).then_some((*sequence, rest))
-}
-
-/// Parses a length-prefixed byte string, and returns it with the remaining bytes.
-fn split_bytes(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
-    let (length, rest) = split_count(bytes)?;
-    rest.split_at_checked(length)
-}
-
-/// Parses a length or an element count, and returns it with the remaining bytes.
-fn split_count(bytes: &[u8]) -> Option<(usize, &[u8])> {
-    let (count, rest) = bytes.split_first_chunk()?;
-    Some((u32::from_be_bytes(*count) as usize, rest))
+    put_header(REPLY, method, sequence, message);
 }
 
 #[cfg(test)]

@@ -1,15 +1,12 @@
-//! The store's fast path, which handles `fetch`, `fetch_as_owner`, `write` and `increment` without the
-//! generated code.
+//! The store's fast path, which handles its most frequent calls without the generated code.
 //!
-//! Nearly all calls to a busy store are single-key reads, single-key writes and forwarded reads. For these
-//! calls, the generated code takes several times as long as the lookup itself. It also blocks the
-//! connection's thread while a write is being replicated.
+//! Nearly all calls to a busy store are single-key reads and writes, and the batches in which nodes forward and
+//! replicate them. For these calls, the generated code takes longer than the work itself. It also blocks the
+//! connection's thread while a single write is being replicated.
 //!
 //! This module therefore handles any complete call that is encoded exactly as generated clients encode it.
-//! Other encodings, such as an old-style header or an extra field, fall through to the generated code. The
-//! fuzzer checks that both paths produce the same bytes. A call that must be denied falls through too.
-//!
-//! A custom reader for the rest of the Thrift protocol made no measurable difference.
+//! Other encodings, such as an old-style header or an extra field, fall through to the generated code. Tests
+//! check that both paths use the same bytes. A call that must be denied falls through too.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +17,7 @@ use super::codec::{
     FETCH_AS_OWNER, increment_reply, put_fetch_as_owner_reply, put_fetched, put_refused,
     put_reply_header, split_fetch, split_fetch_as_owner, split_increment, split_write, write_reply,
 };
-use super::tariffs;
+use super::{StoreHandler, tariffs};
 use crate::auth::{Action, Right};
 use crate::base::budget::{Budget, Reservation, UNIT, Use};
 use crate::base::refusal::{RefusalKind, StoreError};
@@ -29,25 +26,22 @@ use crate::protocol::request::{Executed, Terms};
 use crate::protocol::rights::to_key;
 use crate::protocol::types::{call_deadline, ttl_of};
 use crate::protocol::versions::{Entry, Value};
-use crate::protocol::wire::NOT_AN_OWNER;
+use crate::protocol::wire::{NOT_AN_OWNER, primary_call, request_decoder};
 use crate::rpc::batcher::SendMode;
-use crate::rpc::call_memory::{self, Tariff};
+use crate::rpc::binary::{Reader, is_incomplete, put_reply};
+use crate::rpc::call_memory::{self, ELEMENT, Tariff, for_handler};
 use crate::rpc::caller;
 use crate::rpc::dispatch::FastPath;
+use crate::rpc::message::grown_size;
 use crate::rpc::responder::Responder;
 use crate::store::client_reads::fetch::Fetcher;
-use crate::store::replica_reads::{Lookup, Purpose};
-use crate::store::work_memory::WorkMemory;
-use crate::store::writing::writer::{Writer, Written};
+use crate::store::peer_wire::replicate;
+use crate::store::replica_reads::Purpose;
+use crate::store::writing::writer::Written;
 use crate::sys::{Instant, shares};
 
-/// The components that serve the fast-path calls.
-pub(super) struct FastCalls {
-    pub fetcher: Arc<Fetcher>,
-    pub lookup: Arc<Lookup>,
-    pub writer: Arc<Writer>,
-    pub memory: Arc<WorkMemory>,
-}
+/// Serves the fast-path calls.
+pub(super) struct FastCalls(pub StoreHandler);
 
 impl FastPath for FastCalls {
     fn try_handle(
@@ -60,10 +54,24 @@ impl FastPath for FastCalls {
             .or_else(|| self.try_fetch_as_owner(call, reply))
             .or_else(|| self.try_write(call, defer))
             .or_else(|| self.try_increment(call, defer))
+            .or_else(|| self.try_replicate(call, reply))
+            .or_else(|| self.try_write_as_primary(call, reply))
+    }
+
+    fn awaits_rest(&self, call: &[u8]) -> bool {
+        if is_incomplete(call, replicate::METHOD, replicate::read_call) {
+            return caller::has(Right::Node);
+        }
+        // Without free memory, the generated code waits for it before it reads on.
+        is_incomplete(call, primary_call::METHOD, primary_call::read_call)
+            && tariffs::of_primary(&self.0.work_memory).try_cover(
+                primary_call::EXPANSION * grown_size(call.len()),
+                Use::Buffer,
+            )
     }
 
     fn tariff(&self, method: &str) -> Option<Tariff<'_>> {
-        tariffs::of_method(&self.memory, method)
+        tariffs::of_method(&self.0.work_memory, method)
     }
 }
 
@@ -112,7 +120,7 @@ impl FastCalls {
         require(to_key(Action::Read, key))?;
         let length = call.len() - rest.len();
         let placed = Key::new(key);
-        let answer = self.fetcher.dated_entry_at_hand(placed, Purpose::Version);
+        let answer = self.0.fetcher.dated_entry_at_hand(placed, Purpose::Version);
         let is_local = answer.is_some();
         // A larger value must wait for memory.
         if let Some(entry) =
@@ -120,12 +128,17 @@ impl FastCalls {
         {
             put_fetched(sequence, &Ok(entry), reply);
         } else if !is_local
-            && let Some(route) = self.fetcher.direct_route(placed)
+            && let Some(route) = self.0.fetcher.direct_route(placed)
             && let Some(responder) = defer()
         {
             self.forward_fetch(placed, route, sequence, responder);
         } else {
-            let held = fetch_within(&self.memory.requests, &self.fetcher, key, call_deadline());
+            let held = fetch_within(
+                &self.0.work_memory.requests,
+                &self.0.fetcher,
+                key,
+                call_deadline(),
+            );
             put_fetched(sequence, &held, reply);
         }
         Some(length)
@@ -139,9 +152,9 @@ impl FastCalls {
         sequence: [u8; 4],
         responder: Responder,
     ) {
-        let (fetcher, budget) = (self.fetcher.clone(), self.memory.requests.clone());
+        let (fetcher, budget) = (self.0.fetcher.clone(), self.0.work_memory.requests.clone());
         let (owned_key, deadline) = (KeyBytes::from_slice(key.bytes), call_deadline());
-        let read = self.fetcher.prepare_fetch(key, route, move |answer| {
+        let read = self.0.fetcher.prepare_fetch(key, route, move |answer| {
             if let Some(entry) = answer {
                 let mut memory = budget.open(Duration::ZERO);
                 if memory.try_cover(tariffs::of_entry(&entry), Use::Step) {
@@ -155,20 +168,63 @@ impl FastCalls {
                 send_fetched(responder, sequence, held, call_memory::take());
             });
         });
-        self.lookup.start_reads(vec![read], SendMode::MayBlock);
+        self.0.lookup.start_reads(vec![read], SendMode::MayBlock);
     }
 
     fn try_fetch_as_owner(&self, call: &[u8], reply: &mut Vec<u8>) -> Option<usize> {
         let (sequence, asked, rest) = split_fetch_as_owner(call)?;
         require(Right::Node)?;
         let keys: Vec<Key<'_>> = asked.keys.into_iter().map(Key::new).collect();
-        let held = self.lookup.read_as_replica(asked.placement_id, &keys);
+        let held = self.0.lookup.read_as_replica(asked.placement_id, &keys);
         put_reply_header(FETCH_AS_OWNER, sequence, reply);
         match held {
             Some(held) => put_fetch_as_owner_reply(&held, reply),
             None => put_refused(&RefusalKind::Unavailable.because(NOT_AN_OWNER), reply),
         }
         Some(call.len() - rest.len())
+    }
+
+    fn try_replicate(&self, bytes: &[u8], reply: &mut Vec<u8>) -> Option<usize> {
+        let mut reader = Reader::new(bytes);
+        let call = replicate::read_call(&mut reader)?;
+        require(Right::Node)?;
+        self.0.throttle.record_call();
+        let writes = call.writes.into_iter().map(|write| Ok(write.decode()));
+        let result = self.0.receiver.apply_replicated(
+            &call.coordinator,
+            writes.collect(),
+            call.placement_id,
+            call.committed_before,
+        );
+        put_reply(replicate::METHOD, call.sequence, &result, reply);
+        Some(bytes.len() - reader.rest.len())
+    }
+
+    fn try_write_as_primary(&self, bytes: &[u8], reply: &mut Vec<u8>) -> Option<usize> {
+        let mut reader = Reader::new(bytes);
+        let call = primary_call::read_call(&mut reader)?;
+        let length = bytes.len() - reader.rest.len();
+        let longest = call
+            .writes
+            .iter()
+            .map(|(_, value, _)| value.map_or(0, <[u8]>::len))
+            .max();
+        let memory = for_handler(length + call.writes.len() * ELEMENT, longest.unwrap_or(0));
+        if !tariffs::of_primary(&self.0.work_memory)
+            .try_cover(memory + grown_size(length), Use::Step)
+        {
+            return None;
+        }
+        let mut decode = request_decoder(call_deadline(), self.0.view.started, &self.0.writer.ids);
+        let requests = Vec::from_iter(
+            call.writes
+                .iter()
+                .map(|(key, value, others)| decode(key, *value, others)),
+        );
+        drop(call.writes);
+        let result = self.0.execute_as_primary(requests, call.generation);
+        put_reply(primary_call::METHOD, call.sequence, &result, reply);
+        Some(length)
     }
 
     /// Starts a write without waiting for it. The thread that completes the write sends the reply.
@@ -179,17 +235,16 @@ impl FastCalls {
     ) -> Option<usize> {
         let (sequence, (key, value), rest) = split_write(call)?;
         require(to_key(Action::Write, key))?;
-        let mutation = (key.to_vec(), Some(Value::of(key, value)));
-        let request = self.writer.request(mutation);
+        let request = self.0.writer.request(key, Some(Value::of(key, value)));
         // A write that fails these checks falls through to the generated code, which sends the refusal.
-        self.writer.check_writes([&request]).ok()?;
+        self.0.writer.check_writes([&request]).ok()?;
         let responder = defer()?;
-        debug!("received {}", Key::new(key));
+        debug!("received {}", request.key());
         let on_done = move |result: Written| {
             let result = result.as_ref().map(|done| done.outcome.version);
             responder.reply(&write_reply(sequence, result), result.is_err());
         };
-        self.writer.start_write(request, on_done);
+        self.0.writer.start_write(request, on_done);
         Some(call.len() - rest.len())
     }
 
@@ -202,15 +257,15 @@ impl FastCalls {
         let (sequence, asked, rest) = split_increment(call)?;
         require(to_key(Action::Write, asked.key))?;
         let terms = Terms::increment(asked.amount, ttl_of(asked.ttl));
-        let request = self.writer.request_with((asked.key.to_vec(), None), terms);
-        self.writer.check_writes([&request]).ok()?;
+        let request = self.0.writer.request_with(asked.key, None, terms);
+        self.0.writer.check_writes([&request]).ok()?;
         let responder = defer()?;
         let on_done = move |result: Written| {
             let number = result.and_then(Executed::sum);
             let reply = increment_reply(sequence, number.as_ref().copied());
             responder.reply(&reply, number.is_err());
         };
-        self.writer.start_write(request, on_done);
+        self.0.writer.start_write(request, on_done);
         Some(call.len() - rest.len())
     }
 }

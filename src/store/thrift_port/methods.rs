@@ -23,6 +23,7 @@ use crate::protocol::wire::{
 };
 use crate::rpc::call_memory::Tariff;
 use crate::rpc::caller;
+use crate::store::peer_wire::decode_replicated;
 use crate::store::rebalance::Pull;
 use crate::store::storage::key_log::Place;
 use crate::store::writing::turns::Turn;
@@ -82,7 +83,7 @@ impl StoreHandler {
     }
 
     /// Executes writes that were sent to the process with this generation as their primary.
-    fn execute_as_primary(
+    pub(super) fn execute_as_primary(
         &self,
         mut requests: Vec<WriteRequest>,
         generation: i64,
@@ -348,10 +349,17 @@ impl StoreSyncHandler for StoreHandler {
     ) -> thrift::Result<wire::ReplicateResult> {
         self.throttle.record_call();
         let primary = ProcessId::try_from(primary)?;
-        let placement_id = placement_id as u64;
-        Ok(self
-            .receiver
-            .apply_replicated(&primary, writes, placement_id, committed_before))
+        let decoded = Vec::from_iter(writes.into_iter().map(decode_replicated));
+        let writes = decoded.iter().map(|write| match write {
+            Ok((key, write)) => Ok((Key::new(key), write.clone())),
+            Err(reason) => Err(reason.clone()),
+        });
+        Ok(self.receiver.apply_replicated(
+            &primary,
+            writes.collect(),
+            placement_id as u64,
+            committed_before,
+        ))
     }
 
     fn handle_mark_committed(

@@ -112,12 +112,7 @@ impl BaseHandler for StoreHandler {
     }
 
     fn fast_path(&self) -> Option<Arc<dyn FastPath>> {
-        Some(Arc::new(FastCalls {
-            fetcher: self.fetcher.clone(),
-            lookup: self.lookup.clone(),
-            writer: self.writer.clone(),
-            memory: self.work_memory.clone(),
-        }))
+        Some(Arc::new(FastCalls(self.clone())))
     }
 
     fn debug(&self) {

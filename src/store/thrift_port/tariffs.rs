@@ -24,9 +24,7 @@ const REPLY_COPIES: usize = 2;
 pub(super) fn of_method<'a>(memory: &'a WorkMemory, method: &str) -> Option<Tariff<'a>> {
     let mut tariff = ordinary(&memory.requests);
     match method {
-        "write_as_primary" | "update_as_primary" => {
-            (tariff.budget, tariff.max_wait) = (&memory.primary, PRIMARY_WAIT);
-        }
+        "write_as_primary" | "update_as_primary" => return Some(of_primary(memory)),
         "put" => (tariff.max_wait, tariff.can_refuse) = (PUT_WAIT, false),
         "get" | "held_copy" => tariff.can_refuse = false,
         "write" | "write_if" | "write_keeping_ttl" | "write_many" | "update_many" | "unset"
@@ -35,6 +33,14 @@ pub(super) fn of_method<'a>(memory: &'a WorkMemory, method: &str) -> Option<Tari
         _ => return None,
     }
     Some(tariff)
+}
+
+/// Returns the tariff for writes that have been sent to their primary.
+pub(super) fn of_primary(memory: &WorkMemory) -> Tariff<'_> {
+    Tariff {
+        max_wait: PRIMARY_WAIT,
+        ..ordinary(&memory.primary)
+    }
 }
 
 pub(super) fn ordinary(budget: &Arc<Budget>) -> Tariff<'_> {

@@ -157,7 +157,7 @@ impl Expiry {
                 // new value that a client has written since the caller read the key.
                 condition: Some(Condition::Version(0)),
                 deadline,
-                ..self.writer.request((key.to_vec(), None))
+                ..self.writer.request(key, None)
             };
             let results = self
                 .writer

@@ -5,7 +5,7 @@ use std::sync::{Arc, Weak};
 use super::primary::Primary;
 use crate::protocol::placement::ProcessId;
 use crate::protocol::request::{SentTo, WriteReply, WriteRequest};
-use crate::protocol::write_queue::{Attempt, Destination, WriteQueue};
+use crate::protocol::write_queue::{Attempts, Destination, WriteQueue};
 use crate::rpc::batcher::SendMode;
 
 /// Receives the writes that are addressed to this node as their primary. It is shared between threads.
@@ -25,7 +25,7 @@ impl Inbox {
     }
 
     /// Queues writes of this node's own clients for the next batch.
-    pub fn start(&self, attempts: Vec<Attempt>, mode: SendMode) {
+    pub fn start(&self, attempts: Vec<Attempts>, mode: SendMode) {
         self.queue.start(attempts, mode);
     }
 
@@ -36,7 +36,9 @@ impl Inbox {
         // increments of one key from different senders would each need a round of replication of their own.
         let has_increments = requests.iter().any(|request| request.amount().is_some());
         if !has_increments {
-            return self.primary.write_as_primary(primary, &requests);
+            return self
+                .primary
+                .write_as_primary(primary, &Vec::from_iter(&requests));
         }
         for request in &mut requests {
             request.sent_to = SentTo::Primary(primary.clone());
@@ -52,7 +54,7 @@ impl Destination for Weak<Primary> {
     fn write(
         &self,
         process: &ProcessId,
-        writes: &[WriteRequest],
+        writes: &[&WriteRequest],
         on_sent: &dyn Fn(),
     ) -> Vec<WriteReply> {
         let Some(primary) = self.upgrade() else {

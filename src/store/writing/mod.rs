@@ -5,9 +5,9 @@
 //!    `WriteRequest`, which has a deadline and, if the value is to expire, a `Lifetime`. The Rust clients
 //!    build the request themselves, in their `execute` methods (`client::store_client` and `client::ring`).
 //! 2. The `writer` checks the request, and repeats the next step until there is a result or the deadline has passed.
-//! 3. The request goes to the `inbox` of the key's primary, in one batch with other writes (`WriteQueue`). If the
-//!    primary is another node, `protocol::forwarder` sends the batch to that node's `thrift_port`. A write
-//!    without an id gets one as its batch leaves.
+//! 3. The requests of one caller for one primary form a parcel. It goes to that primary's `inbox`, in one batch with
+//!    other parcels (`WriteQueue`). If the primary is another node, `protocol::forwarder` sends the batch to that
+//!    node's `thrift_port`. A write without an id gets one as its batch leaves.
 //! 4. The `primary` locks the key, so that the writes of one key run one after another. It recognizes a retry,
 //!    checks the condition, assigns a larger version, and turns the lifetime into an expiry in cluster time.
 //! 5. The module `replication` sends the write to the other replicas and commits it.

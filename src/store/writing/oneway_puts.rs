@@ -152,7 +152,7 @@ impl OnewayPuts {
             let mut request = WriteRequest::new(mutation, self.writer.ids.next(), COPY_TIMEOUT);
             request.condition = Some(Condition::Unchanged(seen_version));
             let me = self.view.routing().me().clone();
-            self.primary.write_as_primary(&me, &[request]);
+            self.primary.write_as_primary(&me, &[&request]);
             return Ok(());
         }
         let latest = self

@@ -5,7 +5,7 @@
 //!
 //! 1. Lock the keys.
 //! 2. Answer the requests that must not be executed, such as retries whose result is known.
-//! 3. Take a write ticket for each key, which confirms that this node is the key's primary.
+//! 3. Take a write ticket for the batch, and confirm that this node is the primary of each key.
 //! 4. Read the latest entry of each key.
 //! 5. Check the conditions, and select the requests that can share a round of replication (`selection`).
 //! 6. Compute the new entries, assign versions and check for room (`preparation`).
@@ -21,10 +21,12 @@ mod batch;
 mod preparation;
 mod selection;
 
+use std::collections::BTreeSet;
+use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
 
-use self::batch::{LockedKey, TicketedKey, WriteBatch};
+use self::batch::{LockedKey, WriteBatch};
 use super::turns::Turns;
 use crate::base::refusal::RefusalKind;
 use crate::protocol::placement::{Key, ProcessId};
@@ -35,10 +37,10 @@ use crate::store::dedup::deduplicator::Deduplicator;
 use crate::store::dedup::result_cache::WriteStatus;
 use crate::store::legacy::LegacyNodes;
 use crate::store::partitions::guard::PartitionGuard;
-use crate::store::rebalance::{Routing, WriteTicket};
+use crate::store::rebalance::Routing;
 use crate::store::replica_reads::{Lookup, Purpose};
 use crate::store::replication::coordinator::Coordinator;
-use crate::store::replication::execution::Execution;
+use crate::store::replication::execution::{Execution, Indexes};
 use crate::store::storage::Storage;
 use crate::sys::Instant;
 
@@ -97,7 +99,7 @@ impl Primary {
     pub fn write_as_primary(
         &self,
         primary: &ProcessId,
-        requests: &[WriteRequest],
+        requests: &[&WriteRequest],
     ) -> Vec<WriteReply> {
         let mut replies = vec![WriteReply::Pending; requests.len()];
         let mut waiting: Vec<usize> = (0..requests.len()).collect();
@@ -128,64 +130,112 @@ impl Primary {
     fn run_pass(
         &self,
         primary: &ProcessId,
-        requests: &[WriteRequest],
+        requests: &[&WriteRequest],
         waiting: Vec<usize>,
         replies: &mut [WriteReply],
     ) -> Vec<usize> {
         let mut keys = self.lock_keys(requests, waiting);
+        // The time is read before this node confirms that it is the primary. If it were read later, a node that was
+        // paused and replaced in between could resume with versions that are larger than those of its successor.
+        let now = self.view.node.time();
+        let earlier = self.view.routing().clone();
+        self.deduplicate(&mut keys, &earlier, requests, replies);
+
+        let (ticket, routing) = self.view.take_ticket();
+        // A node that has lost contact or its lease may have been replaced without knowing it. A node that has
+        // only just begun to serve may have asked nobody about earlier attempts, because it knew no peers then.
+        let may_write =
+            earlier.is_serving() && routing.me() == primary && self.view.is_current(&routing);
+        keys.retain(
+            |locked| match reply_unless_primary(&routing, may_write, locked.key) {
+                Some(reply) => {
+                    locked
+                        .indexes
+                        .iter()
+                        .for_each(|index| replies[*index] = reply.clone());
+                    false
+                }
+                None => true,
+            },
+        );
+        let latest = self.read_latest_entries(&mut keys, requests);
+        if keys.is_empty() {
+            self.view.return_tickets([ticket]);
+            return Vec::new();
+        }
+
         let mut batch = WriteBatch {
             requests,
             replies,
             deferred: Vec::new(),
-            // The time is read before `begin_writes` confirms that this node is the primary. If it were read
-            // later, a node that was paused and replaced in between could resume with versions that are
-            // larger than the versions of its successor's writes.
-            now: self.view.node.time(),
-            has_read_own_table: false,
+            now,
+            clock_ms: self.view.clock_ms(),
+            // Without a rebalance, the primary of a key also serves its reads.
+            has_read_own_table: routing.is_settled() && self.view.is_latest(&routing),
+            sequences: ticket
+                .sequence()
+                .begin_batch(keys.iter().map(|locked| locked.indexes.len()).sum()),
+            ticket,
+            routing,
             used_bytes: self.storage.table.usage(),
-            returns: self.view.routing().returns,
-            was_serving: self.view.routing().is_serving(),
+            shortages: self.coordinator.full_replicas.shortages(),
         };
-        self.deduplicate(&mut keys, &mut batch);
-        let routing = self.view.routing().clone();
-        let keys = self.begin_writes(primary, keys, &mut batch);
-        let (keys, latest) = self.read_latest_entries(keys);
-        // Without a rebalance, the primary of a key also serves its reads.
-        batch.has_read_own_table = routing.is_settled() && self.view.is_latest(&routing);
-        let executions = self.prepare(keys, latest, &mut batch);
-        self.coordinator.replicate(executions, batch.replies);
-        self.view.review_memory();
-        batch.deferred
-    }
-
-    /// Groups the waiting requests by key and locks the keys. Omits the requests that are already being
-    /// executed or must wait for an exclusive turn, and the keys that could not be locked in time.
-    fn lock_keys<'a>(
-        &self,
-        requests: &'a [WriteRequest],
-        waiting: Vec<usize>,
-    ) -> Vec<LockedKey<'a>> {
-        let mut sorted: Vec<(Key<'_>, usize)> = Vec::with_capacity(waiting.len());
-        for index in waiting {
-            let request = &requests[index];
-            // An earlier attempt that is still running holds the key's lock. Waiting for that lock would
-            // only delay the rest of the batch.
-            if self.dedup.look_up(request) != WriteStatus::Running {
-                sorted.push((Key::new(&request.key), index));
+        let mut executions = Vec::with_capacity(keys.len());
+        for (locked, before) in keys.into_iter().zip(latest) {
+            if let Some(execution) = self.prepare_key(locked, before, &mut batch) {
+                executions.push(execution);
             }
         }
+        let (ticket, deferred) = (batch.ticket.share(), mem::take(&mut batch.deferred));
+        drop(batch);
+        self.view.return_tickets([ticket]);
+        // Clients of legacy nodes look for a key at its owner on the ring, so that node needs the write too.
+        if self.view.node.has_legacy() {
+            self.put_to_legacy(&executions, requests);
+        }
+        self.coordinator.replicate(executions, replies);
+        self.view.review_memory();
+        deferred
+    }
+
+    /// Groups the waiting requests by key and locks the keys. Omits the requests that must wait for an exclusive turn,
+    /// and the keys that could not be locked in time.
+    fn lock_keys<'a>(
+        &self,
+        requests: &[&'a WriteRequest],
+        waiting: Vec<usize>,
+    ) -> Vec<LockedKey<'a>> {
+        let mut sorted = Vec::from_iter(
+            waiting
+                .into_iter()
+                .map(|index| (requests[index].key(), index)),
+        );
         // All batches lock their keys in the same order, so two batches never wait for each other.
         sorted.sort_unstable();
         let deadline = Instant::now() + LOCK_TIMEOUT;
         let mut keys = Vec::with_capacity(sorted.len());
+        let mut locks = self.storage.locks.table();
         for same_key in sorted.chunk_by(|(one, _), (next, _)| one == next) {
             let (key, _) = same_key[0];
-            if let Some(lock) = self.storage.locks.lock(key, deadline) {
-                let indexes = same_key.iter().map(|(_, index)| *index);
-                let indexes = indexes
-                    .filter(|index| !self.turns.defers(&requests[*index]))
-                    .collect();
+            // An earlier attempt that is still running holds the key's lock. Waiting for that lock would
+            // only delay the rest of the batch.
+            let is_running = |(_, index): &(Key<'_>, usize)| {
+                self.dedup.look_up(requests[*index]) == WriteStatus::Running
+            };
+            if let Some(lock) = locks.lock(key, || {
+                (!same_key.iter().all(is_running)).then_some(deadline)
+            }) {
+                let mut indexes = Indexes::new();
+                same_key.iter().for_each(|(_, index)| indexes.push(*index));
                 keys.push(LockedKey { key, indexes, lock });
+            }
+        }
+        drop(locks);
+        if self.turns.are_taken() {
+            for locked in &mut keys {
+                locked
+                    .indexes
+                    .retain(|index| !self.turns.defers(requests[*index]));
             }
         }
         keys
@@ -195,119 +245,44 @@ impl Primary {
     ///
     /// A request must not be executed if its result is already known, if its deadline has passed, or if an
     /// earlier attempt may have a result that this node cannot find out.
-    fn deduplicate(&self, keys: &mut Vec<LockedKey<'_>>, batch: &mut WriteBatch<'_>) {
-        let requests = batch.requests;
-        let keyed_requests = keys.iter().flat_map(|locked| {
-            let indexes = locked.indexes.iter();
-            indexes.map(|index| (locked.key, &requests[*index]))
-        });
-        // After a failover or during a rebalance, only another node may know that a write has already run.
-        // The peers are asked once for the whole batch, and only about the writes that are in doubt.
-        let known_to_peers = self.dedup.ask_peers(keyed_requests);
-        for locked in keys.iter_mut() {
-            for index in std::mem::take(&mut locked.indexes) {
-                match self
-                    .dedup
-                    .known_reply(locked.key, &requests[index], &known_to_peers)
-                {
-                    Some(reply) => batch.replies[index] = reply,
-                    None => locked.indexes.push(index),
-                }
-            }
-        }
-        // Dropping a key that has no requests left also unlocks it.
-        keys.retain(|locked| !locked.indexes.is_empty());
-    }
-
-    /// Takes a write ticket for each key that this node may write at present, and returns those keys. The
-    /// requests for all other keys are answered, so that their senders try again.
-    fn begin_writes<'a>(
+    fn deduplicate(
         &self,
-        primary: &ProcessId,
-        keys: Vec<LockedKey<'a>>,
-        batch: &mut WriteBatch<'_>,
-    ) -> Vec<TicketedKey<'a>> {
-        // `take_tickets` starts again if the routing changes meanwhile, so no reply is stored until it returns.
-        let tickets = self
-            .view
-            .take_tickets(|routing| self.issue_tickets(routing, primary, &keys, batch.was_serving));
-        let mut ticketed = Vec::with_capacity(keys.len());
-        for (locked, ticket) in keys.into_iter().zip(tickets) {
-            match ticket {
-                Ok(ticket) => ticketed.push((locked, ticket)),
-                Err(reply) => {
-                    for index in locked.indexes {
-                        batch.replies[index] = reply.clone();
-                    }
-                }
-            }
-        }
-        ticketed
-    }
-
-    /// Returns, for each key, either a write ticket from `routing` or the reply that the key's requests get.
-    fn issue_tickets(
-        &self,
+        keys: &mut Vec<LockedKey<'_>>,
         routing: &Routing,
-        primary: &ProcessId,
-        keys: &[LockedKey<'_>],
-        was_serving: bool,
-    ) -> Vec<Result<WriteTicket, WriteReply>> {
-        // A node that has lost contact or its lease may have been replaced without knowing it. A node that has
-        // only just begun to serve may have asked nobody about earlier attempts, because it knew no peers then.
-        let may_write = was_serving && routing.me() == primary && self.view.is_current(routing);
-        let mut tickets = Vec::with_capacity(keys.len());
-        for locked in keys {
-            let ticket = if !may_write {
-                Err(WriteReply::NotPrimary)
-            } else if routing.has_other_writer(locked.key)
-                && routing.primary(locked.key) == Some(primary)
+        requests: &[&WriteRequest],
+        replies: &mut [WriteReply],
+    ) {
+        let indexes = keys.iter().flat_map(|locked| &locked.indexes).copied();
+        let in_doubt =
+            Vec::from_iter(indexes.filter(|index| !self.dedup.is_new(requests[*index], routing)));
+        // After a failover or during a rebalance, only another node may know that a write has already run.
+        let known_to_peers = self
+            .dedup
+            .ask_peers(in_doubt.iter().map(|index| requests[*index]));
+        let mut answered = BTreeSet::new();
+        for index in in_doubt {
+            // Finding the reply can take time, which the other keys should not spend on a write that is too late.
+            if Instant::now() < requests[index].deadline
+                && let Some(reply) = self.dedup.known_reply(requests[index], &known_to_peers)
             {
-                // The key's previous primary may still have a write in progress. A key lock works only
-                // within one node, so two primaries could otherwise both accept the same condition.
-                Err(WriteReply::Pending)
-            } else {
-                routing
-                    .begin_write(locked.key)
-                    .ok_or(WriteReply::NotPrimary)
-            };
-            tickets.push(ticket);
-        }
-        tickets
-    }
-
-    /// Turns the requests into writes that are ready for replication. `latest` has the latest entry of each key.
-    fn prepare(
-        &self,
-        ticketed: Vec<TicketedKey<'_>>,
-        mut latest: Vec<Option<Entry>>,
-        batch: &mut WriteBatch<'_>,
-    ) -> Vec<Execution> {
-        let keys: Vec<Key<'_>> = ticketed.iter().map(|(locked, _)| locked.key).collect();
-        let has_deletion = ticketed
-            .iter()
-            .flat_map(|(locked, _)| &locked.indexes)
-            .any(|index| batch.requests[*index].is_deletion());
-        if has_deletion {
-            // A deletion must also find a value that only a legacy node holds. There is no need to copy that
-            // value to the replicas, because it is about to be deleted.
-            self.legacy.read_from_legacy(&keys, &mut latest, false);
-        }
-        let mut executions = Vec::with_capacity(ticketed.len());
-        for ((locked, ticket), before) in ticketed.into_iter().zip(latest) {
-            if let Some(execution) = self.prepare_key(locked, ticket, before, batch) {
-                executions.push(execution);
+                replies[index] = reply;
+                answered.insert(index);
             }
         }
-        // Clients of legacy nodes look for a key at its owner on the ring, so that node needs the write too.
-        if self.view.node.has_legacy() {
-            self.put_to_legacy(&executions, batch.requests);
-        }
-        executions
+        // The cache is only sure to keep a write's result until the write's deadline. An attempt that arrives
+        // later could miss the result of an earlier attempt and apply the write twice, so it is not executed.
+        let now = Instant::now();
+        // Dropping a key that has no requests left also unlocks it.
+        keys.retain_mut(|locked| {
+            locked
+                .indexes
+                .retain(|index| now < requests[*index].deadline && !answered.contains(index));
+            !locked.indexes.is_empty()
+        });
     }
 
     /// Sends the new writes of a batch to the legacy nodes that own their keys on the ring.
-    fn put_to_legacy(&self, executions: &[Execution], requests: &[WriteRequest]) {
+    fn put_to_legacy(&self, executions: &[Execution], requests: &[&WriteRequest]) {
         let is_from_legacy =
             |index: &usize| matches!(requests[*index].condition, Some(Condition::Unchanged(_)));
         let mut entries = Vec::new();
@@ -323,33 +298,46 @@ impl Primary {
         self.legacy.put_to_legacy_owners(&entries);
     }
 
-    /// Reads the latest committed entry of each key. Returns the keys that could be read in time, and their
-    /// entries in the same order. The other keys are unlocked, and their tickets are released.
+    /// Reads the latest committed entry of each key, and returns the entries in order. Unlocks and removes the keys
+    /// that could not be read in time.
     fn read_latest_entries<'a>(
         &self,
-        ticketed: Vec<TicketedKey<'a>>,
-    ) -> (Vec<TicketedKey<'a>>, Vec<Option<Entry>>) {
-        let keys: Vec<Key<'_>> = ticketed.iter().map(|(locked, _)| locked.key).collect();
+        locked: &mut Vec<LockedKey<'a>>,
+        requests: &[&WriteRequest],
+    ) -> Vec<Option<Entry>> {
+        let keys_of =
+            |locked: &[LockedKey<'a>]| Vec::from_iter(locked.iter().map(|locked| locked.key));
         let deadline = Instant::now() + READ_TIMEOUT;
         // The local table is not enough. During a rebalance, a new primary accepts writes of a key before
         // it has copied that key.
-        let mut results = self
-            .lookup
-            .read_available(&keys, deadline, Purpose::Write, MAX_REPLACED);
-        results.resize(keys.len(), None);
-        let mut readable = Vec::with_capacity(ticketed.len());
-        let mut latest = Vec::with_capacity(ticketed.len());
-        for ((locked, ticket), result) in ticketed.into_iter().zip(results) {
-            match result {
-                Some(entry) => {
-                    latest.push(entry);
-                    readable.push((locked, ticket));
-                }
-                None => self.view.return_ticket(ticket),
-            }
+        let answers = self.lookup.read_available(
+            &keys_of(locked),
+            deadline,
+            Purpose::WriteAsPrimary,
+            MAX_REPLACED,
+        );
+        let mut is_read = answers.iter().map(Option::is_some);
+        locked.retain(|_| is_read.next() == Some(true));
+        let mut latest: Vec<Option<Entry>> = answers.into_iter().flatten().collect();
+        let mut indexes = locked.iter().flat_map(|locked| &locked.indexes);
+        if indexes.any(|index| requests[*index].is_deletion()) {
+            // A deletion must also find a value that only a legacy node holds. There is no need to copy that
+            // value to the replicas, because it is about to be deleted.
+            self.legacy
+                .read_from_legacy(&keys_of(locked), &mut latest, false);
         }
-        (readable, latest)
+        latest
     }
+}
+
+/// Returns the reply that makes the sender try again, unless this node may write `key` at present.
+fn reply_unless_primary(routing: &Routing, may_write: bool, key: Key<'_>) -> Option<WriteReply> {
+    if !may_write || !routing.may_write(key) {
+        return Some(WriteReply::NotPrimary);
+    }
+    // The key's previous primary may still have a write in progress. A key lock works only
+    // within one node, so two primaries could otherwise both accept the same condition.
+    routing.has_other_writer(key).then_some(WriteReply::Pending)
 }
 
 /// Returns the reply to an increment that has this result, whether it is new or cached.

@@ -100,15 +100,18 @@ impl Turns {
         }
     }
 
+    /// Returns true if any key has a turn.
+    pub fn are_taken(&self) -> bool {
+        self.has_lines.load(Relaxed)
+    }
+
     /// Returns true if a write must be retried, because another write has an exclusive turn.
     pub fn defers(&self, request: &WriteRequest) -> bool {
         // The turn's own read may need an expired value to be deleted.
-        let is_expiry =
-            || request.is_deletion() && request.condition == Some(Condition::Version(0));
-        if !self.has_lines.load(Relaxed) || is_expiry() {
+        if request.is_deletion() && request.condition == Some(Condition::Version(0)) {
             return false;
         }
-        self.lines.lock().get(&request.key).is_some_and(|line| {
+        self.lines.lock().get(&request.key[..]).is_some_and(|line| {
             line.current.is_exclusive
                 && line.current.write != request.id
                 && Instant::now() < line.until
@@ -117,7 +120,7 @@ impl Turns {
 
     /// Ends the turns of these writes, and the turns whose time is up.
     pub fn end<'a>(&self, writes: impl IntoIterator<Item = (&'a [u8], WriteId)>) {
-        if !self.has_lines.load(Relaxed) {
+        if !self.are_taken() {
             return;
         }
         let (mut lines, now) = (self.lines.lock(), Instant::now());

@@ -9,7 +9,6 @@
 //! had no effect and has no condition to check again, so it is restarted under a new id.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
-use std::iter;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -27,13 +26,14 @@ use crate::protocol::placement::Key;
 use crate::protocol::request::{
     Executed, SentTo, Terms, WriteId, WriteIds, WriteOutcome, WriteReply, WriteRequest,
 };
-use crate::protocol::types::{CALL_TIMEOUT, Mutation};
+use crate::protocol::types::CALL_TIMEOUT;
 use crate::protocol::versions::Value;
-use crate::protocol::write_queue::WriteQueue;
+use crate::protocol::write_queue::{Parcel, WriteQueue, pack, primary_of};
 use crate::rpc::batcher::{Group, Recipient, SendMode};
 use crate::store::cluster::peers::Peers;
 use crate::store::cluster::view::View;
 use crate::store::partitions::guard::PartitionGuard;
+use crate::store::rebalance::Routing;
 use crate::store::replica_reads::Lookup;
 use crate::sys::{Instant, Mutex, thread};
 
@@ -43,62 +43,50 @@ pub(crate) type Written = Result<Executed, StoreError>;
 /// The callback that receives the results of some writes. It may run on any thread and must not block.
 type OnDone = Box<dyn FnOnce(Vec<Written>) + Send>;
 
-/// A write that has no result yet, and its position among the writes of its caller.
-pub(crate) struct OpenWrite {
-    request: WriteRequest,
+/// Writes of one caller that have no result yet.
+pub(crate) struct OpenWrites {
+    requests: Vec<WriteRequest>,
     caller: Arc<Caller>,
-    index: usize,
 }
 
 /// Collects the results of writes that were opened together, and passes them on when the last write is dropped. A
 /// write that is dropped without a result has an unknown outcome, because an earlier attempt may have run.
 struct Caller {
     writer: Arc<Writer>,
-    /// The lock is held only to store a result.
+    /// The lock is held only to store results.
     results: Mutex<(Vec<Option<Written>>, Option<OnDone>)>,
 }
 
-impl Caller {
-    fn end(&self, index: usize, result: Written) {
-        self.results.lock().0[index] = Some(result);
-    }
-}
-
-impl Group<WriteRequest, WriteReply> for Caller {
-    /// Either ends the write or queues it for the retrier.
-    fn on_reply(
-        self: Arc<Self>,
-        index: usize,
-        mut request: WriteRequest,
-        reply: Option<WriteReply>,
-    ) {
-        match reply.and_then(WriteReply::into_result) {
-            Some(Err(e)) if request.may_restart && e.kind() == RefusalKind::Aborted => {
-                request.restart(WriteId::UNASSIGNED);
+impl Group<Parcel, Vec<WriteReply>> for Caller {
+    /// Ends the writes that have a result, and queues the others for the retrier.
+    fn on_reply(self: Arc<Self>, mut requests: Parcel, replies: Option<Vec<WriteReply>>) {
+        let replies = replies.unwrap_or_default();
+        // The client of a conditional write tends to read the key again before the commit has been reported.
+        for (request, reply) in requests.iter().zip(&replies) {
+            if let (Some(_), WriteReply::Done(outcome)) = (request.condition, reply) {
+                self.writer
+                    .lookup
+                    .local
+                    .on_committed(request.key(), outcome.version);
             }
-            Some(result) => {
-                // The client of a conditional write tends to read the key again before the commit has been reported.
-                if request.condition.is_some()
-                    && let Ok(executed) = &result
-                {
-                    let key = Key::new(&request.key);
-                    self.writer
-                        .lookup
-                        .local
-                        .on_committed(key, executed.outcome.version);
-                }
-                return self.end(index, result);
-            }
-            // Without a reply, the write may already have run. Retrying is still safe, because the
-            // primary recognizes the write's id.
-            None => (),
         }
-        let caller = self.clone();
-        self.writer.retry_later(OpenWrite {
-            request,
-            caller,
-            index,
-        });
+        let (mut replies, mut results) = (replies.into_iter(), self.results.lock());
+        requests.retain_mut(
+            |request| match replies.next().map(WriteReply::into_result) {
+                Some(Some(Err(e))) if request.may_restart && e.kind() == RefusalKind::Aborted => {
+                    request.restart(WriteId::UNASSIGNED);
+                    true
+                }
+                Some(result) => {
+                    results.0[request.position] = result;
+                    results.0[request.position].is_none()
+                }
+                // Without a reply, the write may have run. A retry is safe only if the primary has cached its id.
+                None => !request.is_only_attempt,
+            },
+        );
+        drop(results);
+        self.writer.retry_later(requests, &self);
     }
 }
 
@@ -124,7 +112,7 @@ pub(crate) struct Writer {
     forwarded: WriteQueue,
     /// The writes that need another attempt, or None while the retrier is not running. The lock is held only
     /// to add or take writes.
-    retry_queue: Mutex<Option<Vec<OpenWrite>>>,
+    retry_queue: Mutex<Option<Vec<OpenWrites>>>,
     /// Generates ids for the writes whose clients did not supply an id.
     pub ids: WriteIds,
 }
@@ -161,15 +149,21 @@ impl Writer {
     }
 
     /// Creates the request for a client's write, whose deadline is `CALL_TIMEOUT` away. It gets its id with its batch.
-    pub fn request(&self, mutation: Mutation) -> WriteRequest {
-        WriteRequest::new(mutation, WriteId::UNASSIGNED, CALL_TIMEOUT)
+    pub fn request(&self, key: &[u8], value: Option<Value>) -> WriteRequest {
+        WriteRequest::of(
+            Key::new(key),
+            value,
+            WriteId::UNASSIGNED,
+            Instant::now(),
+            CALL_TIMEOUT,
+        )
     }
 
     /// Creates the request for a client's write that has these terms.
-    pub fn request_with(&self, mutation: Mutation, terms: Terms) -> WriteRequest {
+    pub fn request_with(&self, key: &[u8], value: Option<Value>, terms: Terms) -> WriteRequest {
         WriteRequest {
             may_restart: terms.update.is_some(),
-            ..self.request(mutation).with(terms)
+            ..self.request(key, value).with(terms)
         }
     }
 
@@ -190,7 +184,7 @@ impl Writer {
         let length = value.map_or(0, <[u8]>::len);
         self.limits.check_sizes(key.len(), length)?;
         let value = value.map(|value| Value::of(key, value));
-        let request = self.request_with((key.to_vec(), value), terms);
+        let request = self.request_with(key, value, terms);
         let mut results = self.write_requests(vec![request])?;
         results.swap_remove(0)
     }
@@ -234,12 +228,12 @@ impl Writer {
         Ok(is_deferred.into_iter().filter_map(next_result).collect())
     }
 
-    /// Starts the writes, and blocks until they have ended.
-    fn send_and_wait(self: &Arc<Self>, requests: Vec<WriteRequest>) -> Vec<Written> {
+    /// Starts writes that have passed [`check_writes`](Writer::check_writes), and blocks until they have ended.
+    pub fn send_and_wait(self: &Arc<Self>, requests: Vec<WriteRequest>) -> Vec<Written> {
         let collector = Collector::with_capacity(1);
         let slot = collector.add_slot();
-        let writes = self.open(requests.into_iter(), |results| slot.fill(Some(results)));
-        self.send(writes, SendMode::MayBlock);
+        let writes = self.open(requests, |results| slot.fill(Some(results)));
+        self.send([writes], SendMode::MayBlock);
         collector
             .wait()
             .swap_remove(0)
@@ -252,10 +246,8 @@ impl Writer {
         request: WriteRequest,
         on_done: impl FnOnce(Written) + Send + 'static,
     ) {
-        let write = self.open(iter::once(request), |mut results| {
-            on_done(results.swap_remove(0))
-        });
-        self.send(write, SendMode::MayBlock);
+        let write = self.open(vec![request], |mut results| on_done(results.swap_remove(0)));
+        self.send([write], SendMode::MayBlock);
     }
 
     /// Prepares writes for [`send`](Writer::send). They must have passed [`check_writes`](Writer::check_writes).
@@ -264,18 +256,18 @@ impl Writer {
     /// have ended. It may run on any thread, and must not block.
     pub fn open(
         self: &Arc<Self>,
-        requests: impl ExactSizeIterator<Item = WriteRequest>,
+        mut requests: Vec<WriteRequest>,
         on_done: impl FnOnce(Vec<Written>) + Send + 'static,
-    ) -> impl ExactSizeIterator<Item = OpenWrite> {
+    ) -> OpenWrites {
+        for (position, request) in requests.iter_mut().enumerate() {
+            request.position = position;
+        }
+        let results = requests.iter().map(|_| None).collect();
         let caller = Arc::new(Caller {
             writer: self.clone(),
-            results: Mutex::new((vec![None; requests.len()], Some(Box::new(on_done)))),
+            results: Mutex::new((results, Some(Box::new(on_done)))),
         });
-        requests.enumerate().map(move |(index, request)| OpenWrite {
-            request,
-            caller: caller.clone(),
-            index,
-        })
+        OpenWrites { requests, caller }
     }
 
     /// Checks that this node can accept the writes of one call.
@@ -290,7 +282,7 @@ impl Writer {
         self.guard.admit_call()?;
         let mut total = 0;
         for request in requests {
-            let length = request.value.as_ref().map_or(0, |value| value.len());
+            let length = request.value_len();
             self.limits.check_sizes(request.key.len(), length)?;
             total += length;
         }
@@ -305,27 +297,25 @@ impl Writer {
 
     /// Sends one attempt of each write to the key's primary, which may be this node. A write whose attempt
     /// brings no result is queued for the retrier.
-    pub fn send(
-        self: &Arc<Self>,
-        writes: impl ExactSizeIterator<Item = OpenWrite>,
-        mode: SendMode,
-    ) {
+    pub fn send(self: &Arc<Self>, writes: impl IntoIterator<Item = OpenWrites>, mode: SendMode) {
         // The primary is looked up again for every attempt, so that a retry follows a failover.
         let routing = self.view.routing().clone();
         let (mut local, mut remote) = (Vec::new(), Vec::new());
-        let count = writes.len();
-        for mut write in writes {
-            let request = &mut write.request;
-            let primary = routing.primary(Key::new(&request.key));
-            let Some(primary) = primary.filter(|primary| routing.may_forward_to(primary)) else {
-                self.retry_later(write);
-                continue;
-            };
-            request.address(SentTo::Primary(primary.clone()));
-            let is_local = primary.location == *self.view.node.location();
-            let attempts = if is_local { &mut local } else { &mut remote };
-            attempts.reserve_exact(count - attempts.len());
-            attempts.push((write.request, Recipient::Group(write.caller, write.index)));
+        for OpenWrites {
+            mut requests,
+            caller,
+        } in writes
+        {
+            let unaddressed = requests.extract_if(.., |request| !address(request, &routing));
+            self.retry_later(unaddressed.collect(), &caller);
+            pack(requests, |mut parcel| {
+                let is_local = primary_of(&parcel[0]).location == *self.view.node.location();
+                for request in &mut parcel {
+                    request.is_only_attempt = is_local && request.id == WriteId::UNASSIGNED;
+                }
+                let attempts = if is_local { &mut local } else { &mut remote };
+                attempts.push((parcel, Recipient::Group(caller.clone())));
+            });
         }
         if local.is_empty() {
             self.forwarded.start(remote, mode);
@@ -336,15 +326,20 @@ impl Writer {
         self.inbox.start(local, mode);
     }
 
-    /// Queues a write for the retrier, and starts the retrier if it is not running.
-    fn retry_later(self: &Arc<Self>, write: OpenWrite) {
+    /// Queues writes for the retrier, and starts the retrier if it is not running.
+    fn retry_later(self: &Arc<Self>, requests: Vec<WriteRequest>, caller: &Arc<Caller>) {
+        if requests.is_empty() {
+            return;
+        }
+        let caller = caller.clone();
+        let writes = OpenWrites { requests, caller };
         let mut queue = self.retry_queue.lock();
         if let Some(waiting) = queue.as_mut() {
-            waiting.push(write);
+            waiting.push(writes);
             return;
         }
         // Creating the queue marks the retrier as running, so no other thread starts a second retrier.
-        *queue = Some(vec![write]);
+        *queue = Some(vec![writes]);
         drop(queue);
 
         let writer = self.clone();
@@ -365,17 +360,19 @@ impl Writer {
             };
             let now = Instant::now();
             let is_stopped = self.view.is_stopped();
-            writes.retain(|write| now < write.request.deadline && !is_stopped);
-            self.view.retries.fetch_add(writes.len() as u64, Relaxed);
+            for OpenWrites { requests, .. } in &mut writes {
+                requests.retain(|request| now < request.deadline && !is_stopped);
+                self.view.retries.fetch_add(requests.len() as u64, Relaxed);
+            }
             // There is only one retrier. If it made a call itself, one slow primary would delay the retries
             // for all other primaries.
-            self.send(writes.into_iter(), SendMode::Background);
+            self.send(writes, SendMode::Background);
         }
     }
 
     /// Takes all writes from the retry queue. If the queue is empty, marks the retrier as stopped and returns
     /// None.
-    fn take_retries(&self) -> Option<Vec<OpenWrite>> {
+    fn take_retries(&self) -> Option<Vec<OpenWrites>> {
         let mut queue = self.retry_queue.lock();
         if let Some(waiting) = queue.as_mut()
             && !waiting.is_empty()
@@ -385,6 +382,17 @@ impl Writer {
         // The lock is still held, so no write can be queued for a retrier that is about to exit.
         *queue = None;
         None
+    }
+}
+
+/// Addresses the next attempt of a write to the key's primary. Returns false if there is none to send it to.
+fn address(request: &mut WriteRequest, routing: &Routing) -> bool {
+    match routing.primary(request.key()) {
+        Some(primary) if routing.may_forward_to(primary) => {
+            request.address(SentTo::Primary(primary.clone()));
+            true
+        }
+        _ => false,
     }
 }
 

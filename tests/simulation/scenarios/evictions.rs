@@ -166,7 +166,7 @@ fn an_eviction_does_not_beat_a_write_on_the_other_side_of_a_partition() {
 fn a_key_that_is_written_after_it_was_chosen_is_not_evicted() {
     simulate_seeds(2, |seed| {
         Cluster::of(1, &format!("{CACHE} {}", mode(seed)));
-        let trap = Trap::set(1, "eviction", "result_cache::Shard");
+        let trap = Trap::set(1, "eviction", "key_locks::LockedKeys");
         // Idle times are approximate, so the keys that are to be chosen must be clearly the oldest.
         fill(1, 0..2);
         sleep(ms(1_000));

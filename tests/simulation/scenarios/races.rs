@@ -11,8 +11,8 @@ use crate::run::{simulate, simulate_seeds};
 use crate::scene::{CLIENT, NO_PULLS, Scene, next_call};
 use crate::story::has_logged;
 
-/// What the locks guard that tell which version of a key is being written.
-const PENDING: &str = "HashMap<smallvec::SmallVec<[u8; 32]>, i64";
+/// What the lock guards that tells which version of a key is being written.
+const PENDING: &str = "key_locks::LockedKeys";
 
 #[test]
 fn a_replicated_write_that_comes_to_disk_late_does_not_replace_a_write_that_ends_meanwhile() {

@@ -57,6 +57,30 @@ fn a_write_is_not_run_again_by_its_primary() {
 }
 
 #[test]
+fn a_first_attempt_that_stalls_at_its_own_node_is_not_run_again() {
+    simulate_seeds(6, |seed| {
+        let mode = ["--on-split continue", "--on-split stop"][seed as usize % 2];
+        let (scene, [primary, next, _]) = Scene::of(mode);
+        scene.delete(primary);
+        let increment = || {
+            call(primary, |node| {
+                node.increment(scene.key.clone().into(), 1, 0)
+            })
+        };
+        assert_eq!(increment().unwrap(), 1);
+        // The node has no id from its client, and retries by itself once the call to the replica has timed out.
+        scene.spoil(
+            &[primary],
+            &[next],
+            DelaysCalls("replicate", ms(1_100) + up_to(500)),
+        );
+        assert_eq!(increment().unwrap(), 2);
+        scene.heal();
+        assert_eq!(increment().unwrap(), 3);
+    });
+}
+
+#[test]
 fn a_write_is_not_run_again_by_the_next_owner() {
     simulate(2, || {
         let (scene, hosts) = Scene::of::<3>("");

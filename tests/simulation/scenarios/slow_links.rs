@@ -93,6 +93,15 @@ fn writes_reach_a_replica_that_needs_longer_for_a_full_message_than_a_call_may_t
 }
 
 #[test]
+fn the_messages_for_a_slow_replica_stay_small_after_it_has_answered_one() {
+    simulate_seeds(2, |seed| {
+        cluster_of(2, seed, "");
+        kernel::set_interface(2, Some(Bandwidth(90_000)));
+        assert_eq!(set_many(70, &"v".repeat(5_000)), "+OK");
+    });
+}
+
+#[test]
 fn a_command_with_many_keys_may_take_longer_than_a_write_lives() {
     simulate_seeds(2, |seed| {
         cluster_of(2, seed, "");

@@ -1,29 +1,45 @@
 //! The state that the steps of the primary pass on to each other.
 
+use std::ops::Range;
+use std::sync::Arc;
+
 use crate::protocol::placement::Key;
 use crate::protocol::request::{WriteReply, WriteRequest};
-use crate::store::rebalance::WriteTicket;
+use crate::store::rebalance::{Routing, WriteTicket};
 use crate::store::replication::execution::Indexes;
+use crate::store::replication::full_replicas::Shortages;
 use crate::store::storage::key_locks::KeyGuard;
 use crate::store::table::Usage;
 
-/// The requests that are executed together, and their replies.
+/// The requests that are executed together, their replies, and what the primary looks up once for all of them.
 pub(super) struct WriteBatch<'a> {
-    pub requests: &'a [WriteRequest],
+    pub requests: &'a [&'a WriteRequest],
     /// One reply for each request, in the same order.
     pub replies: &'a mut [WriteReply],
     /// The positions of the requests that wait for the next pass, because other writes of their keys came first.
     pub deferred: Vec<usize>,
     /// The cluster time that is used for the batch's versions and conditions, in milliseconds since 1970.
     pub now: i64,
+    /// The time on the store's clock, for the result cache.
+    pub clock_ms: u64,
+    /// The ticket that the keys share.
+    pub ticket: WriteTicket,
+    /// The snapshot under which the ticket was taken, before the keys were read.
+    pub routing: Arc<Routing>,
+    /// The sequence numbers that no write has taken yet.
+    pub sequences: Range<i64>,
     /// The estimated size of the table in bytes, including the writes of this batch that are accepted so far.
     pub used_bytes: Usage,
-    /// The routing's count of returns from before the keys were read.
-    pub returns: u64,
-    /// Whether this node was serving before it asked its peers for the results of earlier attempts.
-    pub was_serving: bool,
+    pub shortages: Shortages,
     /// True if the latest entries of all keys are known to have come from this node's table.
     pub has_read_own_table: bool,
+}
+
+impl Drop for WriteBatch<'_> {
+    /// Commits the unused sequence numbers, which would keep the replicas from learning of any later commit.
+    fn drop(&mut self) {
+        self.ticket.sequence().commit_all(&mut self.sequences);
+    }
 }
 
 /// A locked key, and the requests for that key that are still to be executed.
@@ -33,7 +49,3 @@ pub(super) struct LockedKey<'a> {
     pub indexes: Indexes,
     pub lock: KeyGuard,
 }
-
-/// A locked key for which this node has a write ticket. The ticket must be released with
-/// `View::return_ticket`, because a rebalance may be waiting for it.
-pub(super) type TicketedKey<'a> = (LockedKey<'a>, WriteTicket);

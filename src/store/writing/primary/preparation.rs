@@ -1,7 +1,5 @@
 //! Turns the selected requests of one key into writes with versions, ready for replication.
 
-use smallvec::smallvec;
-
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::Primary;
@@ -12,11 +10,9 @@ use crate::protocol::placement::Key;
 use crate::protocol::request::{Condition, WriteOutcome, WriteRequest};
 use crate::protocol::updates::Update;
 use crate::protocol::versions::{Entry, Value, just_above};
-use crate::store::rebalance::WriteTicket;
 use crate::store::replicated_write::{PendingWrite, Sum};
-use crate::store::replication::execution::{Appended, Execution};
-use crate::store::replication::key_writes::KeyWrites;
-use crate::store::table::Usage;
+use crate::store::replication::execution::{Execution, Indexes};
+use crate::store::replication::key_writes::{KeyWrites, Writes};
 use crate::sys::Instant;
 
 const NO_ROOM_IN_TIME: &str = "the memory for keys and values is full, and no room could be made in time; try again \
@@ -29,11 +25,10 @@ impl Primary {
     /// Turns the requests for one key into an execution. `before` is the key's latest committed entry.
     ///
     /// Returns None if there is nothing to replicate, because every request was answered, refused or left for
-    /// a retry. In that case the ticket is released and the key is unlocked.
+    /// a retry. In that case the key is unlocked.
     pub(super) fn prepare_key(
         &self,
         mut locked: LockedKey<'_>,
-        ticket: WriteTicket,
         mut before: Option<Entry>,
         batch: &mut WriteBatch<'_>,
     ) -> Option<Execution> {
@@ -43,22 +38,21 @@ impl Primary {
             Selection::Unmet(index, unmet) => {
                 // Only an existing entry can fail a check that may succeed later.
                 let entry = before.unwrap_or_default();
-                return Some(prepare_unmet(locked, ticket, entry, index, unmet));
+                return Some(prepare_unmet(locked, batch, entry, index, unmet));
             }
         };
         if locked.indexes.is_empty() {
-            self.view.return_ticket(ticket);
             return None;
         }
 
-        let selected = || locked.indexes.iter().map(|index| &requests[*index]);
+        let selected = || locked.indexes.iter().map(|index| requests[*index]);
         // A node that has rejoined may hold a newer entry that reads cannot see until the rebalance ends. A
         // plain deletion must remove that entry too. A condition is only checked against what reads can see.
         if selected().all(|request| request.is_deletion() && request.is_plain()) {
             before = self.storage.or_newer(locked.key, before);
         }
         let read_version = before.as_ref().map_or(0, |entry| entry.version);
-        let mut writes = self.assign_versions(&locked, ticket, before, sums, batch);
+        let mut writes = self.assign_versions(&locked, before, sums, batch);
         // A request that is not plain was selected alone, or with other increments that form a single write.
         if !selected().all(WriteRequest::is_plain) {
             writes = writes.conditional();
@@ -68,52 +62,54 @@ impl Primary {
         // entry, and another coordinator can send a write to this node in spite of the key's lock.
         if selected().any(WriteRequest::depends_on_value) {
             // Once the version is published, the receiver rejects older writes from other coordinators.
-            locked.lock.set_version(writes.version());
+            self.storage
+                .locks
+                .table()
+                .set_version(&locked.lock, writes.version());
             // A write that arrived before that point is in the table. The requests are then left for a
             // retry, which waits until that write is committed and reads the key again.
             if self.storage.table.version(locked.key) > Some(read_version) {
                 self.coordinator.abandon(&writes);
-                self.view.return_ticket(writes.finish());
+                writes.finish();
                 return None;
             }
         }
 
         // Even a deletion needs memory if the key has no entry.
-        if (read_version == 0 || writes.need_memory())
-            && self.is_room_being_made(&writes, batch.used_bytes)
-        {
+        if (read_version == 0 || writes.need_memory()) && self.is_room_being_made(&writes, batch) {
             for index in locked.indexes {
-                if is_running_out_of_time(&requests[index]) {
+                if is_running_out_of_time(requests[index]) {
                     let error = RefusalKind::OutOfSpace.because(NO_ROOM_IN_TIME);
-                    batch.replies[index] = self.refuse(locked.key, &requests[index], error);
+                    batch.replies[index] = self.refuse(locked.key, requests[index], error);
                 }
             }
             // The other requests are left for a retry.
             self.coordinator.abandon(&writes);
-            self.view.return_ticket(writes.finish());
+            writes.finish();
             return None;
         }
 
         // No replica has seen the writes yet, so they can be refused without a rollback.
-        if let Err(error) = self.check_room(&writes, &mut batch.used_bytes) {
+        if let Err(error) = self.check_room(&writes, batch) {
             for index in locked.indexes {
-                batch.replies[index] = self.refuse(locked.key, &requests[index], error.clone());
+                batch.replies[index] = self.refuse(locked.key, requests[index], error.clone());
             }
             // The writes already have sequence numbers. If those stayed pending, the replicas would never
             // be told that any later write is committed.
-            self.view.return_ticket(writes.finish());
+            writes.finish();
             return None;
         }
         self.dedup
             .record_sums(&writes.writes()[0].sums, writes.version());
+        // The writes are rolled back together, so the earliest deadline applies to all of them.
+        let deadline = selected().map(|request| request.deadline).min();
+        let is_cached = selected().any(|request| !request.is_only_attempt);
         Some(Execution {
-            writes,
-            // The writes are rolled back together, so the earliest deadline applies to all of them.
-            deadline: selected().map(|request| request.deadline).min(),
+            deadline,
+            is_cached,
             indexes: locked.indexes,
             lock: Some(locked.lock),
-            appended: Appended::default(),
-            replay_of: None,
+            ..Execution::of(writes)
         })
     }
 
@@ -125,15 +121,14 @@ impl Primary {
     fn assign_versions(
         &self,
         locked: &LockedKey<'_>,
-        ticket: WriteTicket,
         before: Option<Entry>,
         sums: Vec<Sum>,
-        batch: &WriteBatch<'_>,
+        batch: &mut WriteBatch<'_>,
     ) -> KeyWrites {
         // The table may hold a newer entry than the read returned, such as another coordinator's pending
         // write. The new versions must exceed that entry too, or the table would ignore them.
         // If the read came from the table, a newer entry is from a concurrent write, which may replace a plain put.
-        let first = &batch.requests[locked.indexes[0]];
+        let first = batch.requests[locked.indexes[0]];
         let mut version = before.as_ref().map_or(0, |entry| entry.version);
         if !batch.has_read_own_table || first.depends_on_value() {
             version = version.max(self.storage.table.version(locked.key).unwrap_or(0));
@@ -161,7 +156,7 @@ impl Primary {
             version = if ranks_low {
                 just_above(version)
             } else {
-                ticket.sequence().next_version(batch.now, version)
+                batch.ticket.sequence().next_version(batch.now, version)
             };
             let outcome = WriteOutcome {
                 version,
@@ -173,7 +168,10 @@ impl Primary {
             own_ttl = request.own_ttl(current.is_some());
             PendingWrite {
                 id: Some(sums.last().map_or(request.id, |sum| sum.id)),
-                sequence: ticket.sequence().begin(),
+                sequence: batch
+                    .sequences
+                    .next()
+                    .expect("the batch has a number for each request"),
                 entry: Entry { version, value },
                 replaces,
                 outcome,
@@ -181,31 +179,32 @@ impl Primary {
                 sums,
             }
         };
-        let writes = if sums.is_empty() {
-            let requests = locked.indexes.iter().map(|index| &batch.requests[*index]);
-            requests
-                .map(|request| next_write(request, Vec::new()))
-                .collect()
+        let mut writes = Writes::new();
+        if sums.is_empty() {
+            for index in &locked.indexes {
+                writes.push(next_write(batch.requests[*index], Vec::new()));
+            }
         } else {
             // Only the first increment can create the key, so its time to live applies.
-            smallvec![next_write(first, sums)]
-        };
-        KeyWrites::start(locked.key, ticket, before, writes).with_ttl(own_ttl)
+            writes.push(next_write(first, sums));
+        }
+        KeyWrites::start(locked.key, batch.ticket.share(), before, writes, own_ttl)
     }
 
     /// Returns true if the tombstone that `request` leaves in a key without a value must rank just above the key's
     /// entry. This is how values expire and are evicted. No client has asked to remove a value, so the tombstone
     /// must not beat what a client has written on the other side of a network partition.
     fn only_confirms_absence(&self, request: &WriteRequest, key: Key<'_>) -> bool {
+        let confirms_absence = request.update == Some(Update::Touch)
+            || (request.is_deletion() && request.condition.is_some());
+        if !confirms_absence {
+            return false;
+        }
         // With `--on-split stop` there is no other side. A version from the clock is then better, because it
         // also cancels a dead primary's renewal that only a hanging replica holds. But a gap from before the
         // consensus may hide a later write.
         let routing = self.view.routing();
-        if routing.stops_on_split() && !routing.is_in_gap(key, None) {
-            return false;
-        }
-        request.update == Some(Update::Touch)
-            || (request.is_deletion() && request.condition.is_some())
+        !routing.stops_on_split() || routing.is_in_gap(key, None)
     }
 
     /// Returns the value that `request` leaves in a key whose value is `current`. For increments, the value is
@@ -229,28 +228,29 @@ impl Primary {
     }
 
     /// Returns true if this node or another replica of the writes is above its memory limit, but not for long.
-    fn is_room_being_made(&self, writes: &KeyWrites, used_bytes: Usage) -> bool {
-        let others = &self.coordinator.full_replicas;
-        self.storage.memory.is_making_room(used_bytes)
-            || others.is_making_room_for(writes.key(), &self.view.routing())
+    fn is_room_being_made(&self, writes: &KeyWrites, batch: &WriteBatch<'_>) -> bool {
+        self.storage.memory.is_making_room(batch.used_bytes)
+            || batch
+                .shortages
+                .is_making_room_for(writes.key(), &batch.routing)
     }
 
     /// Checks that this node has room for the writes, and that no other replica is known to be full.
-    /// Adds the size of the writes to `used_bytes`.
-    fn check_room(&self, writes: &KeyWrites, used_bytes: &mut Usage) -> Result<(), StoreError> {
+    /// Adds the size of the writes to the batch's bytes.
+    fn check_room(&self, writes: &KeyWrites, batch: &mut WriteBatch<'_>) -> Result<(), StoreError> {
         // The tombstones in a gap cannot go, and must not take the room of all other keys.
-        if self.storage.memory.has_many_tombstones(*used_bytes)
-            && self.view.routing().is_in_gap(writes.key(), None)
+        if self.storage.memory.has_many_tombstones(batch.used_bytes)
+            && batch.routing.is_in_gap(writes.key(), None)
             && self.storage.table.version(writes.key()).is_none()
         {
             return Err(RefusalKind::Unavailable.because(GAP_IS_FULL));
         }
         // Deletions are sent to a full replica anyway, because they are how users free space.
         if writes.entries().any(|(_, entry)| !entry.is_tombstone()) {
-            let routing = self.view.routing();
-            self.coordinator.full_replicas.check(writes, &routing)?;
+            batch.shortages.check(writes, &batch.routing)?;
         }
-        self.storage.check_room(used_bytes, writes.entries())
+        self.storage
+            .check_room(&mut batch.used_bytes, writes.entries())
     }
 }
 
@@ -263,12 +263,23 @@ fn is_running_out_of_time(request: &WriteRequest) -> bool {
 /// Returns the execution that tells all replicas that the request at `index` cannot be applied to `entry`.
 fn prepare_unmet(
     locked: LockedKey<'_>,
-    ticket: WriteTicket,
+    batch: &WriteBatch<'_>,
     entry: Entry,
     index: usize,
     unmet: Unmet,
 ) -> Execution {
     let sums = Vec::from_iter(unmet.sum());
-    let writes = KeyWrites::unmet(locked.key, ticket, entry, unmet.id, unmet.outcome, sums);
-    Execution::for_unmet_condition(writes, index, locked.lock)
+    let writes = KeyWrites::unmet(
+        locked.key,
+        batch.ticket.share(),
+        entry,
+        unmet.id,
+        unmet.outcome,
+        sums,
+    );
+    Execution {
+        indexes: Indexes::from_slice(&[index]),
+        lock: Some(locked.lock),
+        ..Execution::of(writes)
+    }
 }

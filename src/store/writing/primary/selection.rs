@@ -45,20 +45,20 @@ impl Unmet {
 }
 
 impl Primary {
-    /// Leaves only the selected requests in `locked.indexes`, and marks them as running in the result cache.
-    /// `before` is the key's latest committed entry. The other requests are answered, deferred to the next
-    /// pass, or left for a retry.
+    /// Leaves only the selected requests in `locked.indexes`, and marks those that may have further attempts as
+    /// running in the result cache. `before` is the key's latest committed entry. The other requests are answered,
+    /// deferred to the next pass, or left for a retry.
     pub(super) fn select_requests(
         &self,
         locked: &mut LockedKey<'_>,
         before: Option<&Entry>,
         batch: &mut WriteBatch<'_>,
     ) -> Selection {
-        let (requests, point, now) = (batch.requests, locked.key.point, self.view.clock_ms());
+        let (requests, point, now) = (batch.requests, locked.key.point, batch.clock_ms);
         let mut sums: Vec<Sum> = Vec::new();
         let mut candidates = std::mem::take(&mut locked.indexes).into_iter();
         while let Some(index) = candidates.next() {
-            let request = &requests[index];
+            let request = requests[index];
             if let Some(reply) = self.reply_if_unsupported(locked.key, request) {
                 batch.replies[index] = reply;
                 continue;
@@ -68,12 +68,12 @@ impl Primary {
                 continue;
             }
             // A member has returned since the key was read, so the sender's retry has to read it again.
-            if !request.is_plain() && self.view.routing().returns != batch.returns {
+            if !request.is_plain() && self.view.routing().returns != batch.routing.returns {
                 continue;
             }
             // The writes selected so far replace `before`, but they may still be rolled back. A request that
             // depends on them must wait for their outcome, unless it is sure to be rolled back with them.
-            let first = locked.indexes.first().map(|first| &requests[*first]);
+            let first = locked.indexes.first().map(|first| requests[*first]);
             let verdict = check(request, before, sums.last(), batch.now);
             if first.is_some_and(|first| !shares_round(first, request) || verdict.is_err()) {
                 batch.deferred.push(index);
@@ -81,7 +81,7 @@ impl Primary {
             }
             // This fails if a result has arrived since the deduplication step, or if a peer has asked about
             // the write and may execute it. The sender must then retry.
-            if !self.dedup.recent.begin(request.id, point, now) {
+            if !request.is_only_attempt && !self.dedup.recent.begin(request.id, point, now) {
                 continue;
             }
             let unmet = match verdict {
@@ -102,9 +102,11 @@ impl Primary {
             }
             // The result is cached although nothing is written, so that a duplicate of this attempt gets the
             // same answer.
-            self.dedup
-                .recent
-                .record(request.id, point, unmet.outcome, now);
+            if !request.is_only_attempt {
+                self.dedup
+                    .recent
+                    .record(request.id, point, unmet.outcome, now);
+            }
             batch.replies[index] = WriteReply::Done(unmet.outcome);
         }
         Selection::Writes(sums)
