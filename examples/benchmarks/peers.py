@@ -20,6 +20,7 @@ from pathlib import Path
 from statistics import median
 
 from many_keys import seconds_of, write_input
+from production import client_options, start_secure_redis, start_secure_store
 from servers import (
     Server,
     parser,
@@ -69,6 +70,8 @@ def redis_benchmark(test: str, count: int, *options: str) -> Workload:
     def run(_: Path, servers: list[Server]) -> Run:
         command = [tool("benchmark"), "-h", "127.0.0.1", "-p", str(servers[0].port), "--csv", "-r", "10000"]
         command += ["-d", "100", "-t", test, "-n", str(count), *options]
+        if servers[0].tls:
+            command += client_options(servers[0])
         row = next(csv.DictReader(subprocess.check_output(command, text=True).splitlines()))
         return Run(count, float(row["rps"]), float(row["p99_latency_ms"]))
 
@@ -157,6 +160,15 @@ def cases() -> list[tuple[str, str, Side, Side]]:
     always = valkey(3, "--appendonly", "yes", "--appendfsync", "always")
     rows.append(("`SET`, synced", "Valkey, `appendfsync always`", Side(synced, sets), Side(always, sets)))
     rows.append(("`SET`, synced", "The same with `WAIT 2`", Side(synced, sets), Side(always, waits)))
+    for name, workload in [
+        ("`GET`, production", redis_benchmark("get", 100_000)),
+        ("`SET`, production", redis_benchmark("set", 60_000)),
+        ("`SET` in pipelines, production", redis_benchmark("set", 300_000, "-P", "16")),
+    ]:
+        ours_secure, theirs_secure = (
+            Side(with_keys(it), workload) for it in (start_secure_store, start_secure_redis)
+        )
+        rows.append((name, "Valkey, the same", ours_secure, theirs_secure))
     alone = ["--keys=100", "--connections=1"]
     for name, count, round_trip, options in [
         ("Thrift writes, synced", 30_000, 0, [writes]),

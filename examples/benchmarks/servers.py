@@ -6,10 +6,11 @@ import argparse
 import os
 import shutil
 import socket
+import ssl
 import subprocess
 import tempfile
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass
 from http.client import HTTPConnection
@@ -23,13 +24,17 @@ class Server:
     process: subprocess.Popen[bytes]
     port: int
     thrift: str = ""
+    tls: ssl.SSLContext | None = None
 
 
 class Connection:
     """A Redis connection for commands without spaces in their arguments. It never retries."""
 
-    def __init__(self, port: int) -> None:
-        self.file = socket.create_connection(("127.0.0.1", port), timeout=30).makefile("rwb")
+    def __init__(self, port: int, tls: ssl.SSLContext | None = None) -> None:
+        stream = socket.create_connection(("127.0.0.1", port), timeout=30)
+        if tls:
+            stream = tls.wrap_socket(stream, server_hostname="127.0.0.1")
+        self.file = stream.makefile("rwb")
 
     def call(self, command: str) -> str | None:
         return self.pipeline([command])[0]
@@ -103,37 +108,52 @@ def address_for_peers(stack: ExitStack, port: int, round_trip: float) -> str:
 
 
 def start_store(
-    stack: ExitStack, commands: Path, size: int, *more: str, round_trip: float = 0
+    stack: ExitStack,
+    commands: Path,
+    size: int,
+    *more: str,
+    round_trip: float = 0,
+    launcher: Sequence[str] = (),
+    tls: ssl.SSLContext | None = None,
 ) -> list[Server]:
+    """Starts the nodes of a store. `launcher` is a command that runs each node, such as a profiler.
+
+    `tls` is for the connections of this script, if the options turn TLS on.
+    """
     nodes: list[Server] = []
     for _ in range(size):
         port, thrift = free_port(), free_port()
         join = ["-h", nodes[0].thrift] if nodes else ["--bootstrap"]
         options = ["--bind", "127.0.0.1", "-p", str(thrift), "--redis", str(port), *join, *more]
         options += ["--advertise", address_for_peers(stack, thrift, round_trip)]
-        process = spawn(stack, [str(commands.resolve() / "storeserver"), *options])
-        nodes.append(Server(process, port, f"127.0.0.1:{thrift}"))
+        process = spawn(stack, [*launcher, str(commands.resolve() / "storeserver"), *options])
+        nodes.append(Server(process, port, f"127.0.0.1:{thrift}", tls))
         wait_until("the store has settled", lambda: all(is_settled(node, len(nodes)) for node in nodes))
     return nodes
 
 
 def is_settled(node: Server, size: int) -> bool:
     # A node counts its keys only while no rebalance is running.
-    return Connection(node.port).pipeline(["WAIT 0 0", "DBSIZE"]) == [f":{size - 1}", ":0"]
+    return Connection(node.port, node.tls).pipeline(["WAIT 0 0", "DBSIZE"]) == [f":{size - 1}", ":0"]
 
 
-def start_redis(stack: ExitStack, size: int, *more: str) -> list[Server]:
+def start_redis(
+    stack: ExitStack, size: int, *more: str, launcher: Sequence[str] = (), tls: ssl.SSLContext | None = None
+) -> list[Server]:
     """Starts a primary, which comes first in the result, and its replicas."""
     servers: list[Server] = []
     for _ in range(size):
         port = free_port()
-        options = ["--bind", "127.0.0.1", "--port", str(port), "--save", ""]
+        ports = ["--port", "0", "--tls-port", str(port)] if tls else ["--port", str(port)]
+        options = ["--bind", "127.0.0.1", *ports, "--save", ""]
         options += ["--repl-diskless-sync-delay", "0", *more]
         if servers:
             options += ["--replicaof", "127.0.0.1", str(servers[0].port)]
-        servers.append(Server(spawn(stack, [tool("server"), *options]), port))
+        servers.append(Server(spawn(stack, [*launcher, tool("server"), *options]), port, tls=tls))
     probe = ["SET ready 1", f"WAIT {size - 1} 100"]
-    wait_until("Redis is ready", lambda: Connection(servers[0].port).pipeline(probe)[1] == f":{size - 1}")
+    wait_until(
+        "Redis is ready", lambda: Connection(servers[0].port, tls).pipeline(probe)[1] == f":{size - 1}"
+    )
     return servers
 
 
