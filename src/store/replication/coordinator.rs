@@ -224,7 +224,7 @@ impl Coordinator {
 
     /// Commits the writes that all other replicas have acknowledged, and stores their results in `replies`.
     /// Also drops the writes that this process has stopped coordinating. All other writes stay in
-    /// `executions`.
+    /// `executions`, whose keys must be distinct: all are checked before the first is committed.
     pub(super) fn commit_replicated(
         &self,
         executions: &mut Vec<Execution>,

@@ -36,8 +36,13 @@ pub(crate) fn resend_stalled_writes(view: &View, storage: &Storage, coordinator:
         coordinator.replicate_round(&mut executions, 0);
         // A round can end long after a deadline, when the client has already checked that its write had no effect.
         let mut rollbacks = roll_back_overdue(&mut executions, &view.routing(), Instant::now());
-        // There are no replies to fill in. The callers retry and find their results in the result cache.
-        coordinator.commit_replicated(&mut executions, &mut []);
+        // A key may have both a replay and new writes here, and the commit of one can supersede the other. There are no
+        // replies to fill in, because the callers retry and find their results in the result cache.
+        for execution in std::mem::take(&mut executions) {
+            let mut alone = vec![execution];
+            coordinator.commit_replicated(&mut alone, &mut []);
+            executions.append(&mut alone);
+        }
         executions.append(&mut rollbacks);
         // Pause even if no work is left, to avoid a busy loop. A replay that ended because a replica has a
         // newer entry can leave its write pending, and the next pass would start that replay again at once.

@@ -146,18 +146,15 @@ impl Primary {
         // only just begun to serve may have asked nobody about earlier attempts, because it knew no peers then.
         let may_write =
             earlier.is_serving() && routing.me() == primary && self.view.is_current(&routing);
-        keys.retain(
-            |locked| match reply_unless_primary(&routing, may_write, locked.key) {
-                Some(reply) => {
-                    locked
-                        .indexes
-                        .iter()
-                        .for_each(|index| replies[*index] = reply.clone());
-                    false
-                }
-                None => true,
-            },
-        );
+        keys.retain(|locked| {
+            let Some(reply) = reply_unless_primary(&routing, may_write, locked.key) else {
+                return true;
+            };
+            for index in &locked.indexes {
+                replies[*index] = reply.clone();
+            }
+            false
+        });
         let latest = self.read_latest_entries(&mut keys, requests);
         if keys.is_empty() {
             self.view.return_tickets([ticket]);
@@ -222,9 +219,8 @@ impl Primary {
             let is_running = |(_, index): &(Key<'_>, usize)| {
                 self.dedup.look_up(requests[*index]) == WriteStatus::Running
             };
-            if let Some(lock) = locks.lock(key, || {
-                (!same_key.iter().all(is_running)).then_some(deadline)
-            }) {
+            let wait_until = || (!same_key.iter().all(is_running)).then_some(deadline);
+            if let Some(lock) = locks.lock(key, wait_until) {
                 let mut indexes = Indexes::new();
                 same_key.iter().for_each(|(_, index)| indexes.push(*index));
                 keys.push(LockedKey { key, indexes, lock });
