@@ -9,7 +9,7 @@ use crate::attempts::{attempt, write};
 use crate::cluster::{Cluster, client, location, stats};
 use crate::kernel::Link::DelaysCalls;
 use crate::kernel::{self, eventually, ms, now, sleep, up_to};
-use crate::run::simulate;
+use crate::run::{simulate, simulate_timed};
 use crate::scene::Scene;
 
 #[test]
@@ -68,7 +68,8 @@ fn each_write_of_a_batch_depends_on_those_before_it_and_is_told_the_same_again()
 
 #[test]
 fn a_read_shows_no_expired_value_that_took_the_place_of_another() {
-    simulate(4, || {
+    // Each put must expire before the delayed fetch arrives. A slower put could rightly be read.
+    simulate_timed(4, || {
         let (scene, [primary, other]) = Scene::of("--replicas 1");
         let put = || {
             client(primary)
