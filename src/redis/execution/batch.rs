@@ -10,28 +10,28 @@
 //! A key whose step lacks memory is parked. Once no other key can proceed, the batch hands out the replies that it has,
 //! and waits for the memory of its first unanswered task.
 
+mod direct_writes;
+mod stages;
+
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
-use std::hash::BuildHasher;
 use std::ops::Range;
 use std::task::{Poll, ready};
 use std::{iter, mem};
 
-use foldhash::fast::FixedState;
 use smallvec::SmallVec;
 
 use super::evaluation::{Evaluation, Interrupt, UNDECLARED_KEY};
-use super::memory::{BatchMemory, INCLUDED, JobMemory, Shortfall};
+use super::memory::{BatchMemory, JobMemory, Shortfall};
 use super::need::{Answer, MAX_SILENCE, Need, StoreCall};
 use super::order::{self, Stages};
 use super::outbox::Outbox;
 use super::task::{Job, KeyTask, Progress, Task};
-use super::writes::{Direct, is_cluster_fault};
+use super::writes::Direct;
 use crate::base::budget::{Shortage, Use};
-use crate::base::refusal::{RefusalKind, StoreError};
 use crate::node::redis_errors::Refusal;
 use crate::protocol::placement::KeyBytes;
-use crate::protocol::request::{Executed, WriteRequest};
+use crate::protocol::request::WriteRequest;
 use crate::redis::commands::key_state::KeyState;
 use crate::redis::commands::operation::Operation;
 use crate::redis::scripts::interpreters::BRIEF_RUN;
@@ -230,75 +230,6 @@ impl Batch {
         self.work > BRIEF_RUN.memory && (has_step || self.has_replies(urgent))
     }
 
-    fn begin_stage(&mut self, length: usize) {
-        self.stage = self.stage.end..self.stage.end + length;
-        // Sorting by a hash brings equal keys together, and seldom has to compare the keys themselves.
-        let hashed = |index: usize| {
-            let key = &self.tasks[index].0[..];
-            (FixedState::default().hash_one(key), key, index)
-        };
-        let mut by_key = Vec::from_iter(self.stage.clone().map(hashed));
-        by_key.sort_unstable();
-        self.lanes.reserve(length);
-        for same_key in by_key.chunk_by(|one, next| (one.0, one.1) == (next.0, next.1)) {
-            let mut indexes = SmallVec::new();
-            same_key
-                .iter()
-                .for_each(|(_, _, index)| indexes.push(*index));
-            self.lanes.push(Lane::new(indexes));
-        }
-        self.defer_lanes();
-        self.give_up_after_failure();
-    }
-
-    /// Defers the lanes that may name an earlier key of their stage, and the lanes that follow all such names.
-    fn defer_lanes(&mut self) {
-        let names_key = |index: &usize| order::may_name_key(&self.tasks[*index].1);
-        let Some(last_name) = self.stage.clone().rfind(names_key) else {
-            return;
-        };
-        let is_record =
-            |lane: &Lane| lane.next() < last_name && !lane.indexes.iter().any(names_key);
-        if let Some(first_record) = self
-            .lanes
-            .iter()
-            .filter(|lane| is_record(lane))
-            .map(Lane::next)
-            .min()
-        {
-            let follows =
-                |lane: &mut Lane| !is_record(lane) && lane.indexes.last() > Some(&first_record);
-            self.deferred = self.lanes.extract_if(.., follows).collect();
-        }
-    }
-
-    /// Resumes the deferred tasks that precede all waiting tasks, and returns true if there are any. A parked lane may
-    /// need the memory of the replies that wait behind them.
-    fn resume_deferred(&mut self) -> bool {
-        let firsts = [self.parked.keys().next(), self.publishing.keys().next()];
-        let first_waiting = firsts.into_iter().flatten().min().unwrap_or(&usize::MAX);
-        for lane in &mut self.deferred {
-            let count = lane
-                .waiting()
-                .partition_point(|index| index < first_waiting);
-            if count > 0 {
-                self.lanes
-                    .push(Lane::new(SmallVec::from_slice(&lane.waiting()[..count])));
-                lane.done += count;
-            }
-        }
-        self.deferred.retain(|lane| !lane.waiting().is_empty());
-        !self.lanes.is_empty()
-    }
-
-    fn give_up_after_failure(&mut self) {
-        if self.has_failed {
-            for mut lane in mem::take(&mut self.lanes) {
-                self.fail(&mut lane, 0, &NOT_EXECUTED);
-            }
-        }
-    }
-
     /// Waits for the memory of the first parked lanes, and lets them continue.
     pub fn poll_memory(&mut self) -> Poll<Result<(), Shortage>> {
         if self.memory.is_next_reply_too_large() {
@@ -461,31 +392,6 @@ impl Batch {
         writes
     }
 
-    /// Takes the memory for the planned writes. Parks the lanes that get none, and removes their writes.
-    fn reserve_for(&mut self, writes: &mut Vec<WriteRequest>) {
-        let sizes = self.writing.iter().map(|(_, direct)| direct.bytes);
-        if self
-            .memory
-            .step
-            .take(sizes.filter(|bytes| *bytes > INCLUDED).sum(), Use::Step)
-            .is_ok()
-        {
-            return;
-        }
-        for ((lane, direct), write) in mem::take(&mut self.writing)
-            .into_iter()
-            .zip(mem::take(writes))
-        {
-            match self.memory.step.take(direct.bytes, Use::Step) {
-                Ok(()) => {
-                    self.writing.push((lane, direct));
-                    writes.push(write);
-                }
-                Err(shortfall) => self.park(lane, shortfall),
-            }
-        }
-    }
-
     fn next_jobs(&mut self) -> Vec<Job> {
         self.memory.begin_step();
         let mut jobs = Vec::new();
@@ -550,15 +456,6 @@ impl Batch {
         }
     }
 
-    fn plan_direct_write(&self, store: &Store, lane: &Lane) -> Option<(WriteRequest, Direct)> {
-        let indexes = lane.waiting().iter().take(lane.max_direct);
-        Direct::plan(
-            store,
-            self.key(lane),
-            indexes.map(|index| &self.tasks[*index].1),
-        )
-    }
-
     fn finish_read(
         &mut self,
         service: &Service,
@@ -596,31 +493,6 @@ impl Batch {
                 .statistics
                 .record_reads(mem::take(&mut state.hits), mem::take(&mut state.misses));
             self.answer(&mut lane, reply);
-        }
-        self.keep_unfinished(lane);
-    }
-
-    fn finish_write(
-        &mut self,
-        mut lane: Lane,
-        direct: Direct,
-        result: Result<Executed, StoreError>,
-    ) {
-        match result {
-            // Some of the increments may still succeed.
-            Err(e) if direct.count > 1 && e.kind() == RefusalKind::Overflow => lane.max_direct = 1,
-            // The store does not know types, so an update must find out which error is due.
-            Err(e) if e.kind() == RefusalKind::NotANumber => lane.max_direct = 0,
-            Err(e) if is_cluster_fault(&e) => {
-                self.fail(&mut lane, direct.count, &e.into());
-                self.fail_waiting(&NOT_EXECUTED);
-            }
-            result => {
-                let indexes = lane.waiting()[..direct.count].iter();
-                for reply in direct.replies(indexes.map(|index| &self.tasks[*index].1), result) {
-                    self.answer(&mut lane, reply);
-                }
-            }
         }
         self.keep_unfinished(lane);
     }
