@@ -17,14 +17,10 @@ from functools import partial
 from pathlib import Path
 from statistics import median
 
+from production import tls_options
 from servers import Connection, free_port, parser, spawn, start_redis, tool
 
 KEY = "sb/key"
-
-
-def tls_options(certificates: Path, name: str, options: str = "--tls-cert --tls-key --tls-ca") -> list[str]:
-    files = [certificates.resolve() / file for file in (f"{name}.pem", f"{name}.key", "ca.pem")]
-    return [str(word) for pair in zip(options.split(), files) for word in pair]
 
 
 def thrift_rate(commands: Path, options: list[str]) -> float:

@@ -29,14 +29,14 @@ def certificates() -> tempfile.TemporaryDirectory[str]:
     return directory
 
 
-def path(file: str) -> str:
-    return f"{certificates().name}/{file}"
+def path(file: str = "") -> Path:
+    return Path(certificates().name, file)
 
 
-def tls_options(name: str, options: str) -> list[str]:
+def tls_options(directory: Path, name: str, options: str = "--tls-cert --tls-key --tls-ca") -> list[str]:
     """Pairs the options for a certificate, its key and the CA with those files."""
-    files = [path(file) for file in (f"{name}.pem", f"{name}.key", "ca.pem")]
-    return [word for pair in zip(options.split(), files) for word in pair]
+    files = [directory.resolve() / file for file in (f"{name}.pem", f"{name}.key", "ca.pem")]
+    return [str(word) for pair in zip(options.split(), files) for word in pair]
 
 
 def operator() -> ssl.SSLContext:
@@ -47,18 +47,18 @@ def operator() -> ssl.SSLContext:
 
 def start_secure_store(stack: ExitStack, commands: Path) -> list[Server]:
     options = ["--on-split=stop", "--data=data", f"--users={path('users')}"]
-    options += tls_options("node", "--tls-cert --tls-key --tls-ca")
+    options += tls_options(path(), "node")
     return start_store(stack, commands, 3, *options, tls=operator())
 
 
 def start_secure_redis(stack: ExitStack, _: Path) -> list[Server]:
     options = ["--min-replicas-to-write", "1", "--appendonly", "yes", "--appendfsync", "always"]
     options += ["--user", "shop", "on", f">{PASSWORD}", "+@all", "~key:*", "--tls-replication", "yes"]
-    options += tls_options("node", "--tls-cert-file --tls-key-file --tls-ca-cert-file")
+    options += tls_options(path(), "node", "--tls-cert-file --tls-key-file --tls-ca-cert-file")
     return start_redis(stack, 3, *options, tls=operator())
 
 
 def client_options(server: Server) -> list[str]:
     """Returns the options with which redis-benchmark acts as `shop`, whom the store knows by certificate."""
     login = [] if server.thrift else ["--user", "shop", "-a", PASSWORD]
-    return ["--tls", *tls_options("shop", "--cert --key --cacert"), *login]
+    return ["--tls", *tls_options(path(), "shop", "--cert --key --cacert"), *login]
