@@ -59,10 +59,29 @@ pub mod request {
 
 /// What is now `protocol::wire` and `peer_wire`.
 pub mod wire {
+    use crate::diststore;
     pub use crate::protocol::wire::*;
-    pub use crate::store::peer_wire::{
-        decode_replicated as from_copy, encode_replicated as to_copy, *,
-    };
+    pub use crate::store::peer_wire::{decode_replicated as from_copy, *};
+    use crate::store::replicated_write::{PendingWrite, Sum};
+
+    /// Converts a pending write to the generated type.
+    pub fn to_copy(key: Vec<u8>, write: &PendingWrite) -> diststore::Copy {
+        let encode = |sum: &Sum| diststore::Sum::new(diststore::WriteId::from(sum.id), sum.number);
+        diststore::Copy {
+            key: Some(key),
+            value: write.entry.value.as_ref().map(|value| value.to_vec()),
+            version: Some(write.entry.version),
+            sequence: Some(write.sequence),
+            id: write.id.map(Into::into),
+            existed: Some(write.outcome.existed),
+            is_undo: Some(write.outcome.is_undone),
+            must_keep: Some(write.must_keep),
+            differs: Some(write.outcome.is_unmet),
+            expires_at: write.entry.expires_at(),
+            replaces: write.replaces,
+            sums: (!write.sums.is_empty()).then(|| write.sums.iter().map(encode).collect()),
+        }
+    }
 }
 
 /// The old path of `protocol::placement`.

@@ -36,25 +36,6 @@ pub(super) fn check_entry(key: &[u8], version: i64) -> Result<(), DecodeError> {
     StoreLimits::default().check(key.len(), 0, 0, 0)
 }
 
-/// Encodes a pending write for one of the key's replicas.
-pub fn encode_replicated(key: Vec<u8>, write: &PendingWrite) -> wire::Copy {
-    let encode = |sum: &Sum| wire::Sum::new(wire::WriteId::from(sum.id), sum.number);
-    wire::Copy {
-        key: Some(key),
-        value: write.entry.value.as_ref().map(|value| value.to_vec()),
-        version: Some(write.entry.version),
-        sequence: Some(write.sequence),
-        id: write.id.map(Into::into),
-        existed: Some(write.outcome.existed),
-        is_undo: Some(write.outcome.is_undone),
-        must_keep: Some(write.must_keep),
-        differs: Some(write.outcome.is_unmet),
-        expires_at: write.entry.expires_at(),
-        replaces: write.replaces,
-        sums: (!write.sums.is_empty()).then(|| write.sums.iter().map(encode).collect()),
-    }
-}
-
 /// Decodes a replicated write and its key.
 ///
 /// # Errors

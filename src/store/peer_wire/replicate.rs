@@ -18,9 +18,11 @@ pub(crate) const METHOD: &[u8] = b"replicate";
 /// The most bytes that a write without increments takes in addition to its key and value.
 const MAX_OVERHEAD: usize = 101;
 
-/// The fewest bytes that a write takes, and the bytes of an increment.
+/// The fewest bytes that a write takes.
 const MIN_WRITE: usize = 46;
-const SUM_LENGTH: usize = 38;
+
+/// The bytes that each increment adds to a write.
+pub(crate) const SUM_SIZE: usize = 38;
 
 /// A whole call, which still refers to its bytes.
 pub(crate) struct ReplicateCall<'a> {
@@ -162,7 +164,7 @@ fn read_write<'a>(reader: &mut Reader<'a>) -> Option<EncodedWrite<'a>> {
     let is_unmet = reader.field(BOOL, 9)?.bool()?;
     let expires_at = reader.optional(I64, 10, Reader::i64)?;
     let replaces = reader.optional(I64, 11, Reader::i64)?;
-    let sums = reader.optional(LIST, 12, |reader| reader.list(STRUCT, SUM_LENGTH, read_sum))?;
+    let sums = reader.optional(LIST, 12, |reader| reader.list(STRUCT, SUM_SIZE, read_sum))?;
     reader.stop()?;
     check_entry(key, version).ok()?;
     let write = PendingWrite {
@@ -209,7 +211,7 @@ mod tests {
     use crate::diststore::{Rejection, ReplicateResult, StoreSyncClient, TStoreSyncClient};
     use crate::protocol::request::WriteId;
     use crate::rpc::binary::put_reply;
-    use crate::store::peer_wire::encode_replicated;
+    use crate::store::released_paths::wire::to_copy;
 
     fn ids() -> impl Strategy<Value = WriteId> {
         any::<(i64, i64)>().prop_map(|(origin, number)| WriteId { origin, number })
@@ -238,7 +240,7 @@ mod tests {
             (placement_id, committed_before) in any::<(u64, i64)>(),
         ) {
             let sender = ProcessId { location: Location::new("::1", port).unwrap(), generation, zone };
-            let copies = Vec::from_iter(writes.iter().map(|(key, write)| encode_replicated(key.clone(), write)));
+            let copies = Vec::from_iter(writes.iter().map(|(key, write)| to_copy(key.clone(), write)));
             let result = ReplicateResult::new(7, vec![Rejection::new(1, "no".to_owned(), 5, None)], false);
             let (mut generated, mut reply) = (Vec::new(), Vec::new());
             put_reply(METHOD, 1i32.to_be_bytes(), &result, &mut reply);
@@ -258,7 +260,7 @@ mod tests {
             prop_assert_eq!((call.coordinator, call.placement_id), (sender, placement_id));
             prop_assert_eq!(call.committed_before, committed_before);
             let decoded = call.writes.into_iter().map(EncodedWrite::decode);
-            let decoded = decoded.map(|(key, write)| encode_replicated(key.bytes.to_vec(), &write));
+            let decoded = decoded.map(|(key, write)| to_copy(key.bytes.to_vec(), &write));
             prop_assert_eq!(Vec::from_iter(decoded), copies);
             for length in 0..generated.len() {
                 let mut reader = Reader::new(&generated[..length]);

@@ -19,7 +19,7 @@ use crate::protocol::versions::Entry;
 use crate::protocol::wire::from_read_result;
 use crate::rpc::fanout::call_all_until;
 use crate::store::cluster::peers::Peers;
-use crate::store::peer_wire::replicate::encode_call;
+use crate::store::peer_wire::replicate::{SUM_SIZE, encode_call};
 use crate::store::rebalance::Routing;
 use crate::store::rebalance::sequence::WriteSequence;
 use crate::store::replicated_write::PendingWrite;
@@ -31,9 +31,6 @@ const MAX_BATCH: usize = 256 * 1024;
 
 /// The estimated number of bytes that a write adds to a message in addition to its key and value.
 const OVERHEAD: usize = 32;
-
-/// The number of bytes that each increment in a write adds to a message.
-const SUM_SIZE: usize = 38;
 
 /// The writes that one replica gets in a round, and what has become of them.
 pub(super) struct Shipment {
