@@ -27,6 +27,7 @@ use thrift::{ProtocolError, ProtocolErrorKind};
 
 use self::arguments::Arguments;
 use crate::auth::{Gate, Right};
+use crate::base::budget::Reservation;
 use crate::base::error::message;
 use crate::base::refusal::StoreError;
 use crate::diststore::Refused;
@@ -133,7 +134,7 @@ impl Protocol for Thrift {
         let principal = connection.principal(&stream, &self.rules.gate);
         let principal = principal.expect("the handshake requires a certificate");
         caller::set_connection(&stream.tcp, principal);
-        let (mut fast_path, mut buffer_memory) = (None, None);
+        let (mut fast_path, mut kept_memory) = (None, None);
         let state = &connection.server;
         let is_trusted = state.identity.is_some() || stream.is_local();
         let limits = &state.limits;
@@ -175,13 +176,8 @@ impl Protocol for Thrift {
                     Some(handled) => handled,
                     None => self.dispatch(&mut input, &mut output, is_trusted),
                 };
-            if let Some(mut memory) = call_memory::take().or(buffer_memory.take()) {
-                output.transport.shrink();
-                // A buffer that has grown for this call may already hold further calls.
-                if let Some(size) = input.transport.shrink() {
-                    memory.set(size);
-                    buffer_memory = Some(memory);
-                }
+            if let Some(memory) = call_memory::take().or(kept_memory.take()) {
+                kept_memory = shrink_buffers(&mut input, &mut output, memory);
             }
             let exception = check_handled(handled, &input, &output)?;
             times.stop(exception.is_some(), output.transport.is_refusal());
@@ -202,6 +198,18 @@ impl Protocol for Thrift {
         }
         Ok(())
     }
+}
+
+/// Shrinks the buffers after a call that had `memory`. The input may already hold too much of the next calls for that,
+/// in which case this returns the part of the memory that covers it.
+fn shrink_buffers(
+    input: &mut Input,
+    output: &mut Output,
+    mut memory: Reservation,
+) -> Option<Reservation> {
+    output.transport.shrink();
+    memory.set(input.transport.shrink()?);
+    Some(memory)
 }
 
 impl Thrift {

@@ -41,7 +41,9 @@ use crate::store::writing::writer::Written;
 use crate::sys::{Instant, shares};
 
 /// Serves the fast-path calls.
-pub(super) struct FastCalls(pub StoreHandler);
+pub(super) struct FastCalls {
+    pub store: StoreHandler,
+}
 
 impl FastPath for FastCalls {
     fn try_handle(
@@ -64,14 +66,14 @@ impl FastPath for FastCalls {
         }
         // Without free memory, the generated code waits for it before it reads on.
         is_incomplete(call, primary_call::METHOD, primary_call::read_call)
-            && tariffs::of_primary(&self.0.work_memory).try_cover(
+            && tariffs::of_primary(&self.store.work_memory).try_cover(
                 primary_call::EXPANSION * grown_size(call.len()),
                 Use::Buffer,
             )
     }
 
     fn tariff(&self, method: &str) -> Option<Tariff<'_>> {
-        tariffs::of_method(&self.0.work_memory, method)
+        tariffs::of_method(&self.store.work_memory, method)
     }
 }
 
@@ -120,7 +122,10 @@ impl FastCalls {
         require(to_key(Action::Read, key))?;
         let length = call.len() - rest.len();
         let placed = Key::new(key);
-        let answer = self.0.fetcher.dated_entry_at_hand(placed, Purpose::Version);
+        let answer = self
+            .store
+            .fetcher
+            .dated_entry_at_hand(placed, Purpose::Version);
         let is_local = answer.is_some();
         // A larger value must wait for memory.
         if let Some(entry) =
@@ -128,14 +133,14 @@ impl FastCalls {
         {
             put_fetched(sequence, &Ok(entry), reply);
         } else if !is_local
-            && let Some(route) = self.0.fetcher.direct_route(placed)
+            && let Some(route) = self.store.fetcher.direct_route(placed)
             && let Some(responder) = defer()
         {
             self.forward_fetch(placed, route, sequence, responder);
         } else {
             let held = fetch_within(
-                &self.0.work_memory.requests,
-                &self.0.fetcher,
+                &self.store.work_memory.requests,
+                &self.store.fetcher,
                 key,
                 call_deadline(),
             );
@@ -152,9 +157,12 @@ impl FastCalls {
         sequence: [u8; 4],
         responder: Responder,
     ) {
-        let (fetcher, budget) = (self.0.fetcher.clone(), self.0.work_memory.requests.clone());
+        let (fetcher, budget) = (
+            self.store.fetcher.clone(),
+            self.store.work_memory.requests.clone(),
+        );
         let (owned_key, deadline) = (KeyBytes::from_slice(key.bytes), call_deadline());
-        let read = self.0.fetcher.prepare_fetch(key, route, move |answer| {
+        let read = self.store.fetcher.prepare_fetch(key, route, move |answer| {
             if let Some(entry) = answer {
                 let mut memory = budget.open(Duration::ZERO);
                 if memory.try_cover(tariffs::of_entry(&entry), Use::Step) {
@@ -168,14 +176,16 @@ impl FastCalls {
                 send_fetched(responder, sequence, held, call_memory::take());
             });
         });
-        self.0.lookup.start_reads(vec![read], SendMode::MayBlock);
+        self.store
+            .lookup
+            .start_reads(vec![read], SendMode::MayBlock);
     }
 
     fn try_fetch_as_owner(&self, call: &[u8], reply: &mut Vec<u8>) -> Option<usize> {
         let (sequence, asked, rest) = split_fetch_as_owner(call)?;
         require(Right::Node)?;
         let keys: Vec<Key<'_>> = asked.keys.into_iter().map(Key::new).collect();
-        let held = self.0.lookup.read_as_replica(asked.placement_id, &keys);
+        let held = self.store.lookup.read_as_replica(asked.placement_id, &keys);
         put_reply_header(FETCH_AS_OWNER, sequence, reply);
         match held {
             Some(held) => put_fetch_as_owner_reply(&held, reply),
@@ -188,9 +198,9 @@ impl FastCalls {
         let mut reader = Reader::new(bytes);
         let call = replicate::read_call(&mut reader)?;
         require(Right::Node)?;
-        self.0.throttle.record_call();
+        self.store.throttle.record_call();
         let writes = call.writes.into_iter().map(|write| Ok(write.decode()));
-        let result = self.0.receiver.apply_replicated(
+        let result = self.store.receiver.apply_replicated(
             &call.coordinator,
             writes.collect(),
             call.placement_id,
@@ -210,19 +220,23 @@ impl FastCalls {
             .map(|(_, value, _)| value.map_or(0, <[u8]>::len))
             .max();
         let memory = for_handler(length + call.writes.len() * ELEMENT, longest.unwrap_or(0));
-        if !tariffs::of_primary(&self.0.work_memory)
+        if !tariffs::of_primary(&self.store.work_memory)
             .try_cover(memory + grown_size(length), Use::Step)
         {
             return None;
         }
-        let mut decode = request_decoder(call_deadline(), self.0.view.started, &self.0.writer.ids);
+        let mut decode = request_decoder(
+            call_deadline(),
+            self.store.view.started,
+            &self.store.writer.ids,
+        );
         let requests = Vec::from_iter(
             call.writes
                 .iter()
                 .map(|(key, value, others)| decode(key, *value, others)),
         );
         drop(call.writes);
-        let result = self.0.execute_as_primary(requests, call.generation);
+        let result = self.store.execute_as_primary(requests, call.generation);
         put_reply(primary_call::METHOD, call.sequence, &result, reply);
         Some(length)
     }
@@ -235,16 +249,16 @@ impl FastCalls {
     ) -> Option<usize> {
         let (sequence, (key, value), rest) = split_write(call)?;
         require(to_key(Action::Write, key))?;
-        let request = self.0.writer.request(key, Some(Value::of(key, value)));
+        let request = self.store.writer.request(key, Some(Value::of(key, value)));
         // A write that fails these checks falls through to the generated code, which sends the refusal.
-        self.0.writer.check_writes([&request]).ok()?;
+        self.store.writer.check_writes([&request]).ok()?;
         let responder = defer()?;
         debug!("received {}", request.key());
         let on_done = move |result: Written| {
             let result = result.as_ref().map(|done| done.outcome.version);
             responder.reply(&write_reply(sequence, result), result.is_err());
         };
-        self.0.writer.start_write(request, on_done);
+        self.store.writer.start_write(request, on_done);
         Some(call.len() - rest.len())
     }
 
@@ -257,15 +271,15 @@ impl FastCalls {
         let (sequence, asked, rest) = split_increment(call)?;
         require(to_key(Action::Write, asked.key))?;
         let terms = Terms::increment(asked.amount, ttl_of(asked.ttl));
-        let request = self.0.writer.request_with(asked.key, None, terms);
-        self.0.writer.check_writes([&request]).ok()?;
+        let request = self.store.writer.request_with(asked.key, None, terms);
+        self.store.writer.check_writes([&request]).ok()?;
         let responder = defer()?;
         let on_done = move |result: Written| {
             let number = result.and_then(Executed::sum);
             let reply = increment_reply(sequence, number.as_ref().copied());
             responder.reply(&reply, number.is_err());
         };
-        self.0.writer.start_write(request, on_done);
+        self.store.writer.start_write(request, on_done);
         Some(call.len() - rest.len())
     }
 }

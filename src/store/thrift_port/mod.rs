@@ -112,7 +112,9 @@ impl BaseHandler for StoreHandler {
     }
 
     fn fast_path(&self) -> Option<Arc<dyn FastPath>> {
-        Some(Arc::new(FastCalls(self.clone())))
+        Some(Arc::new(FastCalls {
+            store: self.clone(),
+        }))
     }
 
     fn debug(&self) {

@@ -136,7 +136,7 @@ impl Primary {
     ) -> Vec<usize> {
         let mut keys = self.lock_keys(requests, waiting);
         // The time is read before this node confirms that it is the primary. If it were read later, a node that was
-        // paused and replaced in between could resume with versions that are larger than those of its successor.
+        // paused and replaced in between could resume with versions that are larger than the new primary's.
         let now = self.view.node.time();
         let earlier = self.view.routing().clone();
         self.deduplicate(&mut keys, &earlier, requests, replies);

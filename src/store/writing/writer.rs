@@ -54,7 +54,14 @@ pub(crate) struct OpenWrites {
 struct Caller {
     writer: Arc<Writer>,
     /// The lock is held only to store results.
-    results: Mutex<(Vec<Option<Written>>, Option<OnDone>)>,
+    results: Mutex<Results>,
+}
+
+#[derive(Default)]
+struct Results {
+    /// Has an element for each write, in the caller's order.
+    written: Vec<Option<Written>>,
+    on_done: Option<OnDone>,
 }
 
 impl Group<Parcel, Vec<WriteReply>> for Caller {
@@ -71,20 +78,23 @@ impl Group<Parcel, Vec<WriteReply>> for Caller {
             }
         }
         let (mut replies, mut results) = (replies.into_iter(), self.results.lock());
-        requests.retain_mut(
-            |request| match replies.next().map(WriteReply::into_result) {
-                Some(Some(Err(e))) if request.may_restart && e.kind() == RefusalKind::Aborted => {
+        requests.retain_mut(|request| {
+            // Without a reply, the write may have run. A retry is safe only if the primary has cached its id.
+            let Some(reply) = replies.next() else {
+                return !request.is_only_attempt;
+            };
+            match reply.into_result() {
+                Some(Err(e)) if request.may_restart && e.kind() == RefusalKind::Aborted => {
                     request.restart(WriteId::UNASSIGNED);
                     true
                 }
                 Some(result) => {
-                    results.0[request.position] = result;
-                    results.0[request.position].is_none()
+                    results.written[request.position] = Some(result);
+                    false
                 }
-                // Without a reply, the write may have run. A retry is safe only if the primary has cached its id.
-                None => !request.is_only_attempt,
-            },
-        );
+                None => true,
+            }
+        });
         drop(results);
         self.writer.retry_later(requests, &self);
     }
@@ -92,10 +102,10 @@ impl Group<Parcel, Vec<WriteReply>> for Caller {
 
 impl Drop for Caller {
     fn drop(&mut self) {
-        let (results, on_done) = std::mem::take(&mut *self.results.lock());
+        let Results { written, on_done } = std::mem::take(&mut *self.results.lock());
         let or_unknown = |result: Option<Written>| result.unwrap_or_else(outcome_unknown);
         if let Some(on_done) = on_done {
-            on_done(results.into_iter().map(or_unknown).collect());
+            on_done(written.into_iter().map(or_unknown).collect());
         }
     }
 }
@@ -262,10 +272,13 @@ impl Writer {
         for (position, request) in requests.iter_mut().enumerate() {
             request.position = position;
         }
-        let results = requests.iter().map(|_| None).collect();
+        let results = Results {
+            written: requests.iter().map(|_| None).collect(),
+            on_done: Some(Box::new(on_done)),
+        };
         let caller = Arc::new(Caller {
             writer: self.clone(),
-            results: Mutex::new((results, Some(Box::new(on_done)))),
+            results: Mutex::new(results),
         });
         OpenWrites { requests, caller }
     }
