@@ -10,28 +10,25 @@
 //! A key whose step lacks memory is parked. Once no other key can proceed, the batch hands out the replies that it has,
 //! and waits for the memory of its first unanswered task.
 
-mod direct_writes;
-mod stages;
-
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::task::{Poll, ready};
 use std::{iter, mem};
 
-use smallvec::SmallVec;
-
 use super::evaluation::{Evaluation, Interrupt, UNDECLARED_KEY};
-use super::memory::{BatchMemory, JobMemory, Shortfall};
+use super::lanes::{self, Lane};
+use super::memory::{BatchMemory, INCLUDED, JobMemory, Shortfall};
 use super::need::{Answer, MAX_SILENCE, Need, StoreCall};
 use super::order::{self, Stages};
 use super::outbox::Outbox;
 use super::task::{Job, KeyTask, Progress, Task};
-use super::writes::Direct;
+use super::writes::{Direct, is_cluster_fault};
 use crate::base::budget::{Shortage, Use};
+use crate::base::refusal::{RefusalKind, StoreError};
 use crate::node::redis_errors::Refusal;
 use crate::protocol::placement::KeyBytes;
-use crate::protocol::request::WriteRequest;
+use crate::protocol::request::{Executed, WriteRequest};
 use crate::redis::commands::key_state::KeyState;
 use crate::redis::commands::operation::Operation;
 use crate::redis::scripts::interpreters::BRIEF_RUN;
@@ -61,40 +58,6 @@ const OUT_OF_ORDER: Reply = Reply::refusal(
 );
 const PANICKED: Reply =
     Reply::error("OUTCOMEUNKNOWN a command for this key has panicked; see the node's log");
-
-/// The tasks of one key in one stage.
-struct Lane {
-    /// The positions of the tasks in the batch.
-    indexes: SmallVec<[usize; 2]>,
-    /// How many of them have their reply.
-    done: usize,
-    /// The most operations that one direct write may perform.
-    max_direct: usize,
-    /// The most tasks in the next job. If each round answers only a few, offering all would take quadratic time.
-    max_job: usize,
-    /// How often the next task, which is then a script, has moved to another key.
-    moves: u32,
-}
-
-impl Lane {
-    fn new(indexes: SmallVec<[usize; 2]>) -> Lane {
-        Lane {
-            indexes,
-            done: 0,
-            max_direct: usize::MAX,
-            max_job: usize::MAX,
-            moves: 0,
-        }
-    }
-
-    fn next(&self) -> usize {
-        self.indexes[self.done]
-    }
-
-    fn waiting(&self) -> &[usize] {
-        &self.indexes[self.done..]
-    }
-}
 
 pub(crate) struct Batch {
     tasks: Vec<KeyTask>,
@@ -218,6 +181,30 @@ impl Batch {
             } else {
                 let length = self.later_stages.next()?;
                 self.begin_stage(length);
+            }
+        }
+    }
+
+    fn begin_stage(&mut self, length: usize) {
+        self.stage = self.stage.end..self.stage.end + length;
+        lanes::divide(&self.tasks, self.stage.clone(), &mut self.lanes);
+        self.deferred = lanes::defer(&self.tasks, self.stage.clone(), &mut self.lanes);
+        self.give_up_after_failure();
+    }
+
+    /// Resumes the deferred tasks that precede all waiting tasks, and returns true if there are any. A parked lane may
+    /// need the memory of the replies that wait behind them.
+    fn resume_deferred(&mut self) -> bool {
+        let firsts = [self.parked.keys().next(), self.publishing.keys().next()];
+        let first_waiting = firsts.into_iter().flatten().min().unwrap_or(&usize::MAX);
+        lanes::resume(&mut self.deferred, *first_waiting, &mut self.lanes);
+        !self.lanes.is_empty()
+    }
+
+    fn give_up_after_failure(&mut self) {
+        if self.has_failed {
+            for mut lane in mem::take(&mut self.lanes) {
+                self.fail(&mut lane, 0, &NOT_EXECUTED);
             }
         }
     }
@@ -390,6 +377,65 @@ impl Batch {
         self.updating
             .sort_unstable_by_key(|lane| Reverse(lane.next()));
         writes
+    }
+
+    fn plan_direct_write(&self, store: &Store, lane: &Lane) -> Option<(WriteRequest, Direct)> {
+        let indexes = lane.waiting().iter().take(lane.max_direct);
+        Direct::plan(
+            store,
+            self.key(lane),
+            indexes.map(|index| &self.tasks[*index].1),
+        )
+    }
+
+    /// Takes the memory for the planned writes. Parks the lanes that get none, and removes their writes.
+    fn reserve_for(&mut self, writes: &mut Vec<WriteRequest>) {
+        let sizes = self.writing.iter().map(|(_, direct)| direct.bytes);
+        if self
+            .memory
+            .step
+            .take(sizes.filter(|bytes| *bytes > INCLUDED).sum(), Use::Step)
+            .is_ok()
+        {
+            return;
+        }
+        for ((lane, direct), write) in mem::take(&mut self.writing)
+            .into_iter()
+            .zip(mem::take(writes))
+        {
+            match self.memory.step.take(direct.bytes, Use::Step) {
+                Ok(()) => {
+                    self.writing.push((lane, direct));
+                    writes.push(write);
+                }
+                Err(shortfall) => self.park(lane, shortfall),
+            }
+        }
+    }
+
+    fn finish_write(
+        &mut self,
+        mut lane: Lane,
+        direct: Direct,
+        result: Result<Executed, StoreError>,
+    ) {
+        match result {
+            // Some of the increments may still succeed.
+            Err(e) if direct.count > 1 && e.kind() == RefusalKind::Overflow => lane.max_direct = 1,
+            // The store does not know types, so an update must find out which error is due.
+            Err(e) if e.kind() == RefusalKind::NotANumber => lane.max_direct = 0,
+            Err(e) if is_cluster_fault(&e) => {
+                self.fail(&mut lane, direct.count, &e.into());
+                self.fail_waiting(&NOT_EXECUTED);
+            }
+            result => {
+                let indexes = lane.waiting()[..direct.count].iter();
+                for reply in direct.replies(indexes.map(|index| &self.tasks[*index].1), result) {
+                    self.answer(&mut lane, reply);
+                }
+            }
+        }
+        self.keep_unfinished(lane);
     }
 
     fn next_jobs(&mut self) -> Vec<Job> {

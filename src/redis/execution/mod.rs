@@ -8,6 +8,7 @@
 //! | `pipeline`, `transaction` | Collect consecutive commands, and the commands between `MULTI` and `EXEC`. |
 //! | `batch`, `exec` | Run a connection's tasks in order, and split a transaction by its keys. |
 //! | `updater` | Runs the tasks of all connections that must read a key before they write it. |
+//! | `lanes` | Divides a batch's tasks by their keys. |
 //! | `order`, `contention` | Decide which tasks may run together, and when to take turns with other nodes. |
 //! | `group` | Combines the tasks that wait for one key into one write. |
 //! | `evaluation`, `outbox` | Apply a task to a key's entry, and send its messages after its write. |
@@ -20,6 +21,7 @@ pub(super) mod contention;
 pub(super) mod evaluation;
 pub(super) mod exec;
 pub(super) mod group;
+pub(super) mod lanes;
 pub(super) mod memory;
 pub(super) mod need;
 pub(super) mod order;
