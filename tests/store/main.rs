@@ -18,6 +18,7 @@ mod expiry;
 mod forks;
 mod full_disks;
 mod joins;
+mod large_calls;
 mod leaves;
 mod listing;
 #[cfg(target_os = "linux")]
