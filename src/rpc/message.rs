@@ -249,12 +249,13 @@ impl MessageReader {
             self.reset();
         }
         let (stream, timeout) = (&self.reader.source, self.message_timeout);
-        let progress = self.bytes_read - self.bytes_credited;
+        let received = self.bytes_read + self.reader.buffer().len();
+        let progress = received - self.bytes_credited;
         let deadline = match self.deadline {
             Some(deadline) => stream.limit.postpone(deadline, progress, timeout),
             None => now + timeout + stream.reply_allowance(),
         };
-        (self.deadline, self.bytes_credited) = (Some(deadline), self.bytes_read);
+        (self.deadline, self.bytes_credited) = (Some(deadline), received);
         if now < deadline {
             return Ok(());
         }

@@ -1,6 +1,6 @@
 //! Tests transfers over slow links, which may take long but must make progress.
 
-use std::io::Write;
+use std::io::{Read, Write};
 
 use thrifty_p2p::bulk::dump::dump;
 use thrifty_p2p::bulk::progress::Progress;
@@ -40,6 +40,33 @@ fn a_reply_may_take_longer_than_every_timeout_while_it_keeps_arriving() {
         dump(&ring, &mut lines, &Progress::of(None)).unwrap();
         assert_eq!(lines.len(), "large\t\n".len() + MEGABYTE);
         assert!(now() - start < ms(40_000), "the value was sent twice");
+    });
+}
+
+#[test]
+fn a_batch_that_stalls_is_closed_after_one_message_timeout() {
+    simulate_seeds(2, |seed| {
+        Cluster::of(
+            1,
+            ["--on-split continue", "--on-split stop"][seed as usize % 2],
+        );
+        // A list of one write, whose key is to have a megabyte.
+        let head = b"\x80\x01\0\x01\0\0\0\x10write_as_primary\0\0\0\0\x0f\0\x01\x0c\0\0\0\x01\x0b\0\x01\0\x10\0\0";
+        let address = (address_of(1), location(1).port()).into();
+        for sent in [200, 70_000, 600_000] {
+            let mut stream = &TcpStream::connect_timeout(&address, ms(1_000)).unwrap();
+            stream.set_read_timeout(Some(ms(60_000))).unwrap();
+            stream
+                .write_all(&[&head[..], &vec![b'k'; sent]].concat())
+                .unwrap();
+            let start = now();
+            stream.read_to_end(&mut Vec::new()).unwrap();
+            let waited = now() - start;
+            assert!(
+                (ms(19_000)..ms(25_000)).contains(&waited),
+                "{sent} bytes: {waited:?}"
+            );
+        }
     });
 }
 
