@@ -6,7 +6,7 @@ use std::net::TcpStream;
 use thrift::protocol::{TBinaryInputProtocol, TInputProtocol, TSerializable, TType};
 use thrift::protocol::{TBinaryOutputProtocol, TOutputProtocol};
 use thrifty_p2p::client::StoreClient;
-use thrifty_p2p::diststore::{PrimaryReply, StoreSyncClient, TStoreSyncClient, Write};
+use thrifty_p2p::diststore::{PrimaryReply, StoreSyncClient, TStoreSyncClient, Write, WriteId};
 use thrifty_p2p::rpc::dialer::call;
 
 use crate::common::http::{HTTP, get, http_of, metric};
@@ -20,15 +20,22 @@ fn start() -> NodeProcess {
     NodeProcess::start("storeserver", &[&HTTP[..], &["--bootstrap"]].concat())
 }
 
-/// Encodes a call of `write_as_primary` for the keys `{prefix}0`, `{prefix}1` and so on.
-fn batch(node: &NodeProcess, prefix: &str) -> Vec<u8> {
+/// Encodes a call of `write_as_primary` for the keys `{prefix}0`, `{prefix}1` and so on. Its writes have ids and times,
+/// as those of a node have, or else the generated code would read them.
+fn batch(node: &NodeProcess, prefix: char) -> Vec<u8> {
     let topology = call(StoreSyncClient::new, &node.location, |it| it.topology());
     let generation = topology.unwrap().members.unwrap()[0].generation.unwrap();
+    let ask_time = |it: &mut StoreSyncClient<_, _>| it.write_as_primary(vec![], generation);
+    let now = call(StoreSyncClient::new, &node.location, ask_time)
+        .unwrap()
+        .clock
+        .unwrap();
     let mut arguments = vec![15, 0, 1, 12];
     arguments.extend((WRITES as u32).to_be_bytes());
     for number in 0..WRITES {
         let (key, value) = (format!("{prefix}{number}").into_bytes(), VALUE.to_vec());
-        let write = Write::new(key, value, None, false, None, None, None, None);
+        let id = WriteId::new(prefix as i64, number as i64, None);
+        let write = Write::new(key, value, id, false, now + 20_000, now, None, None);
         let mut output = TBinaryOutputProtocol::new(&mut arguments, true);
         write.write_to_out_protocol(&mut output).unwrap();
         output.flush().unwrap();
@@ -60,13 +67,14 @@ fn a_batch_that_stalls_is_charged_until_it_ends_or_is_cut() {
     let node = start();
     let client = StoreClient::new(node.location.clone());
     for is_cut in [true, false] {
-        let (bytes, mut connection) = (batch(&node, "key"), connect(&node));
+        let (bytes, mut connection) = (batch(&node, 'a'), connect(&node));
         let (most, rest) = bytes.split_at(bytes.len() - 100);
         connection.write_all(most).unwrap();
         eventually("the buffer is charged", SOON, || {
             work_memory(&node) >= most.len()
         });
         client.put(b"other", b"value").unwrap();
+        assert!(work_memory(&node) <= 4 * most.len());
         if is_cut {
             drop(connection);
         } else {
@@ -74,14 +82,14 @@ fn a_batch_that_stalls_is_charged_until_it_ends_or_is_cut() {
             assert_all_written(&connection);
         }
         eventually("the memory is free", SOON, || work_memory(&node) == 0);
-        assert_eq!(client.get(b"key0").unwrap().is_none(), is_cut);
+        assert_eq!(client.get(b"a0").unwrap().is_none(), is_cut);
     }
 }
 
 #[test]
 fn pipelined_batches_are_all_answered_and_give_their_memory_back() {
     let node = start();
-    let (prefixes, mut connection) = (["a", "b", "c"], connect(&node));
+    let (prefixes, mut connection) = (['a', 'b', 'c'], connect(&node));
     let bytes = prefixes.map(|prefix| batch(&node, prefix)).concat();
     connection.write_all(&bytes).unwrap();
     for _ in prefixes {

@@ -17,9 +17,6 @@ const MAX_OVERHEAD: usize = 89;
 /// The fewest bytes that a write takes. It must have an id and both times, as the writes of this crate have.
 const MIN_WRITE: usize = 60;
 
-/// The most memory that the bytes of a call take together with their [`PrimaryCall`], as a multiple of those bytes.
-pub(crate) const EXPANSION: usize = 1 + size_of::<BorrowedWrite<'_>>().div_ceil(MIN_WRITE);
-
 /// The key, the value and the other fields of a write.
 type BorrowedWrite<'a> = (&'a [u8], Option<&'a [u8]>, wire::Write);
 

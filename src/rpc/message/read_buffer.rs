@@ -6,9 +6,10 @@ use std::io::{self, Read};
 /// directly into their destination.
 pub(crate) const USUAL_SIZE: usize = 8 * 1024;
 
-/// The buffer grows by this factor, up to `MAX_SIZE`.
-const GROWTH: usize = 8;
-const MAX_SIZE: usize = USUAL_SIZE * GROWTH * GROWTH;
+/// The buffer grows by this factor, up to `MAX_SIZE`. A larger factor would give more memory to a message that stalls,
+/// and with a smaller one a message would be parsed more often before it is complete.
+const GROWTH: usize = 4;
+const MAX_SIZE: usize = USUAL_SIZE * GROWTH.pow(3);
 
 /// Returns the size that a buffer with this many bytes has after [`read_more`](ReadBuffer::read_more).
 pub(crate) fn grown_size(buffered: usize) -> usize {

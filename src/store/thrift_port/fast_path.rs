@@ -64,12 +64,11 @@ impl FastPath for FastCalls {
         if is_incomplete(call, replicate::METHOD, replicate::read_call) {
             return caller::has(Right::Node);
         }
-        // Without free memory, the generated code waits for it before it reads on.
+        // Only the buffer is charged, because what has been parsed is dropped before the thread waits for more. Without
+        // free memory, the generated code waits for it before it reads on.
         is_incomplete(call, primary_call::METHOD, primary_call::read_call)
-            && tariffs::of_primary(&self.store.work_memory).try_cover(
-                primary_call::EXPANSION * grown_size(call.len()),
-                Use::Buffer,
-            )
+            && tariffs::of_primary(&self.store.work_memory)
+                .try_cover(grown_size(call.len()), Use::Buffer)
     }
 
     fn tariff(&self, method: &str) -> Option<Tariff<'_>> {
