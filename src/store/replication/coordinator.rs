@@ -236,10 +236,7 @@ impl Coordinator {
         for execution in complete.extract_if(.., |execution| !self.is_complete(execution, &routing))
         {
             if !routing.coordinates(execution.writes.ticket()) {
-                // This node was declared down and has rejoined as a new process. The replicas replay the
-                // writes of the old process, so this node must neither commit nor roll back those writes.
-                self.abandon(&execution.writes);
-                self.view.return_tickets([execution.writes.into_ticket()]);
+                self.leave_to_replicas(execution);
             } else if execution.writes.is_superseded() && execution.writes.are_replicated(&routing)
             {
                 self.abandon(&execution.writes);
@@ -269,6 +266,19 @@ impl Coordinator {
             executions.push(execution);
         }
         self.commit(complete, &routing, replies);
+    }
+
+    /// Drops writes that this node began before it was declared down and rejoined as a new process. The replicas
+    /// replay the writes of the old process, so this node must neither commit them nor roll them back.
+    fn leave_to_replicas(&self, execution: Execution) {
+        let writes = execution.writes;
+        self.abandon(&writes);
+        // Nobody counts on this disk's row, because a replay commits without it. The disk would keep the row while the
+        // key is locked. The ticket goes last, so that no rebalance ends before the row's replacement is queued.
+        drop(execution.lock);
+        self.storage
+            .revert_row(writes.key(), execution.appended.version);
+        self.view.return_tickets([writes.into_ticket()]);
     }
 
     /// Returns true if nothing about the writes of one key stands in the way of their commit.

@@ -117,6 +117,19 @@ impl Storage {
         self.disk().append(row_write)
     }
 
+    /// Makes the disk mirror the table again, after a write of `key` with this `version` has reached only the disk.
+    /// Otherwise the row could outlive the key's deletion, and would come back after a restart.
+    pub fn revert_row(&self, key: Key<'_>, version: i64) {
+        let held = self.table.look_up(key).map(|held| held.entry);
+        if held.as_ref().map_or(0, |entry| entry.version) >= version {
+            return;
+        }
+        let mut row_writes = Vec::from_iter(held.map(|entry| RowWrite::write(key, &entry, None)));
+        // The disk skips a removal unless the table lacks the key by then.
+        row_writes.push(RowWrite::remove(key));
+        self.disk().append(row_writes);
+    }
+
     /// Returns this node's own committed entry of `key` if it is newer than `read`, and `read` otherwise.
     ///
     /// A node that returns to the cluster can bring an entry that the other replicas lack. Reads find that entry

@@ -10,7 +10,7 @@ use crate::defect::Defect;
 use crate::judge::Judge;
 use crate::kernel::{Health, Host, Link, Trap, end_random_delays, ms, now, sleep};
 use crate::run::{simulate, simulate_seeds, simulate_timed};
-use crate::scene::{Scene, next_call};
+use crate::scene::{NO_REPLICATION, Scene, next_call};
 use crate::trial::CLOSED_PORT;
 
 /// A cleared tombstone is gone after this time.
@@ -118,6 +118,32 @@ fn a_row_that_reaches_a_disk_minutes_late_does_not_bring_a_deleted_key_back() {
         drop(receiver);
         sleep(ms(100));
         scene.black_out();
+        scene.finish();
+    });
+}
+
+#[test]
+fn a_write_that_its_primary_has_abandoned_does_not_come_back_from_the_disk() {
+    long_test!();
+    simulate_seeds(2, |seed| {
+        let (mut scene, [primary, next, last]) = Scene::of(&format!("--data {}", mode(seed)));
+        scene.spoil(&[primary], &[next, last], NO_REPLICATION);
+        let resender = Trap::set(primary, "stalled writes", "");
+        scene.begin(&[primary, next], Judge::put);
+        next_call("replicate");
+        sleep(ms(200));
+        scene.stop(primary);
+        scene.wait_for_calls();
+        scene.delete(next);
+        sleep(A_MINUTE);
+        // The write still locks the key while the primary removes the value that the others have deleted.
+        scene.resume(primary);
+        sleep(ms(3_000));
+        scene.heal();
+        drop(resender);
+        scene.settle();
+        scene.black_out();
+        assert_eq!(scene.read(next), Some(None));
         scene.finish();
     });
 }
