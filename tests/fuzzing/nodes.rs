@@ -79,9 +79,9 @@ impl<P: TProcessor> InMemory<P> {
         let processed = self.process(input, coverage);
         if let Some(length) = length {
             let expected = processed.expect("the processor accepts what the fast path accepts");
-            let expected = (bytes.len() - input.transport.len(), expected);
+            let expected = (bytes.len() - input.transport.len(), without_clock(expected));
             assert_eq!(
-                (length, reply),
+                (length, without_clock(reply)),
                 expected,
                 "the reply of the fast path differs"
             );
@@ -101,6 +101,16 @@ impl<P: TProcessor> InMemory<P> {
         coverage.end = output.transport.get(3).map_or(0, |kind| i32::from(*kind));
         Ok(output.transport)
     }
+}
+
+/// Erases the clock with which a primary's reply ends, because it can advance between two executions of a call.
+fn without_clock(mut reply: Vec<u8>) -> Vec<u8> {
+    if name_of(&reply) == "write_as_primary"
+        && let Some([10, 0, 2, clock @ .., 0, 0]) = reply.last_chunk_mut::<13>()
+    {
+        clock.fill(0);
+    }
+    reply
 }
 
 impl<P: TProcessor> Decoder for InMemory<P> {
