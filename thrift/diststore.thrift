@@ -129,6 +129,26 @@ enum UpdateKind {
     TOUCH = 3,
     /** Writes `Write.value`. The key keeps its expiry, and `Write.ttl` applies only if it has no value. */
     KEEP_TTL = 4,
+    /**
+     * The remaining kinds are the steps of a transaction, which only nodes may send. This one stores the write as an
+     * intent of `Update.round`. It differs if the key holds an intent already.
+     */
+    LOCK = 5,
+    /** Replaces the intent of `Update.round` by its new value. It differs if the key holds anything else. */
+    RELEASE_NEW = 6,
+    /** The same with the old value. */
+    RELEASE_OLD = 7,
+    /** Writes or deletes a commit record, or writes the receipt of `write_atomically`. */
+    RECORD = 8,
+}
+
+/** One attempt to commit a transaction. */
+struct Round {
+    /** The generation of the process that runs it. */
+    1: i64 coordinator,
+    /** Tells the commit records of that process apart. */
+    2: i64 record,
+    3: i64 number,
 }
 
 /**
@@ -145,6 +165,7 @@ struct Update {
     4: optional i64 expires_at,
     /** Narrows a `Write.if_version` of 0: the key must not even have a tombstone. Only nodes send it. */
     5: optional bool if_no_entry,
+    6: optional Round round,
 }
 
 /** The result of one write. Check `refused` first, then `differs`. */
@@ -170,6 +191,23 @@ struct WriteResult {
     5: optional RefusalKind refusal_kind,
     /** For an increment, the key's number directly after it. A retry returns the same number. */
     6: optional i64 number,
+}
+
+/** A condition of `write_atomically`. It needs `key`, and either `version` or `value`. */
+struct Comparison {
+    1: optional binary key,
+    /** The key must have this version. 0 means that it must have no value. */
+    2: optional i64 version,
+    /** The key must have this value. Unlike its version, the value of a lock stays the same when it is renewed. */
+    3: optional binary value,
+}
+
+/** The result of `write_atomically`. */
+struct TransactionResult {
+    /** True if nothing was written because a condition was not met. */
+    1: bool differs,
+    /** The key of such a condition. */
+    2: optional binary key,
 }
 
 /** One key in a listing. Only keys that have a value are listed. */
@@ -754,8 +792,8 @@ struct RebalanceStatus {
     /** Sent instead of `saved` if the directory has no placement yet. */
     15: optional Saved saved_in_join,
     /**
-     * Says which operations the sender supports. It is 4 since version 0.1.3, and nodes refuse a peer with less.
-     * For clients, level 1 has updates, watches and locks, level 2 databases and lock queues, and 4 collections.
+     * Says which operations the sender supports. It is 4 in version 0.1.3, and nodes refuse a peer with less. Level 1
+     * has updates, watches and locks, level 2 databases and lock queues, 4 collections, and 5 transactions.
      */
     16: optional i32 feature_level,
     /**
@@ -1078,6 +1116,16 @@ service Store extends locator.Locator {
      */
     list<ReadResult> fetch_many(1: list<binary> keys) throws (1: Refused refused),
     /**
+     * Makes all writes at one instant if all comparisons hold at that instant, and otherwise none. The keys
+     * may be on any nodes, and each may be written once. Of a write, only `key`, `value`, `ttl` and
+     * `if_version` count. Attempts with the same `id` take effect once if they arrive within a minute.
+     * An id whose numbers are both 0 does without that, and saves a write.
+     */
+    TransactionResult write_atomically(1: list<Comparison> comparisons, 2: list<Write> writes, 3: WriteId id)
+        throws (1: Refused refused),
+    /** Reads several keys at one instant. It is refused if their values do not fit into one reply. */
+    list<ReadResult> fetch_atomically(1: list<binary> keys) throws (1: Refused refused),
+    /**
      * Lists the keys that start with `prefix`, in byte order. A page has at most `limit` keys, and
      * never more than 65,536 keys or 4 MiB. Pass an empty cursor for the first page, and the cursor of
      * the previous page after that. A key that has a value throughout the listing appears exactly once.
@@ -1217,6 +1265,14 @@ service Store extends locator.Locator {
     /** Ends a turn whose write will not be made. */
     void end_turn(1: binary key, 2: WriteId id),
     /**
+     * Works like `take_turn` for each key in order, but reads none. A turn ends with any write whose id has
+     * the same origin, unless that write is a LOCK.
+     */
+    void take_turns(1: list<binary> keys, 2: WriteId id, 3: i32 millis, 4: bool is_exclusive)
+        throws (1: Refused refused),
+    /** Works like `end_turn` for several keys. */
+    void end_turns(1: list<binary> keys, 2: WriteId id),
+    /**
      * Passes messages to this node's Redis port, and returns the answers to the first ones. The rest must be repeated.
      * The messages of a `link` are numbered, here from `first` on, so that none is passed on twice.
      * A process of another generation drops them.
@@ -1249,4 +1305,9 @@ service Store extends locator.Locator {
     list<i64> idle_times(1: list<binary> keys),
     /** Reports commits in the same way as `replicate`, for a primary that has no further writes to send. */
     void mark_committed(1: NodeId primary, 2: i64 finished),
+    /**
+     * Stops transactions on several keys for some seconds, because a node that does not know them wants to join.
+     * Returns true if this node holds neither an intent nor a commit record.
+     */
+    bool pause_transactions(),
 }

@@ -135,11 +135,24 @@ impl UpdateKind {
   pub const TOUCH: UpdateKind = UpdateKind(3);
   /// Writes `Write.value`. The key keeps its expiry, and `Write.ttl` applies only if it has no value.
   pub const KEEP_TTL: UpdateKind = UpdateKind(4);
+  /// The remaining kinds are the steps of a transaction, which only nodes may send. This one stores the write as an
+  /// intent of `Update.round`. It differs if the key holds an intent already.
+  pub const LOCK: UpdateKind = UpdateKind(5);
+  /// Replaces the intent of `Update.round` by its new value. It differs if the key holds anything else.
+  pub const RELEASE_NEW: UpdateKind = UpdateKind(6);
+  /// The same with the old value.
+  pub const RELEASE_OLD: UpdateKind = UpdateKind(7);
+  /// Writes or deletes a commit record, or writes the receipt of `write_atomically`.
+  pub const RECORD: UpdateKind = UpdateKind(8);
   pub const ENUM_VALUES: &'static [Self] = &[
     Self::PLAIN,
     Self::INCREMENT,
     Self::TOUCH,
     Self::KEEP_TTL,
+    Self::LOCK,
+    Self::RELEASE_NEW,
+    Self::RELEASE_OLD,
+    Self::RECORD,
   ];
 }
 
@@ -161,6 +174,10 @@ impl From<i32> for UpdateKind {
       2 => UpdateKind::INCREMENT,
       3 => UpdateKind::TOUCH,
       4 => UpdateKind::KEEP_TTL,
+      5 => UpdateKind::LOCK,
+      6 => UpdateKind::RELEASE_NEW,
+      7 => UpdateKind::RELEASE_OLD,
+      8 => UpdateKind::RECORD,
       _ => UpdateKind(i)
     }
   }
@@ -874,6 +891,102 @@ impl Default for Write {
 }
 
 //
+// Round
+//
+
+/// One attempt to commit a transaction.
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct Round {
+  /// The generation of the process that runs it.
+  pub coordinator: Option<i64>,
+  /// Tells the commit records of that process apart.
+  pub record: Option<i64>,
+  pub number: Option<i64>,
+}
+
+impl Round {
+  pub fn new<F1, F2, F3>(coordinator: F1, record: F2, number: F3) -> Round where F1: Into<Option<i64>>, F2: Into<Option<i64>>, F3: Into<Option<i64>> {
+    Round {
+      coordinator: coordinator.into(),
+      record: record.into(),
+      number: number.into(),
+    }
+  }
+}
+
+impl TSerializable for Round {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<Round> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<i64> = Some(0);
+    let mut f_2: Option<i64> = Some(0);
+    let mut f_3: Option<i64> = Some(0);
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let val = i_prot.read_i64()?;
+          f_1 = Some(val);
+        },
+        2 => {
+          let val = i_prot.read_i64()?;
+          f_2 = Some(val);
+        },
+        3 => {
+          let val = i_prot.read_i64()?;
+          f_3 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = Round {
+      coordinator: f_1,
+      record: f_2,
+      number: f_3,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    if let Some(fld_var) = self.coordinator {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 1))?;
+      o_prot.write_i64(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.record {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 2))?;
+      o_prot.write_i64(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.number {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 3))?;
+      o_prot.write_i64(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+impl Default for Round {
+  fn default() -> Self {
+    Round{
+      coordinator: Some(0),
+      record: Some(0),
+      number: Some(0),
+    }
+  }
+}
+
+//
 // Update
 //
 
@@ -890,6 +1003,7 @@ pub struct Update {
   pub expires_at: Option<i64>,
   /// Narrows a `Write.if_version` of 0: the key must not even have a tombstone. Only nodes send it.
   pub if_no_entry: Option<bool>,
+  pub round: Option<Round>,
 }
 
 impl Update {
@@ -900,6 +1014,7 @@ impl Update {
       amount: amount.into(),
       expires_at: None,
       if_no_entry: None,
+      round: None,
     }
   }
 }
@@ -912,6 +1027,7 @@ impl TSerializable for Update {
     let mut f_3: Option<i64> = None;
     let mut f_4: Option<i64> = None;
     let mut f_5: Option<bool> = None;
+    let mut f_6: Option<Round> = None;
     loop {
       let field_ident = i_prot.read_field_begin()?;
       if field_ident.field_type == TType::Stop {
@@ -939,6 +1055,10 @@ impl TSerializable for Update {
           let val = i_prot.read_bool()?;
           f_5 = Some(val);
         },
+        6 => {
+          let val = Round::read_from_in_protocol(i_prot)?;
+          f_6 = Some(val);
+        },
         _ => {
           i_prot.skip(field_ident.field_type)?;
         },
@@ -952,6 +1072,7 @@ impl TSerializable for Update {
       amount: f_3,
       expires_at: f_4,
       if_no_entry: f_5,
+      round: f_6,
     };
     Ok(ret)
   }
@@ -983,6 +1104,11 @@ impl TSerializable for Update {
       o_prot.write_bool(fld_var)?;
       o_prot.write_field_end()?
     }
+    if let Some(ref fld_var) = self.round {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 6))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
   }
@@ -996,6 +1122,7 @@ impl Default for Update {
       amount: Some(0),
       expires_at: Some(0),
       if_no_entry: Some(false),
+      round: None,
     }
   }
 }
@@ -1141,6 +1268,184 @@ impl Default for WriteResult {
       differs: Some(false),
       refusal_kind: None,
       number: Some(0),
+    }
+  }
+}
+
+//
+// Comparison
+//
+
+/// A condition of `write_atomically`. It needs `key`, and either `version` or `value`.
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct Comparison {
+  pub key: Option<Vec<u8>>,
+  /// The key must have this version. 0 means that it must have no value.
+  pub version: Option<i64>,
+  /// The key must have this value. Unlike its version, the value of a lock stays the same when it is renewed.
+  pub value: Option<Vec<u8>>,
+}
+
+impl Comparison {
+  pub fn new<F1, F2, F3>(key: F1, version: F2, value: F3) -> Comparison where F1: Into<Option<Vec<u8>>>, F2: Into<Option<i64>>, F3: Into<Option<Vec<u8>>> {
+    Comparison {
+      key: key.into(),
+      version: version.into(),
+      value: value.into(),
+    }
+  }
+}
+
+impl TSerializable for Comparison {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<Comparison> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<Vec<u8>> = None;
+    let mut f_2: Option<i64> = None;
+    let mut f_3: Option<Vec<u8>> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let val = i_prot.read_bytes()?;
+          f_1 = Some(val);
+        },
+        2 => {
+          let val = i_prot.read_i64()?;
+          f_2 = Some(val);
+        },
+        3 => {
+          let val = i_prot.read_bytes()?;
+          f_3 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = Comparison {
+      key: f_1,
+      version: f_2,
+      value: f_3,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    if let Some(ref fld_var) = self.key {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 1))?;
+      o_prot.write_bytes(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.version {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 2))?;
+      o_prot.write_i64(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.value {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 3))?;
+      o_prot.write_bytes(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+impl Default for Comparison {
+  fn default() -> Self {
+    Comparison{
+      key: Some(Vec::new()),
+      version: Some(0),
+      value: Some(Vec::new()),
+    }
+  }
+}
+
+//
+// TransactionResult
+//
+
+/// The result of `write_atomically`.
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct TransactionResult {
+  /// True if nothing was written because a condition was not met.
+  pub differs: Option<bool>,
+  /// The key of such a condition.
+  pub key: Option<Vec<u8>>,
+}
+
+impl TransactionResult {
+  pub fn new<F1, F2>(differs: F1, key: F2) -> TransactionResult where F1: Into<Option<bool>>, F2: Into<Option<Vec<u8>>> {
+    TransactionResult {
+      differs: differs.into(),
+      key: key.into(),
+    }
+  }
+}
+
+impl TSerializable for TransactionResult {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<TransactionResult> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<bool> = Some(false);
+    let mut f_2: Option<Vec<u8>> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let val = i_prot.read_bool()?;
+          f_1 = Some(val);
+        },
+        2 => {
+          let val = i_prot.read_bytes()?;
+          f_2 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = TransactionResult {
+      differs: f_1,
+      key: f_2,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    if let Some(fld_var) = self.differs {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 1))?;
+      o_prot.write_bool(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.key {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 2))?;
+      o_prot.write_bytes(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+impl Default for TransactionResult {
+  fn default() -> Self {
+    TransactionResult{
+      differs: Some(false),
+      key: Some(Vec::new()),
     }
   }
 }
@@ -5888,8 +6193,8 @@ pub struct RebalanceStatus {
   pub is_forced: Option<bool>,
   /// Sent instead of `saved` if the directory has no placement yet.
   pub saved_in_join: Option<Saved>,
-  /// Says which operations the sender supports. It is 4 since version 0.1.3, and nodes refuse a peer with less.
-  /// For clients, level 1 has updates, watches and locks, level 2 databases and lock queues, and 4 collections.
+  /// Says which operations the sender supports. It is 4 in version 0.1.3, and nodes refuse a peer with less. Level 1
+  /// has updates, watches and locks, level 2 databases and lock queues, 4 collections, and 5 transactions.
   pub feature_level: Option<i32>,
   /// False if the sender has no keys yet, or has missed writes while it was out of service. It counts as
   /// true if it is absent.
@@ -8951,6 +9256,19 @@ pub trait TStoreSyncClient : locator::TLocatorSyncClient {
   /// Reads several keys. If their values do not fit into one reply, it returns results for the first
   /// keys only (at least one). Ask again for the rest.
   fn fetch_many(&mut self, keys: Vec<Vec<u8>>) -> thrift::Result<Vec<ReadResult>>;
+  /// Makes all writes at one instant if all comparisons hold at that instant, and otherwise none. The keys
+  /// may be on any nodes, and each may be written once. Of a write, only `key`, `value`, `ttl` and
+  /// `if_version` count. Attempts with the same `id` take effect once if they arrive within a minute.
+  /// An id whose numbers are both 0 does without that, and saves a write.
+  #[allow(unused_variables)]
+  fn write_atomically(&mut self, comparisons: Vec<Comparison>, writes: Vec<Write>, id: WriteId) -> thrift::Result<TransactionResult> {
+    Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method write_atomically"))
+  }
+  /// Reads several keys at one instant. It is refused if their values do not fit into one reply.
+  #[allow(unused_variables)]
+  fn fetch_atomically(&mut self, keys: Vec<Vec<u8>>) -> thrift::Result<Vec<ReadResult>> {
+    Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method fetch_atomically"))
+  }
   /// Lists the keys that start with `prefix`, in byte order. A page has at most `limit` keys, and
   /// never more than 65,536 keys or 4 MiB. Pass an empty cursor for the first page, and the cursor of
   /// the previous page after that. A key that has a value throughout the listing appears exactly once.
@@ -9080,6 +9398,17 @@ pub trait TStoreSyncClient : locator::TLocatorSyncClient {
   fn end_turn(&mut self, key: Vec<u8>, id: WriteId) -> thrift::Result<()> {
     Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method end_turn"))
   }
+  /// Works like `take_turn` for each key in order, but reads none. A turn ends with any write whose id has
+  /// the same origin, unless that write is a LOCK.
+  #[allow(unused_variables)]
+  fn take_turns(&mut self, keys: Vec<Vec<u8>>, id: WriteId, millis: i32, is_exclusive: bool) -> thrift::Result<()> {
+    Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method take_turns"))
+  }
+  /// Works like `end_turn` for several keys.
+  #[allow(unused_variables)]
+  fn end_turns(&mut self, keys: Vec<Vec<u8>>, id: WriteId) -> thrift::Result<()> {
+    Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method end_turns"))
+  }
   /// Passes messages to this node's Redis port, and returns the answers to the first ones. The rest must be repeated.
   /// The messages of a `link` are numbered, here from `first` on, so that none is passed on twice.
   /// A process of another generation drops them.
@@ -9121,6 +9450,12 @@ pub trait TStoreSyncClient : locator::TLocatorSyncClient {
   #[allow(unused_variables)]
   fn mark_committed(&mut self, primary: NodeId, finished: i64) -> thrift::Result<()> {
     Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method mark_committed"))
+  }
+  /// Stops transactions on several keys for some seconds, because a node that does not know them wants to join.
+  /// Returns true if this node holds neither an intent nor a commit record.
+  #[allow(unused_variables)]
+  fn pause_transactions(&mut self) -> thrift::Result<bool> {
+    Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method pause_transactions"))
   }
 }
 
@@ -9484,6 +9819,60 @@ impl <C: TThriftClient + TStoreSyncClientMarker + locator::TLocatorSyncClientMar
       }
       verify_expected_message_type(TMessageType::Reply, message_ident.message_type)?;
       let result = StoreFetchManyResult::read_from_in_protocol(self.i_prot_mut())?;
+      self.i_prot_mut().read_message_end()?;
+      result.ok_or()
+    }
+  }
+  fn write_atomically(&mut self, comparisons: Vec<Comparison>, writes: Vec<Write>, id: WriteId) -> thrift::Result<TransactionResult> {
+    (
+      {
+        self.increment_sequence_number();
+        let message_ident = TMessageIdentifier::new("write_atomically", TMessageType::Call, self.sequence_number());
+        let call_args = StoreWriteAtomicallyArgs { comparisons, writes, id };
+        self.o_prot_mut().write_message_begin(&message_ident)?;
+        call_args.write_to_out_protocol(self.o_prot_mut())?;
+        self.o_prot_mut().write_message_end()?;
+        self.o_prot_mut().flush()
+      }
+    )?;
+    {
+      let message_ident = self.i_prot_mut().read_message_begin()?;
+      verify_expected_sequence_number(self.sequence_number(), message_ident.sequence_number)?;
+      verify_expected_service_call("write_atomically", &message_ident.name)?;
+      if message_ident.message_type == TMessageType::Exception {
+        let remote_error = thrift::Error::read_application_error_from_in_protocol(self.i_prot_mut())?;
+        self.i_prot_mut().read_message_end()?;
+        return Err(thrift::Error::Application(remote_error))
+      }
+      verify_expected_message_type(TMessageType::Reply, message_ident.message_type)?;
+      let result = StoreWriteAtomicallyResult::read_from_in_protocol(self.i_prot_mut())?;
+      self.i_prot_mut().read_message_end()?;
+      result.ok_or()
+    }
+  }
+  fn fetch_atomically(&mut self, keys: Vec<Vec<u8>>) -> thrift::Result<Vec<ReadResult>> {
+    (
+      {
+        self.increment_sequence_number();
+        let message_ident = TMessageIdentifier::new("fetch_atomically", TMessageType::Call, self.sequence_number());
+        let call_args = StoreFetchAtomicallyArgs { keys };
+        self.o_prot_mut().write_message_begin(&message_ident)?;
+        call_args.write_to_out_protocol(self.o_prot_mut())?;
+        self.o_prot_mut().write_message_end()?;
+        self.o_prot_mut().flush()
+      }
+    )?;
+    {
+      let message_ident = self.i_prot_mut().read_message_begin()?;
+      verify_expected_sequence_number(self.sequence_number(), message_ident.sequence_number)?;
+      verify_expected_service_call("fetch_atomically", &message_ident.name)?;
+      if message_ident.message_type == TMessageType::Exception {
+        let remote_error = thrift::Error::read_application_error_from_in_protocol(self.i_prot_mut())?;
+        self.i_prot_mut().read_message_end()?;
+        return Err(thrift::Error::Application(remote_error))
+      }
+      verify_expected_message_type(TMessageType::Reply, message_ident.message_type)?;
+      let result = StoreFetchAtomicallyResult::read_from_in_protocol(self.i_prot_mut())?;
       self.i_prot_mut().read_message_end()?;
       result.ok_or()
     }
@@ -10217,6 +10606,60 @@ impl <C: TThriftClient + TStoreSyncClientMarker + locator::TLocatorSyncClientMar
       result.ok_or()
     }
   }
+  fn take_turns(&mut self, keys: Vec<Vec<u8>>, id: WriteId, millis: i32, is_exclusive: bool) -> thrift::Result<()> {
+    (
+      {
+        self.increment_sequence_number();
+        let message_ident = TMessageIdentifier::new("take_turns", TMessageType::Call, self.sequence_number());
+        let call_args = StoreTakeTurnsArgs { keys, id, millis, is_exclusive };
+        self.o_prot_mut().write_message_begin(&message_ident)?;
+        call_args.write_to_out_protocol(self.o_prot_mut())?;
+        self.o_prot_mut().write_message_end()?;
+        self.o_prot_mut().flush()
+      }
+    )?;
+    {
+      let message_ident = self.i_prot_mut().read_message_begin()?;
+      verify_expected_sequence_number(self.sequence_number(), message_ident.sequence_number)?;
+      verify_expected_service_call("take_turns", &message_ident.name)?;
+      if message_ident.message_type == TMessageType::Exception {
+        let remote_error = thrift::Error::read_application_error_from_in_protocol(self.i_prot_mut())?;
+        self.i_prot_mut().read_message_end()?;
+        return Err(thrift::Error::Application(remote_error))
+      }
+      verify_expected_message_type(TMessageType::Reply, message_ident.message_type)?;
+      let result = StoreTakeTurnsResult::read_from_in_protocol(self.i_prot_mut())?;
+      self.i_prot_mut().read_message_end()?;
+      result.ok_or()
+    }
+  }
+  fn end_turns(&mut self, keys: Vec<Vec<u8>>, id: WriteId) -> thrift::Result<()> {
+    (
+      {
+        self.increment_sequence_number();
+        let message_ident = TMessageIdentifier::new("end_turns", TMessageType::Call, self.sequence_number());
+        let call_args = StoreEndTurnsArgs { keys, id };
+        self.o_prot_mut().write_message_begin(&message_ident)?;
+        call_args.write_to_out_protocol(self.o_prot_mut())?;
+        self.o_prot_mut().write_message_end()?;
+        self.o_prot_mut().flush()
+      }
+    )?;
+    {
+      let message_ident = self.i_prot_mut().read_message_begin()?;
+      verify_expected_sequence_number(self.sequence_number(), message_ident.sequence_number)?;
+      verify_expected_service_call("end_turns", &message_ident.name)?;
+      if message_ident.message_type == TMessageType::Exception {
+        let remote_error = thrift::Error::read_application_error_from_in_protocol(self.i_prot_mut())?;
+        self.i_prot_mut().read_message_end()?;
+        return Err(thrift::Error::Application(remote_error))
+      }
+      verify_expected_message_type(TMessageType::Reply, message_ident.message_type)?;
+      let result = StoreEndTurnsResult::read_from_in_protocol(self.i_prot_mut())?;
+      self.i_prot_mut().read_message_end()?;
+      result.ok_or()
+    }
+  }
   fn deliver(&mut self, generation: i64, link: i64, first: i64, messages: Vec<BusMessage>) -> thrift::Result<Vec<BusAnswer>> {
     (
       {
@@ -10406,6 +10849,33 @@ impl <C: TThriftClient + TStoreSyncClientMarker + locator::TLocatorSyncClientMar
       result.ok_or()
     }
   }
+  fn pause_transactions(&mut self) -> thrift::Result<bool> {
+    (
+      {
+        self.increment_sequence_number();
+        let message_ident = TMessageIdentifier::new("pause_transactions", TMessageType::Call, self.sequence_number());
+        let call_args = StorePauseTransactionsArgs {  };
+        self.o_prot_mut().write_message_begin(&message_ident)?;
+        call_args.write_to_out_protocol(self.o_prot_mut())?;
+        self.o_prot_mut().write_message_end()?;
+        self.o_prot_mut().flush()
+      }
+    )?;
+    {
+      let message_ident = self.i_prot_mut().read_message_begin()?;
+      verify_expected_sequence_number(self.sequence_number(), message_ident.sequence_number)?;
+      verify_expected_service_call("pause_transactions", &message_ident.name)?;
+      if message_ident.message_type == TMessageType::Exception {
+        let remote_error = thrift::Error::read_application_error_from_in_protocol(self.i_prot_mut())?;
+        self.i_prot_mut().read_message_end()?;
+        return Err(thrift::Error::Application(remote_error))
+      }
+      verify_expected_message_type(TMessageType::Reply, message_ident.message_type)?;
+      let result = StorePauseTransactionsResult::read_from_in_protocol(self.i_prot_mut())?;
+      self.i_prot_mut().read_message_end()?;
+      result.ok_or()
+    }
+  }
 }
 
 //
@@ -10461,6 +10931,19 @@ pub trait StoreSyncHandler : locator::LocatorSyncHandler {
   /// Reads several keys. If their values do not fit into one reply, it returns results for the first
   /// keys only (at least one). Ask again for the rest.
   fn handle_fetch_many(&self, keys: Vec<Vec<u8>>) -> thrift::Result<Vec<ReadResult>>;
+  /// Makes all writes at one instant if all comparisons hold at that instant, and otherwise none. The keys
+  /// may be on any nodes, and each may be written once. Of a write, only `key`, `value`, `ttl` and
+  /// `if_version` count. Attempts with the same `id` take effect once if they arrive within a minute.
+  /// An id whose numbers are both 0 does without that, and saves a write.
+  #[allow(unused_variables)]
+  fn handle_write_atomically(&self, comparisons: Vec<Comparison>, writes: Vec<Write>, id: WriteId) -> thrift::Result<TransactionResult> {
+    Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method write_atomically"))
+  }
+  /// Reads several keys at one instant. It is refused if their values do not fit into one reply.
+  #[allow(unused_variables)]
+  fn handle_fetch_atomically(&self, keys: Vec<Vec<u8>>) -> thrift::Result<Vec<ReadResult>> {
+    Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method fetch_atomically"))
+  }
   /// Lists the keys that start with `prefix`, in byte order. A page has at most `limit` keys, and
   /// never more than 65,536 keys or 4 MiB. Pass an empty cursor for the first page, and the cursor of
   /// the previous page after that. A key that has a value throughout the listing appears exactly once.
@@ -10590,6 +11073,17 @@ pub trait StoreSyncHandler : locator::LocatorSyncHandler {
   fn handle_end_turn(&self, key: Vec<u8>, id: WriteId) -> thrift::Result<()> {
     Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method end_turn"))
   }
+  /// Works like `take_turn` for each key in order, but reads none. A turn ends with any write whose id has
+  /// the same origin, unless that write is a LOCK.
+  #[allow(unused_variables)]
+  fn handle_take_turns(&self, keys: Vec<Vec<u8>>, id: WriteId, millis: i32, is_exclusive: bool) -> thrift::Result<()> {
+    Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method take_turns"))
+  }
+  /// Works like `end_turn` for several keys.
+  #[allow(unused_variables)]
+  fn handle_end_turns(&self, keys: Vec<Vec<u8>>, id: WriteId) -> thrift::Result<()> {
+    Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method end_turns"))
+  }
   /// Passes messages to this node's Redis port, and returns the answers to the first ones. The rest must be repeated.
   /// The messages of a `link` are numbered, here from `first` on, so that none is passed on twice.
   /// A process of another generation drops them.
@@ -10631,6 +11125,12 @@ pub trait StoreSyncHandler : locator::LocatorSyncHandler {
   #[allow(unused_variables)]
   fn handle_mark_committed(&self, primary: NodeId, finished: i64) -> thrift::Result<()> {
     Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method mark_committed"))
+  }
+  /// Stops transactions on several keys for some seconds, because a node that does not know them wants to join.
+  /// Returns true if this node holds neither an intent nor a commit record.
+  #[allow(unused_variables)]
+  fn handle_pause_transactions(&self) -> thrift::Result<bool> {
+    Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method pause_transactions"))
   }
 }
 
@@ -10682,6 +11182,12 @@ impl <H: StoreSyncHandler> StoreSyncProcessor<H> {
   }
   fn process_fetch_many(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     TStoreProcessFunctions::process_fetch_many(&self.handler, incoming_sequence_number, i_prot, o_prot)
+  }
+  fn process_write_atomically(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    TStoreProcessFunctions::process_write_atomically(&self.handler, incoming_sequence_number, i_prot, o_prot)
+  }
+  fn process_fetch_atomically(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    TStoreProcessFunctions::process_fetch_atomically(&self.handler, incoming_sequence_number, i_prot, o_prot)
   }
   fn process_list_keys(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     TStoreProcessFunctions::process_list_keys(&self.handler, incoming_sequence_number, i_prot, o_prot)
@@ -10764,6 +11270,12 @@ impl <H: StoreSyncHandler> StoreSyncProcessor<H> {
   fn process_end_turn(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     TStoreProcessFunctions::process_end_turn(&self.handler, incoming_sequence_number, i_prot, o_prot)
   }
+  fn process_take_turns(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    TStoreProcessFunctions::process_take_turns(&self.handler, incoming_sequence_number, i_prot, o_prot)
+  }
+  fn process_end_turns(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    TStoreProcessFunctions::process_end_turns(&self.handler, incoming_sequence_number, i_prot, o_prot)
+  }
   fn process_deliver(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     TStoreProcessFunctions::process_deliver(&self.handler, incoming_sequence_number, i_prot, o_prot)
   }
@@ -10784,6 +11296,9 @@ impl <H: StoreSyncHandler> StoreSyncProcessor<H> {
   }
   fn process_mark_committed(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     TStoreProcessFunctions::process_mark_committed(&self.handler, incoming_sequence_number, i_prot, o_prot)
+  }
+  fn process_pause_transactions(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    TStoreProcessFunctions::process_pause_transactions(&self.handler, incoming_sequence_number, i_prot, o_prot)
   }
   fn process_join(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     locator::TLocatorProcessFunctions::process_join(&self.handler, incoming_sequence_number, i_prot, o_prot)
@@ -11565,6 +12080,126 @@ impl TStoreProcessFunctions {
               )
             };
             let message_ident = TMessageIdentifier::new("fetch_many", TMessageType::Exception, incoming_sequence_number);
+            o_prot.write_message_begin(&message_ident)?;
+            thrift::Error::write_application_error_to_out_protocol(&ret_err, o_prot)?;
+            o_prot.write_message_end()?;
+            o_prot.flush()
+          },
+        }
+      },
+    }
+  }
+  pub fn process_write_atomically<H: StoreSyncHandler>(handler: &H, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let args = StoreWriteAtomicallyArgs::read_from_in_protocol(i_prot)?;
+    match handler.handle_write_atomically(args.comparisons, args.writes, args.id) {
+      Ok(handler_return) => {
+        let message_ident = TMessageIdentifier::new("write_atomically", TMessageType::Reply, incoming_sequence_number);
+        o_prot.write_message_begin(&message_ident)?;
+        let ret = StoreWriteAtomicallyResult { result_value: Some(handler_return), refused: None };
+        ret.write_to_out_protocol(o_prot)?;
+        o_prot.write_message_end()?;
+        o_prot.flush()
+      },
+      Err(e) => {
+        match e {
+          thrift::Error::User(usr_err) => {
+            if usr_err.downcast_ref::<Refused>().is_some() {
+              let err = usr_err.downcast::<Refused>().expect("downcast already checked");
+              let ret_err = StoreWriteAtomicallyResult{ result_value: None, refused: Some(*err) };
+              let message_ident = TMessageIdentifier::new("write_atomically", TMessageType::Reply, incoming_sequence_number);
+              o_prot.write_message_begin(&message_ident)?;
+              ret_err.write_to_out_protocol(o_prot)?;
+              o_prot.write_message_end()?;
+              o_prot.flush()
+            } else {
+              let ret_err = {
+                ApplicationError::new(
+                  ApplicationErrorKind::Unknown,
+                  usr_err.to_string()
+                )
+              };
+              let message_ident = TMessageIdentifier::new("write_atomically", TMessageType::Exception, incoming_sequence_number);
+              o_prot.write_message_begin(&message_ident)?;
+              thrift::Error::write_application_error_to_out_protocol(&ret_err, o_prot)?;
+              o_prot.write_message_end()?;
+              o_prot.flush()
+            }
+          },
+          thrift::Error::Application(app_err) => {
+            let message_ident = TMessageIdentifier::new("write_atomically", TMessageType::Exception, incoming_sequence_number);
+            o_prot.write_message_begin(&message_ident)?;
+            thrift::Error::write_application_error_to_out_protocol(&app_err, o_prot)?;
+            o_prot.write_message_end()?;
+            o_prot.flush()
+          },
+          _ => {
+            let ret_err = {
+              ApplicationError::new(
+                ApplicationErrorKind::Unknown,
+                e.to_string()
+              )
+            };
+            let message_ident = TMessageIdentifier::new("write_atomically", TMessageType::Exception, incoming_sequence_number);
+            o_prot.write_message_begin(&message_ident)?;
+            thrift::Error::write_application_error_to_out_protocol(&ret_err, o_prot)?;
+            o_prot.write_message_end()?;
+            o_prot.flush()
+          },
+        }
+      },
+    }
+  }
+  pub fn process_fetch_atomically<H: StoreSyncHandler>(handler: &H, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let args = StoreFetchAtomicallyArgs::read_from_in_protocol(i_prot)?;
+    match handler.handle_fetch_atomically(args.keys) {
+      Ok(handler_return) => {
+        let message_ident = TMessageIdentifier::new("fetch_atomically", TMessageType::Reply, incoming_sequence_number);
+        o_prot.write_message_begin(&message_ident)?;
+        let ret = StoreFetchAtomicallyResult { result_value: Some(handler_return), refused: None };
+        ret.write_to_out_protocol(o_prot)?;
+        o_prot.write_message_end()?;
+        o_prot.flush()
+      },
+      Err(e) => {
+        match e {
+          thrift::Error::User(usr_err) => {
+            if usr_err.downcast_ref::<Refused>().is_some() {
+              let err = usr_err.downcast::<Refused>().expect("downcast already checked");
+              let ret_err = StoreFetchAtomicallyResult{ result_value: None, refused: Some(*err) };
+              let message_ident = TMessageIdentifier::new("fetch_atomically", TMessageType::Reply, incoming_sequence_number);
+              o_prot.write_message_begin(&message_ident)?;
+              ret_err.write_to_out_protocol(o_prot)?;
+              o_prot.write_message_end()?;
+              o_prot.flush()
+            } else {
+              let ret_err = {
+                ApplicationError::new(
+                  ApplicationErrorKind::Unknown,
+                  usr_err.to_string()
+                )
+              };
+              let message_ident = TMessageIdentifier::new("fetch_atomically", TMessageType::Exception, incoming_sequence_number);
+              o_prot.write_message_begin(&message_ident)?;
+              thrift::Error::write_application_error_to_out_protocol(&ret_err, o_prot)?;
+              o_prot.write_message_end()?;
+              o_prot.flush()
+            }
+          },
+          thrift::Error::Application(app_err) => {
+            let message_ident = TMessageIdentifier::new("fetch_atomically", TMessageType::Exception, incoming_sequence_number);
+            o_prot.write_message_begin(&message_ident)?;
+            thrift::Error::write_application_error_to_out_protocol(&app_err, o_prot)?;
+            o_prot.write_message_end()?;
+            o_prot.flush()
+          },
+          _ => {
+            let ret_err = {
+              ApplicationError::new(
+                ApplicationErrorKind::Unknown,
+                e.to_string()
+              )
+            };
+            let message_ident = TMessageIdentifier::new("fetch_atomically", TMessageType::Exception, incoming_sequence_number);
             o_prot.write_message_begin(&message_ident)?;
             thrift::Error::write_application_error_to_out_protocol(&ret_err, o_prot)?;
             o_prot.write_message_end()?;
@@ -13102,6 +13737,103 @@ impl TStoreProcessFunctions {
       },
     }
   }
+  pub fn process_take_turns<H: StoreSyncHandler>(handler: &H, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let args = StoreTakeTurnsArgs::read_from_in_protocol(i_prot)?;
+    match handler.handle_take_turns(args.keys, args.id, args.millis, args.is_exclusive) {
+      Ok(_) => {
+        let message_ident = TMessageIdentifier::new("take_turns", TMessageType::Reply, incoming_sequence_number);
+        o_prot.write_message_begin(&message_ident)?;
+        let ret = StoreTakeTurnsResult { refused: None };
+        ret.write_to_out_protocol(o_prot)?;
+        o_prot.write_message_end()?;
+        o_prot.flush()
+      },
+      Err(e) => {
+        match e {
+          thrift::Error::User(usr_err) => {
+            if usr_err.downcast_ref::<Refused>().is_some() {
+              let err = usr_err.downcast::<Refused>().expect("downcast already checked");
+              let ret_err = StoreTakeTurnsResult{ refused: Some(*err) };
+              let message_ident = TMessageIdentifier::new("take_turns", TMessageType::Reply, incoming_sequence_number);
+              o_prot.write_message_begin(&message_ident)?;
+              ret_err.write_to_out_protocol(o_prot)?;
+              o_prot.write_message_end()?;
+              o_prot.flush()
+            } else {
+              let ret_err = {
+                ApplicationError::new(
+                  ApplicationErrorKind::Unknown,
+                  usr_err.to_string()
+                )
+              };
+              let message_ident = TMessageIdentifier::new("take_turns", TMessageType::Exception, incoming_sequence_number);
+              o_prot.write_message_begin(&message_ident)?;
+              thrift::Error::write_application_error_to_out_protocol(&ret_err, o_prot)?;
+              o_prot.write_message_end()?;
+              o_prot.flush()
+            }
+          },
+          thrift::Error::Application(app_err) => {
+            let message_ident = TMessageIdentifier::new("take_turns", TMessageType::Exception, incoming_sequence_number);
+            o_prot.write_message_begin(&message_ident)?;
+            thrift::Error::write_application_error_to_out_protocol(&app_err, o_prot)?;
+            o_prot.write_message_end()?;
+            o_prot.flush()
+          },
+          _ => {
+            let ret_err = {
+              ApplicationError::new(
+                ApplicationErrorKind::Unknown,
+                e.to_string()
+              )
+            };
+            let message_ident = TMessageIdentifier::new("take_turns", TMessageType::Exception, incoming_sequence_number);
+            o_prot.write_message_begin(&message_ident)?;
+            thrift::Error::write_application_error_to_out_protocol(&ret_err, o_prot)?;
+            o_prot.write_message_end()?;
+            o_prot.flush()
+          },
+        }
+      },
+    }
+  }
+  pub fn process_end_turns<H: StoreSyncHandler>(handler: &H, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let args = StoreEndTurnsArgs::read_from_in_protocol(i_prot)?;
+    match handler.handle_end_turns(args.keys, args.id) {
+      Ok(_) => {
+        let message_ident = TMessageIdentifier::new("end_turns", TMessageType::Reply, incoming_sequence_number);
+        o_prot.write_message_begin(&message_ident)?;
+        let ret = StoreEndTurnsResult {  };
+        ret.write_to_out_protocol(o_prot)?;
+        o_prot.write_message_end()?;
+        o_prot.flush()
+      },
+      Err(e) => {
+        match e {
+          thrift::Error::Application(app_err) => {
+            let message_ident = TMessageIdentifier::new("end_turns", TMessageType::Exception, incoming_sequence_number);
+            o_prot.write_message_begin(&message_ident)?;
+            thrift::Error::write_application_error_to_out_protocol(&app_err, o_prot)?;
+            o_prot.write_message_end()?;
+            o_prot.flush()
+          },
+          _ => {
+            let ret_err = {
+              ApplicationError::new(
+                ApplicationErrorKind::Unknown,
+                e.to_string()
+              )
+            };
+            let message_ident = TMessageIdentifier::new("end_turns", TMessageType::Exception, incoming_sequence_number);
+            o_prot.write_message_begin(&message_ident)?;
+            thrift::Error::write_application_error_to_out_protocol(&ret_err, o_prot)?;
+            o_prot.write_message_end()?;
+            o_prot.flush()
+          },
+        }
+      },
+    }
+  }
   pub fn process_deliver<H: StoreSyncHandler>(handler: &H, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     let args = StoreDeliverArgs::read_from_in_protocol(i_prot)?;
     match handler.handle_deliver(args.generation, args.link, args.first, args.messages) {
@@ -13430,6 +14162,43 @@ impl TStoreProcessFunctions {
       },
     }
   }
+  pub fn process_pause_transactions<H: StoreSyncHandler>(handler: &H, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let _ = StorePauseTransactionsArgs::read_from_in_protocol(i_prot)?;
+    match handler.handle_pause_transactions() {
+      Ok(handler_return) => {
+        let message_ident = TMessageIdentifier::new("pause_transactions", TMessageType::Reply, incoming_sequence_number);
+        o_prot.write_message_begin(&message_ident)?;
+        let ret = StorePauseTransactionsResult { result_value: Some(handler_return) };
+        ret.write_to_out_protocol(o_prot)?;
+        o_prot.write_message_end()?;
+        o_prot.flush()
+      },
+      Err(e) => {
+        match e {
+          thrift::Error::Application(app_err) => {
+            let message_ident = TMessageIdentifier::new("pause_transactions", TMessageType::Exception, incoming_sequence_number);
+            o_prot.write_message_begin(&message_ident)?;
+            thrift::Error::write_application_error_to_out_protocol(&app_err, o_prot)?;
+            o_prot.write_message_end()?;
+            o_prot.flush()
+          },
+          _ => {
+            let ret_err = {
+              ApplicationError::new(
+                ApplicationErrorKind::Unknown,
+                e.to_string()
+              )
+            };
+            let message_ident = TMessageIdentifier::new("pause_transactions", TMessageType::Exception, incoming_sequence_number);
+            o_prot.write_message_begin(&message_ident)?;
+            thrift::Error::write_application_error_to_out_protocol(&ret_err, o_prot)?;
+            o_prot.write_message_end()?;
+            o_prot.flush()
+          },
+        }
+      },
+    }
+  }
 }
 
 impl <H: StoreSyncHandler> TProcessor for StoreSyncProcessor<H> {
@@ -13474,6 +14243,12 @@ impl <H: StoreSyncHandler> TProcessor for StoreSyncProcessor<H> {
       },
       "fetch_many" => {
         self.process_fetch_many(message_ident.sequence_number, i_prot, o_prot)
+      },
+      "write_atomically" => {
+        self.process_write_atomically(message_ident.sequence_number, i_prot, o_prot)
+      },
+      "fetch_atomically" => {
+        self.process_fetch_atomically(message_ident.sequence_number, i_prot, o_prot)
       },
       "list_keys" => {
         self.process_list_keys(message_ident.sequence_number, i_prot, o_prot)
@@ -13556,6 +14331,12 @@ impl <H: StoreSyncHandler> TProcessor for StoreSyncProcessor<H> {
       "end_turn" => {
         self.process_end_turn(message_ident.sequence_number, i_prot, o_prot)
       },
+      "take_turns" => {
+        self.process_take_turns(message_ident.sequence_number, i_prot, o_prot)
+      },
+      "end_turns" => {
+        self.process_end_turns(message_ident.sequence_number, i_prot, o_prot)
+      },
       "deliver" => {
         self.process_deliver(message_ident.sequence_number, i_prot, o_prot)
       },
@@ -13576,6 +14357,9 @@ impl <H: StoreSyncHandler> TProcessor for StoreSyncProcessor<H> {
       },
       "mark_committed" => {
         self.process_mark_committed(message_ident.sequence_number, i_prot, o_prot)
+      },
+      "pause_transactions" => {
+        self.process_pause_transactions(message_ident.sequence_number, i_prot, o_prot)
       },
       "join" => {
         self.process_join(message_ident.sequence_number, i_prot, o_prot)
@@ -15349,6 +16133,318 @@ impl StoreFetchManyResult {
 }
 
 //
+// StoreWriteAtomicallyArgs
+//
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+struct StoreWriteAtomicallyArgs {
+  comparisons: Vec<Comparison>,
+  writes: Vec<Write>,
+  id: WriteId,
+}
+
+impl StoreWriteAtomicallyArgs {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<StoreWriteAtomicallyArgs> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<Vec<Comparison>> = None;
+    let mut f_2: Option<Vec<Write>> = None;
+    let mut f_3: Option<WriteId> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let list_ident = i_prot.read_list_begin()?;
+          let mut val: Vec<Comparison> = Vec::with_capacity(list_ident.size as usize);
+          for _ in 0..list_ident.size {
+            let list_elem_71 = Comparison::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_71);
+          }
+          i_prot.read_list_end()?;
+          f_1 = Some(val);
+        },
+        2 => {
+          let list_ident = i_prot.read_list_begin()?;
+          let mut val: Vec<Write> = Vec::with_capacity(list_ident.size as usize);
+          for _ in 0..list_ident.size {
+            let list_elem_72 = Write::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_72);
+          }
+          i_prot.read_list_end()?;
+          f_2 = Some(val);
+        },
+        3 => {
+          let val = WriteId::read_from_in_protocol(i_prot)?;
+          f_3 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    verify_required_field_exists("StoreWriteAtomicallyArgs.comparisons", &f_1)?;
+    verify_required_field_exists("StoreWriteAtomicallyArgs.writes", &f_2)?;
+    verify_required_field_exists("StoreWriteAtomicallyArgs.id", &f_3)?;
+    let ret = StoreWriteAtomicallyArgs {
+      comparisons: f_1.expect("auto-generated code should have checked for presence of required fields"),
+      writes: f_2.expect("auto-generated code should have checked for presence of required fields"),
+      id: f_3.expect("auto-generated code should have checked for presence of required fields"),
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 1))?;
+    o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, self.comparisons.len() as i32))?;
+    for e in &self.comparisons {
+      e.write_to_out_protocol(o_prot)?;
+    }
+    o_prot.write_list_end()?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 2))?;
+    o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, self.writes.len() as i32))?;
+    for e in &self.writes {
+      e.write_to_out_protocol(o_prot)?;
+    }
+    o_prot.write_list_end()?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 3))?;
+    self.id.write_to_out_protocol(o_prot)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
+// StoreWriteAtomicallyResult
+//
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+struct StoreWriteAtomicallyResult {
+  result_value: Option<TransactionResult>,
+  refused: Option<Refused>,
+}
+
+impl StoreWriteAtomicallyResult {
+  fn ok_or(self) -> thrift::Result<TransactionResult> {
+    if self.refused.is_some() {
+      Err(thrift::Error::User(Box::new(self.refused.unwrap())))
+    } else if self.result_value.is_some() {
+      Ok(self.result_value.unwrap())
+    } else {
+      Err(
+        thrift::Error::Application(
+          ApplicationError::new(
+            ApplicationErrorKind::MissingResult,
+            "no result received for StoreWriteAtomically"
+          )
+        )
+      )
+    }
+  }
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<StoreWriteAtomicallyResult> {
+    i_prot.read_struct_begin()?;
+    let mut f_0: Option<TransactionResult> = None;
+    let mut f_1: Option<Refused> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        0 => {
+          let val = TransactionResult::read_from_in_protocol(i_prot)?;
+          f_0 = Some(val);
+        },
+        1 => {
+          let val = Refused::read_from_in_protocol(i_prot)?;
+          f_1 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = StoreWriteAtomicallyResult {
+      result_value: f_0,
+      refused: f_1,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    if let Some(ref fld_var) = self.result_value {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 0))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.refused {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
+// StoreFetchAtomicallyArgs
+//
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+struct StoreFetchAtomicallyArgs {
+  keys: Vec<Vec<u8>>,
+}
+
+impl StoreFetchAtomicallyArgs {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<StoreFetchAtomicallyArgs> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<Vec<Vec<u8>>> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let list_ident = i_prot.read_list_begin()?;
+          let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
+          for _ in 0..list_ident.size {
+            let list_elem_73 = i_prot.read_bytes()?;
+            val.push(list_elem_73);
+          }
+          i_prot.read_list_end()?;
+          f_1 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    verify_required_field_exists("StoreFetchAtomicallyArgs.keys", &f_1)?;
+    let ret = StoreFetchAtomicallyArgs {
+      keys: f_1.expect("auto-generated code should have checked for presence of required fields"),
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 1))?;
+    o_prot.write_list_begin(&TListIdentifier::new(TType::String, self.keys.len() as i32))?;
+    for e in &self.keys {
+      o_prot.write_bytes(e)?;
+    }
+    o_prot.write_list_end()?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
+// StoreFetchAtomicallyResult
+//
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+struct StoreFetchAtomicallyResult {
+  result_value: Option<Vec<ReadResult>>,
+  refused: Option<Refused>,
+}
+
+impl StoreFetchAtomicallyResult {
+  fn ok_or(self) -> thrift::Result<Vec<ReadResult>> {
+    if self.refused.is_some() {
+      Err(thrift::Error::User(Box::new(self.refused.unwrap())))
+    } else if self.result_value.is_some() {
+      Ok(self.result_value.unwrap())
+    } else {
+      Err(
+        thrift::Error::Application(
+          ApplicationError::new(
+            ApplicationErrorKind::MissingResult,
+            "no result received for StoreFetchAtomically"
+          )
+        )
+      )
+    }
+  }
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<StoreFetchAtomicallyResult> {
+    i_prot.read_struct_begin()?;
+    let mut f_0: Option<Vec<ReadResult>> = None;
+    let mut f_1: Option<Refused> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        0 => {
+          let list_ident = i_prot.read_list_begin()?;
+          let mut val: Vec<ReadResult> = Vec::with_capacity(list_ident.size as usize);
+          for _ in 0..list_ident.size {
+            let list_elem_74 = ReadResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_74);
+          }
+          i_prot.read_list_end()?;
+          f_0 = Some(val);
+        },
+        1 => {
+          let val = Refused::read_from_in_protocol(i_prot)?;
+          f_1 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = StoreFetchAtomicallyResult {
+      result_value: f_0,
+      refused: f_1,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    if let Some(ref fld_var) = self.result_value {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 0))?;
+      o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
+      for e in fld_var {
+        e.write_to_out_protocol(o_prot)?;
+      }
+      o_prot.write_list_end()?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.refused {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
 // StoreListKeysArgs
 //
 
@@ -16402,8 +17498,8 @@ impl StoreWriteAsPrimaryArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Write> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_71 = Write::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_71);
+            let list_elem_75 = Write::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_75);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -16548,8 +17644,8 @@ impl StoreUpdateAsPrimaryArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Update> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_72 = Update::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_72);
+            let list_elem_76 = Update::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_76);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -17016,8 +18112,8 @@ impl StoreReplicateArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Copy> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_73 = Copy::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_73);
+            let list_elem_77 = Copy::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_77);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -17296,8 +18392,8 @@ impl StoreRecallWritesArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_74 = WriteId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_74);
+            let list_elem_78 = WriteId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_78);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -17372,8 +18468,8 @@ impl StoreRecallWritesResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_75 = WriteResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_75);
+            let list_elem_79 = WriteResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_79);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -17443,8 +18539,8 @@ impl StoreFetchAsOwnerArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_76 = i_prot.read_bytes()?;
-            val.push(list_elem_76);
+            let list_elem_80 = i_prot.read_bytes()?;
+            val.push(list_elem_80);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -17528,8 +18624,8 @@ impl StoreFetchAsOwnerResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<ReadResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_77 = ReadResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_77);
+            let list_elem_81 = ReadResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_81);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -18615,8 +19711,8 @@ impl StoreCountKeysResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<KeyCount> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_78 = KeyCount::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_78);
+            let list_elem_82 = KeyCount::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_82);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -19086,6 +20182,261 @@ impl StoreEndTurnResult {
 }
 
 //
+// StoreTakeTurnsArgs
+//
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+struct StoreTakeTurnsArgs {
+  keys: Vec<Vec<u8>>,
+  id: WriteId,
+  millis: i32,
+  is_exclusive: bool,
+}
+
+impl StoreTakeTurnsArgs {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<StoreTakeTurnsArgs> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<Vec<Vec<u8>>> = None;
+    let mut f_2: Option<WriteId> = None;
+    let mut f_3: Option<i32> = None;
+    let mut f_4: Option<bool> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let list_ident = i_prot.read_list_begin()?;
+          let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
+          for _ in 0..list_ident.size {
+            let list_elem_83 = i_prot.read_bytes()?;
+            val.push(list_elem_83);
+          }
+          i_prot.read_list_end()?;
+          f_1 = Some(val);
+        },
+        2 => {
+          let val = WriteId::read_from_in_protocol(i_prot)?;
+          f_2 = Some(val);
+        },
+        3 => {
+          let val = i_prot.read_i32()?;
+          f_3 = Some(val);
+        },
+        4 => {
+          let val = i_prot.read_bool()?;
+          f_4 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    verify_required_field_exists("StoreTakeTurnsArgs.keys", &f_1)?;
+    verify_required_field_exists("StoreTakeTurnsArgs.id", &f_2)?;
+    verify_required_field_exists("StoreTakeTurnsArgs.millis", &f_3)?;
+    verify_required_field_exists("StoreTakeTurnsArgs.is_exclusive", &f_4)?;
+    let ret = StoreTakeTurnsArgs {
+      keys: f_1.expect("auto-generated code should have checked for presence of required fields"),
+      id: f_2.expect("auto-generated code should have checked for presence of required fields"),
+      millis: f_3.expect("auto-generated code should have checked for presence of required fields"),
+      is_exclusive: f_4.expect("auto-generated code should have checked for presence of required fields"),
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 1))?;
+    o_prot.write_list_begin(&TListIdentifier::new(TType::String, self.keys.len() as i32))?;
+    for e in &self.keys {
+      o_prot.write_bytes(e)?;
+    }
+    o_prot.write_list_end()?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 2))?;
+    self.id.write_to_out_protocol(o_prot)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I32, 3))?;
+    o_prot.write_i32(self.millis)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 4))?;
+    o_prot.write_bool(self.is_exclusive)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
+// StoreTakeTurnsResult
+//
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+struct StoreTakeTurnsResult {
+  refused: Option<Refused>,
+}
+
+impl StoreTakeTurnsResult {
+  fn ok_or(self) -> thrift::Result<()> {
+    if self.refused.is_some() {
+      Err(thrift::Error::User(Box::new(self.refused.unwrap())))
+    } else {
+      Ok(())
+    }
+  }
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<StoreTakeTurnsResult> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<Refused> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let val = Refused::read_from_in_protocol(i_prot)?;
+          f_1 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = StoreTakeTurnsResult {
+      refused: f_1,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    if let Some(ref fld_var) = self.refused {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
+// StoreEndTurnsArgs
+//
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+struct StoreEndTurnsArgs {
+  keys: Vec<Vec<u8>>,
+  id: WriteId,
+}
+
+impl StoreEndTurnsArgs {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<StoreEndTurnsArgs> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<Vec<Vec<u8>>> = None;
+    let mut f_2: Option<WriteId> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let list_ident = i_prot.read_list_begin()?;
+          let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
+          for _ in 0..list_ident.size {
+            let list_elem_84 = i_prot.read_bytes()?;
+            val.push(list_elem_84);
+          }
+          i_prot.read_list_end()?;
+          f_1 = Some(val);
+        },
+        2 => {
+          let val = WriteId::read_from_in_protocol(i_prot)?;
+          f_2 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    verify_required_field_exists("StoreEndTurnsArgs.keys", &f_1)?;
+    verify_required_field_exists("StoreEndTurnsArgs.id", &f_2)?;
+    let ret = StoreEndTurnsArgs {
+      keys: f_1.expect("auto-generated code should have checked for presence of required fields"),
+      id: f_2.expect("auto-generated code should have checked for presence of required fields"),
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 1))?;
+    o_prot.write_list_begin(&TListIdentifier::new(TType::String, self.keys.len() as i32))?;
+    for e in &self.keys {
+      o_prot.write_bytes(e)?;
+    }
+    o_prot.write_list_end()?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 2))?;
+    self.id.write_to_out_protocol(o_prot)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
+// StoreEndTurnsResult
+//
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+struct StoreEndTurnsResult {
+}
+
+impl StoreEndTurnsResult {
+  fn ok_or(self) -> thrift::Result<()> {
+    Ok(())
+  }
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<StoreEndTurnsResult> {
+    i_prot.read_struct_begin()?;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = StoreEndTurnsResult {};
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
 // StoreDeliverArgs
 //
 
@@ -19127,8 +20478,8 @@ impl StoreDeliverArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<BusMessage> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_79 = BusMessage::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_79);
+            let list_elem_85 = BusMessage::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_85);
           }
           i_prot.read_list_end()?;
           f_4 = Some(val);
@@ -19214,8 +20565,8 @@ impl StoreDeliverResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<BusAnswer> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_80 = BusAnswer::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_80);
+            let list_elem_86 = BusAnswer::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_86);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -19404,8 +20755,8 @@ impl StoreClearTombstonesArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_81 = i_prot.read_i64()?;
-            val.push(list_elem_81);
+            let list_elem_87 = i_prot.read_i64()?;
+            val.push(list_elem_87);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -19535,8 +20886,8 @@ impl StoreVetArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<KeyValue> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_82 = KeyValue::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_82);
+            let list_elem_88 = KeyValue::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_88);
           }
           i_prot.read_list_end()?;
           f_3 = Some(val);
@@ -19621,8 +20972,8 @@ impl StoreVetResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i32> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_83 = i_prot.read_i32()?;
-            val.push(list_elem_83);
+            let list_elem_89 = i_prot.read_i32()?;
+            val.push(list_elem_89);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -19812,8 +21163,8 @@ impl StoreIdleTimesArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_84 = i_prot.read_bytes()?;
-            val.push(list_elem_84);
+            let list_elem_90 = i_prot.read_bytes()?;
+            val.push(list_elem_90);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -19884,8 +21235,8 @@ impl StoreIdleTimesResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_85 = i_prot.read_i64()?;
-            val.push(list_elem_85);
+            let list_elem_91 = i_prot.read_i64()?;
+            val.push(list_elem_91);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -20012,6 +21363,105 @@ impl StoreMarkCommittedResult {
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
+// StorePauseTransactionsArgs
+//
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+struct StorePauseTransactionsArgs {
+}
+
+impl StorePauseTransactionsArgs {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<StorePauseTransactionsArgs> {
+    i_prot.read_struct_begin()?;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = StorePauseTransactionsArgs {};
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
+// StorePauseTransactionsResult
+//
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+struct StorePauseTransactionsResult {
+  result_value: Option<bool>,
+}
+
+impl StorePauseTransactionsResult {
+  fn ok_or(self) -> thrift::Result<bool> {
+    if self.result_value.is_some() {
+      Ok(self.result_value.unwrap())
+    } else {
+      Err(
+        thrift::Error::Application(
+          ApplicationError::new(
+            ApplicationErrorKind::MissingResult,
+            "no result received for StorePauseTransactions"
+          )
+        )
+      )
+    }
+  }
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<StorePauseTransactionsResult> {
+    i_prot.read_struct_begin()?;
+    let mut f_0: Option<bool> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        0 => {
+          let val = i_prot.read_bool()?;
+          f_0 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = StorePauseTransactionsResult {
+      result_value: f_0,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    if let Some(fld_var) = self.result_value {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 0))?;
+      o_prot.write_bool(fld_var)?;
+      o_prot.write_field_end()?
+    }
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
   }

@@ -522,7 +522,7 @@ pub struct Gossip {
   pub review: Option<Location>,
   /// In a reply, the fault for which the examiners want the caller to go out of service (see `health_verdict`).
   pub verdict: Option<String>,
-  /// The feature level of the sender's service. Store nodes send it since version 0.1.4.
+  /// The lowest feature level among the sender and its peers. Store nodes send it since version 0.1.4.
   pub feature_level: Option<i32>,
 }
 

@@ -13,6 +13,9 @@ pub(crate) trait Screen: Send + Sync {
     /// Checks a process whose message states no level. Without a `generation`, the message counts as coming from the
     /// last process at that address. The error says why it is refused. May block for a few calls.
     fn check_peer(&self, peer: &Location, generation: Option<i64>) -> Result<(), String>;
+    /// Prepares the cluster for new members with a lower level, of which `peer` has told this node. The error says
+    /// why they cannot be admitted yet. May block for a few calls.
+    fn lower_level(&self, peer: &Location, level: Option<i32>) -> Result<(), String>;
 }
 
 impl Node {
@@ -27,13 +30,50 @@ impl Node {
         screen.map_or(Ok(()), |screen| screen.check_peer(peer, generation))
     }
 
+    /// Applies [`Screen::lower_level`] if a message from `peer` states a lower level than this node does, and names
+    /// processes that are not live members. They are given by their locations and generations.
+    pub(crate) fn screen_newcomers<'a>(
+        &self,
+        peer: &Location,
+        level: Option<i32>,
+        mut processes: impl Iterator<Item = (&'a Location, i64)>,
+    ) -> Result<(), String> {
+        let Some(screen) = self.shared.screen.get() else {
+            return Ok(());
+        };
+        if level >= Some(screen.feature_level()) {
+            return Ok(());
+        }
+        let members = self.snapshot();
+        let is_known = |(location, generation): (&Location, i64)| {
+            let is_same_or_later =
+                |it: &Member| it.location == *location && it.generation >= generation;
+            location == self.location() || members.live.iter().any(is_same_or_later)
+        };
+        if processes.all(is_known) {
+            return Ok(());
+        }
+        screen.lower_level(peer, level)
+    }
+
     /// Decodes a peer's gossip. An error says why it must not be merged.
     pub(super) fn decode_gossip(&self, encoded: locator::Gossip) -> Result<Gossip, String> {
-        let has_level = encoded.feature_level.is_some();
+        let level = encoded.feature_level;
         let gossip = Gossip::try_from(encoded)?;
-        if has_level || !self.read(|membership| membership.fits_network(&gossip.network)) {
+        let own_level = self.shared.screen.get().map(|it| it.feature_level());
+        if level >= own_level || !self.read(|membership| membership.fits_network(&gossip.network)) {
             return Ok(gossip);
         }
+        if level.is_none() {
+            self.screen_sender(&gossip)?;
+        }
+        let live = gossip.members.iter().filter(|it| it.status.is_live());
+        let processes = live.map(|it| (&it.location, it.generation));
+        self.screen_newcomers(&gossip.sender, level, processes)?;
+        Ok(gossip)
+    }
+
+    fn screen_sender(&self, gossip: &Gossip) -> Result<(), String> {
         let own = gossip
             .members
             .iter()
@@ -48,6 +88,6 @@ impl Node {
         {
             return Err(why);
         }
-        Ok(gossip)
+        Ok(())
     }
 }

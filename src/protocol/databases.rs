@@ -4,6 +4,7 @@
 //! data directories and dumps need to know nothing about databases. Only listings, counts and prefix watches do.
 
 use super::placement::KeyBytes;
+use super::transactions::is_record;
 
 /// The number of databases.
 pub const DATABASES: usize = crate::auth::DATABASES;
@@ -72,7 +73,8 @@ impl Database {
 
 /// Returns true if a listing of `prefix` includes `key`. It covers only database 0, unless `prefix` has the marker.
 pub fn is_listed(key: &[u8], prefix: &[u8]) -> bool {
-    key.starts_with(prefix) && (prefix.len() >= MARKER.len() || !key.starts_with(MARKER))
+    key.starts_with(prefix)
+        && (!key.starts_with(MARKER) || (prefix.len() >= MARKER.len() && !is_record(key)))
 }
 
 #[cfg(test)]

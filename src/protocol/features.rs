@@ -1,13 +1,16 @@
 //! `Feature`: the operations that some clusters lack.
 //!
-//! All store nodes of a cluster have the same *feature level*, so a node refuses a feature only beside legacy nodes.
-//! A client may also call the cluster of an earlier release. It compares the level in that cluster's topology before
-//! it uses a feature (`RingClient::require`).
+//! A node refuses a feature beside legacy nodes, and refuses transactions beside nodes with a lower *feature level*. A
+//! client may also call the cluster of an earlier release. It compares the level in that cluster's topology before it
+//! uses a feature (`RingClient::require`).
 
 use crate::base::refusal::{RefusalKind, StoreError};
 
-/// The feature level of this release, which it also requires of its peers. A cluster with legacy nodes has level 0.
-pub const FEATURE_LEVEL: i32 = 4;
+/// The feature level of this release. A cluster with legacy nodes has level 0.
+pub const FEATURE_LEVEL: i32 = 5;
+
+/// The feature level of version 0.1.3, which is the lowest that this release accepts in a peer.
+pub(crate) const OLDEST_LEVEL: i32 = 4;
 
 /// A group of operations that legacy nodes and some earlier releases do not support.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,6 +27,8 @@ pub enum Feature {
     LockQueues,
     /// Creating hashes, sets, sorted sets and lists.
     Collections,
+    /// Transactions on several keys.
+    Transactions,
 }
 
 impl Feature {
@@ -33,6 +38,7 @@ impl Feature {
             Feature::Updates | Feature::Watches | Feature::Locks => level >= 1,
             Feature::Databases | Feature::LockQueues => level >= 2,
             Feature::Collections => level >= 4,
+            Feature::Transactions => level >= 5,
         }
     }
 
@@ -45,6 +51,7 @@ impl Feature {
             Feature::LockQueues => "queues for locks",
             Feature::Databases => "databases other than 0",
             Feature::Collections => "new hashes, sets, sorted sets and lists",
+            Feature::Transactions => "transactions on several keys",
         };
         RefusalKind::Unsupported.because(format!(
             "{operations} are not supported while {obstacle}; upgrade all nodes first"

@@ -1,5 +1,7 @@
 //! `StoreLimits`: the limits on key size, value size and memory use.
 
+use super::request::WriteRequest;
+use super::transactions::is_record;
 use crate::base::refusal::{RefusalKind, StoreError};
 
 /// The limits of one store node. A write that exceeds them is refused, unless the node can evict from a cache.
@@ -35,6 +37,11 @@ pub(crate) const SAMPLES: i64 = 60;
 /// The bytes that a message needs in addition to its value, for the longest key and all other fields.
 const MESSAGE_OVERHEAD: usize = 128 * 1024;
 
+/// Returns the length of the longest stored value that fits into a message of `max_message` bytes.
+pub(crate) fn max_stored(max_message: usize) -> usize {
+    max_message.saturating_sub(MESSAGE_OVERHEAD).min(MAX_VALUE)
+}
+
 impl Default for StoreLimits {
     fn default() -> StoreLimits {
         StoreLimits {
@@ -48,9 +55,8 @@ impl Default for StoreLimits {
 impl StoreLimits {
     /// Returns these limits, with the value limit lowered so that a write fits into `max_message` bytes.
     pub fn within(self, max_message: usize) -> StoreLimits {
-        let fits = max_message.saturating_sub(MESSAGE_OVERHEAD);
         StoreLimits {
-            value: self.value.min(fits).min(MAX_VALUE),
+            value: self.value.min(max_stored(max_message)),
             ..self
         }
     }
@@ -70,6 +76,14 @@ impl StoreLimits {
     ) -> Result<(), String> {
         self.check_sizes(key, value)?;
         Ok(self.check_memory(growth, used)?)
+    }
+
+    /// Checks the lengths in a write. The operator's limits are for what clients write, so they spare commit records.
+    pub(crate) fn check_write(&self, write: &WriteRequest) -> Result<(), StoreError> {
+        if is_record(&write.key) {
+            return Ok(());
+        }
+        self.check_sizes(write.key.len(), write.value_len())
     }
 
     /// Checks the lengths of a key and a value.

@@ -7,6 +7,7 @@
 //! | `collections` | How a hash, a set, a sorted set or a list is stored in a value. |
 //! | `versions`, `limits` | Entries with their versions, and how large they may be. |
 //! | `request`, `updates`, `lifetime` | What a caller can ask of a write, and the result. |
+//! | `transactions` | What a transaction on several keys stores while it commits. |
 //! | `wire`, `types`, `features` | The Thrift form of those types, the timeouts, and what some clusters lack. |
 //! | `write_queue`, `forwarder`, `primary_clocks` | How a write is sent to its primary. |
 //! | `scan` | How the keys of all members are read. |
@@ -24,6 +25,7 @@ pub mod request;
 pub(crate) mod rights;
 pub mod scan;
 pub mod stripes;
+pub mod transactions;
 pub mod types;
 pub mod updates;
 pub mod versions;

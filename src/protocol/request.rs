@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::lifetime::Lifetime;
 use super::placement::{Key, KeyBytes, ProcessId};
+use super::transactions::Step;
 use super::types::Mutation;
 use super::updates::Update;
 use super::versions::{Entry, Value};
@@ -269,7 +270,9 @@ impl WriteRequest {
         let keeps_expiry =
             has_value && matches!(self.update, Some(Update::Increment(_) | Update::KeepTtl));
         match self.lifetime? {
-            lifetime @ Lifetime::For(_) if !keeps_expiry => Some(lifetime.remaining()),
+            lifetime @ Lifetime::For(_) if !keeps_expiry && self.step().is_none() => {
+                Some(lifetime.remaining())
+            }
             _ => None,
         }
     }
@@ -294,8 +297,21 @@ impl WriteRequest {
     pub fn amount(&self) -> Option<i64> {
         match self.update {
             Some(Update::Increment(amount)) => Some(amount),
-            Some(Update::Touch | Update::KeepTtl) | None => None,
+            Some(Update::Touch | Update::KeepTtl | Update::Step(_)) | None => None,
         }
+    }
+
+    /// Returns the step of a transaction that this write takes, if any.
+    pub(crate) fn step(&self) -> Option<Step> {
+        match self.update {
+            Some(Update::Step(step)) => Some(step),
+            _ => None,
+        }
+    }
+
+    /// Returns true if this write has an effect only on a key whose value has expired.
+    pub(crate) fn is_expiry(&self) -> bool {
+        self.is_deletion() && self.condition == Some(Condition::Version(0))
     }
 
     /// Adapts the refusal of one attempt to the whole write. An attempt at another process may have taken effect,

@@ -5,6 +5,7 @@
 //! version that it replaces, and it is rolled back if another write overtakes it. Failover therefore needs no
 //! rule of its own for updates.
 
+use super::transactions::Step;
 use super::versions::Value;
 
 /// The length of the longest number, which is `i64::MIN`.
@@ -19,6 +20,8 @@ pub enum Update {
     Touch,
     /// Replaces the value, and keeps the expiry.
     KeepTtl,
+    /// Takes a step of a transaction on several keys. Only nodes may ask for it.
+    Step(Step),
 }
 
 impl Update {
@@ -39,6 +42,7 @@ impl Update {
                 let expires_at = current.map_or(expires_at, Value::expires_at);
                 Some(Value::of(key, given).until(expires_at))
             }
+            Update::Step(_) => unreachable!("a step needs the whole entry"),
         }
     }
 }

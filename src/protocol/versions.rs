@@ -261,6 +261,15 @@ pub fn just_above(version: i64) -> i64 {
     rollback_of(version) + 1
 }
 
+/// Returns the version above which the release of the intent with `version` ranks if its round has committed.
+///
+/// During a network partition, one side may commit a round while the other side aborts it. Neither release follows the
+/// clock, so both rank below later writes of clients. The abort takes its writer's next version after the intent, and
+/// the commit leaves room for that version and for an expiry just above it, so the commit wins when the sides merge.
+pub(crate) fn above_any_abort(version: i64) -> i64 {
+    version.saturating_add(2 << WRITER_BITS)
+}
+
 /// Returns the timestamp in a version, in milliseconds since 1970. This is the writer's clock at the time of
 /// the write, unless the key's versions had run ahead of that clock.
 pub fn written_at(version: i64) -> i64 {
@@ -338,6 +347,19 @@ mod tests {
             assert!(next_version(0, write, writer) > just_above(write));
         }
         assert!(is_valid(just_above(0)));
+    }
+
+    #[test]
+    fn the_release_of_a_committed_intent_outranks_the_abort_by_any_writer() {
+        let writers = [0, 2, 6, 8, u16::MAX];
+        for intent in writers.map(|writer| next_version(1_000, 0, writer)) {
+            let aborts = writers.map(|writer| next_version(0, intent, writer));
+            for writer in writers {
+                let commit = next_version(0, above_any_abort(intent), writer);
+                assert!(aborts.iter().all(|abort| just_above(*abort) < commit));
+                assert_eq!(written_at(commit), 1_000);
+            }
+        }
     }
 
     #[test]

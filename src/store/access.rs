@@ -1,8 +1,6 @@
 //! The store's operations in the form that a protocol above the store needs: with typed errors, in batches,
 //! and without blocking where that is possible. All expiry times here are dates in milliseconds since 1970.
 
-use std::collections::VecDeque;
-use std::mem;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
@@ -12,18 +10,16 @@ use super::replica_reads::{Answer, ForwardedRead};
 use super::store::Store;
 pub(crate) use super::table::{Count, OVERHEAD as ROW_OVERHEAD};
 pub(crate) use super::writing::turns::Turn;
-use super::writing::writer::{OpenWrites, Written};
-use crate::base::batches::fitting;
+use super::writing::writer::{MAX_WRITES, OpenWrites, Written, start_clock};
 use crate::base::collector::Collector;
-use crate::base::refusal::{RefusalKind, StoreError};
+use crate::base::refusal::StoreError;
 use crate::diststore::{KeyPage, RingKeys};
 use crate::node::Node;
 use crate::protocol::databases::DATABASES;
 use crate::protocol::features::Feature;
 use crate::protocol::lifetime::Lifetime;
-use crate::protocol::limits::MAX_VALUE;
 use crate::protocol::placement::{Key, KeyBytes};
-use crate::protocol::request::{Terms, WriteId, WriteRequest};
+use crate::protocol::request::{Terms, WriteRequest};
 use crate::protocol::scan::pages::Priority;
 use crate::protocol::versions::{Entry, Value};
 use crate::rpc::batcher::SendMode;
@@ -31,18 +27,6 @@ use crate::sys::Instant;
 
 /// How long an operation of the store keeps trying.
 pub(crate) const OPERATION_TIMEOUT: Duration = crate::protocol::types::CALL_TIMEOUT;
-
-/// The most writes that are started together. They share a deadline, so even a busy cluster must finish them in time.
-const MAX_WRITES: usize = 1024;
-
-/// Lets the time for these writes begin.
-fn start_clock(writes: &mut [WriteRequest]) {
-    let started = Instant::now();
-    let deadline = started + OPERATION_TIMEOUT;
-    for write in writes {
-        (write.started, write.deadline) = (started, deadline);
-    }
-}
 
 /// What a read has found for one key.
 pub(crate) enum Found {
@@ -129,7 +113,7 @@ impl<'a> Calls<'a> {
         mut writes: Vec<WriteRequest>,
         on_done: impl FnOnce(Vec<Written>) + Send + 'static,
     ) {
-        start_clock(&mut writes);
+        start_clock(&mut writes, OPERATION_TIMEOUT);
         self.writes.push(self.store.writer.open(writes, on_done));
     }
 
@@ -294,69 +278,22 @@ impl Store {
     /// Creates a write for [`Calls::write`] or [`write_all`](Store::write_all), which give it its deadline. It needs an
     /// id of its own only if it ends a [`Turn`].
     pub(crate) fn request(&self, key: &[u8], value: Option<Value>, terms: Terms) -> WriteRequest {
-        let mut request = WriteRequest::of(
-            Key::new(key),
-            value,
-            WriteId::UNASSIGNED,
-            self.view.started,
-            Duration::ZERO,
-        );
-        // A write that was rolled back has had no effect, and its condition is checked again.
-        request.may_restart = true;
-        request.with(terms)
+        self.writer.undated_request(key, value, terms)
     }
 
     /// Returns true if [`Calls::write`] can take these writes. Otherwise they need [`write_all`](Store::write_all),
     /// which waits or says what is wrong.
     pub(crate) fn accepts_at_once(&self, writes: &[WriteRequest]) -> bool {
         writes.len() <= MAX_WRITES
-            && writes.iter().all(|write| self.fits(write))
+            && writes.iter().all(|write| self.writer.fits(write))
             && self.guard.admits_call_at_once()
-    }
-
-    fn fits(&self, write: &WriteRequest) -> bool {
-        self.storage
-            .limits
-            .check_sizes(write.key.len(), write.value_len())
-            .is_ok()
     }
 
     /// Makes writes of distinct keys, and returns their results in order. Each write succeeds or fails alone.
     ///
     /// Many writes may take longer than [`OPERATION_TIMEOUT`] in total. Once one has timed out, no more are started.
     pub(crate) fn write_all(&self, writes: Vec<WriteRequest>) -> Vec<Written> {
-        let total = writes.len();
-        let (mut results, mut rest) = (Vec::with_capacity(total), VecDeque::from(writes));
-        while !rest.is_empty() {
-            // An oversized write goes alone, because the writer would refuse the whole part for it.
-            let next = rest
-                .iter()
-                .take(MAX_WRITES)
-                .take_while(|write| self.fits(write));
-            let count = fitting(next.map(WriteRequest::value_len), MAX_VALUE).max(1);
-            let mut part: Vec<WriteRequest> = if count == rest.len() {
-                mem::take(&mut rest).into()
-            } else {
-                rest.drain(..count).collect()
-            };
-            start_clock(&mut part);
-            let written = match self.writer.check_writes(&part) {
-                Ok(()) => self.writer.send_and_wait(part),
-                Err(refusal) => vec![Err(refusal); count],
-            };
-            let has_timed_out = written.iter().any(|result| {
-                result
-                    .as_ref()
-                    .is_err_and(StoreError::may_have_taken_effect)
-            });
-            results.extend(written);
-            if has_timed_out {
-                let reason = "the write was not started, because an earlier write has timed out";
-                results.resize(total, Err(RefusalKind::Unavailable.because(reason)));
-                break;
-            }
-        }
-        results
+        self.writer.write_all(writes, OPERATION_TIMEOUT)
     }
 
     pub(crate) fn walk<'a>(

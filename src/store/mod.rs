@@ -30,8 +30,10 @@
 //! | `bus` | Carries messages between the Redis ports of the members. |
 //! | `traffic` | Keeps a history of this node's requests and memory. |
 //! | `watching` | Keeps calls waiting until a key, or any key with a prefix, has changed. |
+//! | `transactions` | Commits reads and writes of several keys at one instant. |
 //! | `client_reads`, `rebalance_driver`, `restart` | Answer reads and listings, move keys, and restart from disk. |
 //! | `directory_claim` | Refuses a second process of one node, and a copied directory that would join by accident. |
+//! | `intents` | Ends the transactions of other nodes that readers and writers come across. |
 //! | `eviction` | Deletes the least recently used keys of a cache. |
 //! | `writing` | Sends a write to its primary, assigns its version there, and deletes expired values. |
 //! | `replication` | Sends a write to all replicas, and completes it if its primary dies. |
@@ -77,6 +79,7 @@ mod directory_claim;
 #[doc(hidden)]
 pub mod durable;
 mod eviction;
+mod intents;
 mod legacy;
 mod lineage;
 #[doc(hidden)]
@@ -102,6 +105,7 @@ pub mod table;
 mod threads;
 pub(crate) mod thrift_port;
 mod traffic;
+mod transactions;
 mod watching;
 pub(crate) mod work_memory;
 #[doc(hidden)]

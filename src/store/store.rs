@@ -17,6 +17,8 @@ use super::container::Container;
 use super::dedup::deduplicator::Deduplicator;
 use super::durable::directory::Directory;
 use super::eviction::{CacheKeys, Evictor};
+use super::intents::cleaner::Cleaner;
+use super::intents::resolver::Resolver;
 use super::legacy::LegacyNodes;
 use super::partitions::guard::PartitionGuard;
 use super::partitions::losses::PartitionLosses;
@@ -33,6 +35,7 @@ use super::replication::receiver::ReplicaReceiver;
 use super::restart::Restart;
 use super::storage::Storage;
 use super::traffic::Traffic;
+use super::transactions::Transactions;
 use super::watching::Watches;
 use super::work_memory::WorkMemory;
 use super::writing::expiry::Expiry;
@@ -75,7 +78,10 @@ pub struct Store {
     pub(super) scanner: Scanner,
     pub(super) lister: Lister,
     pub(crate) bus: Bus,
-    pub(super) turn_taker: TurnTaker,
+    pub(super) turn_taker: Arc<TurnTaker>,
+    pub(super) resolver: Arc<Resolver>,
+    pub(super) cleaner: Cleaner,
+    pub(super) transactions: Transactions,
     pub(super) watches: Watches,
     pub(super) members: Arc<Members>,
     pub(super) consensus: Arc<Consensus>,
@@ -97,10 +103,10 @@ impl Store {
         // Each component receives only the components that it may call. None of them refers back to the store.
         let (throttle, losses, stopped) = (Arc::default(), Arc::default(), Shutdown::new());
         node.keep_out_of_reach();
-        let releases = Arc::new(Releases::new(&node));
-        node.set_screen(releases.clone());
         let storage = Storage::new(limits.clone());
         let view = View::new(node.clone(), &storage, replicas, stopped.clone());
+        let releases = Arc::new(Releases::new(&view));
+        node.set_screen(releases.clone());
         let peers = Peers::new(&view);
         let guard = PartitionGuard::new(&view, &throttle);
         let legacy = LegacyNodes::new(&view, &storage);
@@ -120,7 +126,9 @@ impl Store {
         let inbox = Inbox::new(&primary);
         let writer = Writer::new(&view, &peers, &guard, &lookup, &inbox, limits);
         let expiry = Expiry::new(&view, &storage, &writer);
-        let fetcher = Fetcher::new(&view, &throttle, &guard, &lookup, &expiry);
+        let resolver = Resolver::new(&view, &guard, &lookup, &writer);
+        let fetcher = Fetcher::new(&view, &throttle, &guard, &lookup, &expiry, &resolver);
+        let turn_taker = TurnTaker::new(&view, &peers, &storage, &fetcher, &primary.turns);
         let members = Members::new(&view, &peers, &losses);
         let consensus = Consensus::new(node, view.agreement.clone(), members.clone(), stopped);
         let clearance = Clearance::new(&view, &peers, &storage, &receiver);
@@ -129,8 +137,11 @@ impl Store {
             work_memory: Arc::new(WorkMemory::beside(storage.limits.memory)),
             oneway: OnewayPuts::new(&view, &storage, &legacy, &lookup, &primary, &writer),
             watches: Watches::new(&view, &peers, &storage, &guard, &fetcher),
-            scanner: Scanner::new(&view, &storage, &throttle, &guard, &lookup, &expiry),
-            turn_taker: TurnTaker::new(&view, &peers, &storage, &fetcher, &primary.turns),
+            scanner: Scanner::new(
+                &view, &storage, &throttle, &guard, &lookup, &expiry, &resolver,
+            ),
+            cleaner: Cleaner::new(&view, &storage, &resolver),
+            transactions: Transactions::new(&view, &writer, &resolver, &fetcher, &turn_taker),
             bus: Bus::new(&view, &peers, &guard),
             vetting: Vetting::new(&view, &peers, &storage),
             lister: Lister::new(&view, &peers, &guard),
@@ -154,7 +165,9 @@ impl Store {
             inbox,
             writer,
             expiry,
+            resolver,
             fetcher,
+            turn_taker,
             members,
             consensus,
             clearance,

@@ -150,11 +150,12 @@ fn move_keys(store: &Store) {
 }
 
 /// Runs the expiry thread, which deletes expired values even if no client reads them. It also frees the results of
-/// old writes.
+/// old writes, and cleans up after transactions.
 fn expire_values(store: &Store) {
     let mut scan = ExpiryScan::default();
     while store.view.wait_until_in_service() {
         let pause = store.expiry.expire_page(&mut scan);
+        store.cleaner.clean();
         store.dedup.recent.drop_expired(store.view.clock_ms());
         store.dedup.sums.drop_old(store.view.clock_ms());
         store.view.rest(pause);

@@ -39,7 +39,7 @@ pub(crate) fn stored_string(string: &[u8]) -> Cow<'_, [u8]> {
     if !has_header(string) {
         return string.into();
     }
-    let mut wrapped = begin_value(WRAPPED_STRING, HEADER_LEN + string.len());
+    let mut wrapped = begin_value(WRAPPED_STRING, ENCODING, HEADER_LEN + string.len());
     wrapped.extend_from_slice(string);
     wrapped.into()
 }

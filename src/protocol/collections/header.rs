@@ -3,7 +3,7 @@
 //! | bytes | content |
 //! |---|---|
 //! | 16 | the marker |
-//! | 1 | the type: a [`Kind`](super::Kind), or 0 for a wrapped string |
+//! | 1 | the type: a [`Kind`](super::Kind), 0 for a wrapped string, or 255 for a transaction's intent |
 //! | 1 | the number of the encoding |
 //! | 4 | the length of the whole value, little-endian |
 //!
@@ -12,17 +12,18 @@
 /// These bytes were drawn at random. They are not UTF-8, so no text can begin with them.
 const MARKER: [u8; 16] = 0x999c_2a7a_797a_0ff2_f8d0_953a_883e_c015_u128.to_be_bytes();
 
-pub(super) const HEADER_LEN: usize = MARKER.len() + 6;
+pub(crate) const HEADER_LEN: usize = MARKER.len() + 6;
 
-/// The encoding that this release writes and reads.
+/// The encoding of collections and wrapped strings that this release writes and reads.
 pub(super) const ENCODING: u8 = 1;
 
-pub(super) struct Header {
+pub(crate) struct Header {
     pub type_number: u8,
     pub encoding: u8,
 }
 
 impl Header {
+    #[inline]
     pub fn of(value: &[u8]) -> Option<Header> {
         let [type_number, encoding, length @ ..] =
             *value.strip_prefix(&MARKER)?.first_chunk::<6>()?;
@@ -41,10 +42,10 @@ pub(crate) fn has_header(value: &[u8]) -> bool {
 }
 
 /// Returns the header for a value of this length, with room for the rest of the value.
-pub(super) fn begin_value(type_number: u8, length: usize) -> Vec<u8> {
+pub(crate) fn begin_value(type_number: u8, encoding: u8, length: usize) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(length);
     bytes.extend(MARKER);
-    bytes.extend([type_number, ENCODING]);
+    bytes.extend([type_number, encoding]);
     bytes.extend((length as u32).to_le_bytes());
     bytes
 }

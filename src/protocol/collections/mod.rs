@@ -24,6 +24,6 @@ mod tests;
 
 pub(crate) use self::collection::Collection;
 pub(crate) use self::contents::{Contents, stored_string};
-pub(crate) use self::header::has_header;
+pub(crate) use self::header::{HEADER_LEN, Header, begin_value, has_header};
 pub(crate) use self::item::{Item, Kind};
 pub(crate) use self::packed::{Damaged, MAX_ITEM_OVERHEAD};

@@ -118,7 +118,10 @@ impl Layout {
         items: impl Iterator<Item = Item<'a>>,
         index: impl Iterator<Item = usize>,
     ) -> Vec<u8> {
-        let (mut bytes, data_at) = (begin_value(self.kind as u8, self.len()), self.data_at());
+        let (mut bytes, data_at) = (
+            begin_value(self.kind as u8, ENCODING, self.len()),
+            self.data_at(),
+        );
         bytes.push(self.width as u8);
         bytes.resize(data_at, 0);
         let mut numbers = 0;

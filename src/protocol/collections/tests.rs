@@ -4,7 +4,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::{Index, select};
 
-use super::header::{HEADER_LEN, begin_value};
+use super::header::{ENCODING, HEADER_LEN, begin_value};
 use super::packed::hash_of;
 use super::*;
 
@@ -131,7 +131,7 @@ proptest! {
                     _ => body[at] = byte,
                 }
             }
-            let Some(mut mutant) = decode(&[begin_value(type_number, HEADER_LEN + body.len()), body].concat()) else {
+            let Some(mut mutant) = decode(&[begin_value(type_number, ENCODING, HEADER_LEN + body.len()), body].concat()) else {
                 continue;
             };
             if mutant.kind() != Kind::List {

@@ -6,6 +6,7 @@ use super::DecodeError;
 use crate::diststore::{self as wire, UpdateKind};
 use crate::protocol::lifetime::Lifetime;
 use crate::protocol::request::{Condition, WriteRequest};
+use crate::protocol::transactions::{Comparison, Expected, RecordId, Round, Step, Verdict};
 use crate::protocol::updates::Update;
 
 /// Returns true if the requests must be sent as updates. As plain writes, they would overwrite or delete values,
@@ -36,15 +37,17 @@ pub fn to_updates(
     writes: Vec<wire::Write>,
 ) -> Vec<wire::Update> {
     let wrap = |(request, write): (&WriteRequest, wire::Write)| {
-        let kind = match request.update {
-            None => UpdateKind::PLAIN,
-            Some(Update::Increment(_)) => UpdateKind::INCREMENT,
-            Some(Update::Touch) => UpdateKind::TOUCH,
-            Some(Update::KeepTtl) => UpdateKind::KEEP_TTL,
+        let (kind, round) = match request.update {
+            None => (UpdateKind::PLAIN, None),
+            Some(Update::Increment(_)) => (UpdateKind::INCREMENT, None),
+            Some(Update::Touch) => (UpdateKind::TOUCH, None),
+            Some(Update::KeepTtl) => (UpdateKind::KEEP_TTL, None),
+            Some(Update::Step(step)) => from_step(step),
         };
         wire::Update {
             expires_at: exact_expiry(request),
             if_no_entry: wants_no_entry(request).then_some(true),
+            round: round.map(from_round),
             ..wire::Update::new(kind, write, request.amount())
         }
     };
@@ -76,7 +79,70 @@ pub fn from_update(update: wire::Update) -> Result<(wire::Write, Option<Update>)
         (Some(UpdateKind::TOUCH), None) => Ok(Some(Update::Touch)),
         (Some(UpdateKind::KEEP_TTL), None) if has_value => Ok(Some(Update::KeepTtl)),
         (Some(UpdateKind::KEEP_TTL), None) => Err("a write that keeps the expiry needs `value`"),
-        _ => Err("received an update without a kind that this node knows"),
+        (kind, None) => to_step(kind, update.round).map(|step| Some(Update::Step(step))),
     };
     Ok((write, decoded?))
+}
+
+fn from_step(step: Step) -> (UpdateKind, Option<Round>) {
+    match step {
+        Step::Lock(round) => (UpdateKind::LOCK, Some(round)),
+        Step::Release(round, Verdict::Committed) => (UpdateKind::RELEASE_NEW, Some(round)),
+        Step::Release(round, Verdict::Aborted) => (UpdateKind::RELEASE_OLD, Some(round)),
+        Step::Record => (UpdateKind::RECORD, None),
+    }
+}
+
+fn to_step(kind: Option<UpdateKind>, round: Option<wire::Round>) -> Result<Step, &'static str> {
+    let round = round
+        .map(to_round)
+        .ok_or("this kind of update needs `round`");
+    match kind {
+        Some(UpdateKind::LOCK) => Ok(Step::Lock(round?)),
+        Some(UpdateKind::RELEASE_NEW) => Ok(Step::Release(round?, Verdict::Committed)),
+        Some(UpdateKind::RELEASE_OLD) => Ok(Step::Release(round?, Verdict::Aborted)),
+        Some(UpdateKind::RECORD) => Ok(Step::Record),
+        _ => Err("received an update without a kind that this node knows"),
+    }
+}
+
+fn from_round(Round { record, number }: Round) -> wire::Round {
+    wire::Round::new(record.coordinator, record.name, number)
+}
+
+fn to_round(round: wire::Round) -> Round {
+    let record = RecordId {
+        coordinator: round.coordinator.unwrap_or(0),
+        name: round.record.unwrap_or(0),
+    };
+    let number = round.number.unwrap_or(0);
+    Round { record, number }
+}
+
+impl TryFrom<wire::Comparison> for Comparison {
+    type Error = DecodeError;
+
+    fn try_from(comparison: wire::Comparison) -> Result<Comparison, DecodeError> {
+        let key = comparison
+            .key
+            .ok_or("received a comparison without a key")?;
+        let expected = match (comparison.version, comparison.value) {
+            (Some(version), None) => Expected::Version(version),
+            (None, Some(value)) => Expected::Value(value),
+            _ => return Err("a comparison needs either `version` or `value`".into()),
+        };
+        Ok(Comparison {
+            key: key.into(),
+            expected,
+        })
+    }
+}
+
+impl From<&Comparison> for wire::Comparison {
+    fn from(Comparison { key, expected }: &Comparison) -> wire::Comparison {
+        match expected {
+            Expected::Version(version) => wire::Comparison::new(key.to_vec(), *version, None),
+            Expected::Value(value) => wire::Comparison::new(key.to_vec(), None, value.clone()),
+        }
+    }
 }

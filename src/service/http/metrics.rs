@@ -112,6 +112,10 @@ store_superseded_keys counter Number of keys that lost a value that was written 
 store_local_reads counter Number of times that this node has read a key for a client from its own table
 store_forwarded_reads counter Number of times that this node has asked another node to read a key for a client
 store_retries counter Number of times that this node has retried a call to another node
+store_transaction_commits counter Number of rounds in which this node has committed a transaction on several keys
+store_transaction_conflicts counter Number of such rounds that this node had to repeat because of another writer
+store_transaction_waits counter Number of times that a read or a write on this node has found a transaction in its way
+store_transaction_entries gauge Number of intents and commit records of transactions on this node
 store_watch_calls gauge Number of calls that are waiting on this node for a change of a key or a prefix
 store_disk_syncs counter Number of times that the data directory has been synced to disk
 store_disk_sync_seconds counter Total time spent syncing the data directory to disk

@@ -12,10 +12,12 @@ use log::debug;
 
 use crate::base::refusal::StoreError;
 use crate::protocol::placement::{Key, KeyBytes, ProcessId};
+use crate::protocol::transactions::Intent;
 use crate::protocol::types::call_deadline;
 use crate::protocol::versions::{Entry, Value};
 use crate::store::cluster::throttle::Throttle;
 use crate::store::cluster::view::View;
+use crate::store::intents::resolver::Resolver;
 use crate::store::partitions::guard::PartitionGuard;
 use crate::store::partitions::hidden_keys::check_entry_in;
 use crate::store::rebalance::{ReadRoute, Routing};
@@ -34,6 +36,7 @@ pub(crate) struct Fetcher {
     guard: Arc<PartitionGuard>,
     lookup: Arc<Lookup>,
     expiry: Arc<Expiry>,
+    resolver: Arc<Resolver>,
 }
 
 impl Fetcher {
@@ -43,6 +46,7 @@ impl Fetcher {
         guard: &Arc<PartitionGuard>,
         lookup: &Arc<Lookup>,
         expiry: &Arc<Expiry>,
+        resolver: &Arc<Resolver>,
     ) -> Arc<Fetcher> {
         Arc::new(Fetcher {
             view: view.clone(),
@@ -50,6 +54,7 @@ impl Fetcher {
             guard: guard.clone(),
             lookup: lookup.clone(),
             expiry: expiry.clone(),
+            resolver: resolver.clone(),
         })
     }
 
@@ -105,6 +110,9 @@ impl Fetcher {
     ) -> Option<T> {
         let mut result = None;
         self.read_at_hand(key, Purpose::Value, |row| {
+            if row.is_internal() {
+                return row.entry();
+            }
             let value = (!row.is_tombstone).then(|| row.value());
             result = Some(inspect(value));
             // The checks of a read need only the version and the expiry.
@@ -182,11 +190,14 @@ impl Fetcher {
     }
 
     /// Returns true if a replica's answer can be passed to the client at once. That is not the case if the value
-    /// has expired, if this node is waiting, or if absent members may hold the key's real entry.
+    /// has expired or is an intent, if this node is waiting, or if absent members may hold the key's real entry.
     fn is_final_answer(&self, routing: &Routing, key: Key<'_>, entry: Option<&Entry>) -> bool {
         let expiry = entry.and_then(Entry::expires_at);
         let has_expired = expiry.is_some_and(|time| time <= self.view.node.time());
-        !has_expired && routing.wait.is_none() && check_entry_in(routing, key, entry).is_ok()
+        !has_expired
+            && Intent::of(entry).is_none()
+            && routing.wait.is_none()
+            && check_entry_in(routing, key, entry).is_ok()
     }
 
     /// Returns the latest committed entries of as many keys as fit in one reply, starting with the first key.
@@ -244,6 +255,8 @@ impl Fetcher {
         // only once. The set includes the version, because another expired value may replace the first.
         let mut submitted = BTreeSet::new();
         loop {
+            self.resolver
+                .resolve(keys, &mut entries, purpose, deadline)?;
             let now = self.view.node.time();
             let mut expired = Vec::new();
             for (key, entry) in keys.iter().zip(&entries) {

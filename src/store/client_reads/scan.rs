@@ -3,6 +3,7 @@
 //! A node's share consists of the keys for which it is the primary. `network_scan` combines the shares in
 //! the order of their points, and `sorted_scan` combines them in the order of their keys.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::base::refusal::{RefusalKind, StoreError};
@@ -12,17 +13,22 @@ use crate::protocol::placement::Key;
 use crate::protocol::scan::pages::OVERHEAD;
 use crate::protocol::scan::pages::{PAGE, SMALL_PAGE};
 use crate::protocol::stripes::{Cursor, STRIPES};
+use crate::protocol::transactions::{Intent, is_record};
 use crate::protocol::types::call_deadline;
 use crate::protocol::wire::refused;
 use crate::store::cluster::throttle::Throttle;
 use crate::store::cluster::view::View;
+use crate::store::intents::resolver::Resolver;
 use crate::store::partitions::guard::PartitionGuard;
 use crate::store::rebalance::Routing;
-use crate::store::replica_reads::Lookup;
+use crate::store::replica_reads::{Lookup, Purpose};
 use crate::store::storage::Storage;
 use crate::store::table::{Listed, Row, Span};
 use crate::store::writing::expiry::Expiry;
 use crate::sys::Instant;
+
+/// The most intents of a page that are resolved together.
+const INTENTS_AT_ONCE: usize = 64;
 
 /// Answers the calls that scan or count keys. Shared between threads.
 pub(crate) struct Scanner {
@@ -32,6 +38,7 @@ pub(crate) struct Scanner {
     guard: Arc<PartitionGuard>,
     lookup: Arc<Lookup>,
     expiry: Arc<Expiry>,
+    resolver: Arc<Resolver>,
 }
 
 impl Scanner {
@@ -42,6 +49,7 @@ impl Scanner {
         guard: &Arc<PartitionGuard>,
         lookup: &Arc<Lookup>,
         expiry: &Arc<Expiry>,
+        resolver: &Arc<Resolver>,
     ) -> Scanner {
         Scanner {
             view: view.clone(),
@@ -50,6 +58,7 @@ impl Scanner {
             guard: guard.clone(),
             lookup: lookup.clone(),
             expiry: expiry.clone(),
+            resolver: resolver.clone(),
         }
     }
 
@@ -97,7 +106,7 @@ impl Scanner {
             page.pending.extend(rest.pending);
             page.next = rest.next;
         }
-        self.drop_expired(&mut page.entries, &mut page.pending)?;
+        self.make_visible(&mut page.entries, &mut page.pending)?;
         self.check_page(placement_id, &page.pending)?;
         let listed = self.listed(page.entries, with_values);
         let next_page = page.next.as_ref().map(Into::into);
@@ -126,7 +135,7 @@ impl Scanner {
         let select = |row: &Row<'_>| size_if_primary(&routing, row, with_values);
         let table = &self.storage.table;
         let mut page = table.sorted_page(span_of(range), (max_keys, max_bytes), select);
-        self.drop_expired(&mut page.entries, &mut page.pending)?;
+        self.make_visible(&mut page.entries, &mut page.pending)?;
         self.check_page(placement_id, &page.pending)?;
         let listed = self.listed(page.entries, with_values);
         Ok(SortedKeys::new(listed, page.next, is_busy))
@@ -151,7 +160,7 @@ impl Scanner {
             .storage
             .table
             .page_from(first, (max_keys, PAGE), select);
-        self.drop_expired(&mut page.entries, &mut page.pending)?;
+        self.make_visible(&mut page.entries, &mut page.pending)?;
         self.check_page(placement_id, &page.pending)?;
         let keys = page.entries.into_iter().map(|(key, _)| key);
         Ok(RingKeys::new(keys.collect(), next))
@@ -165,6 +174,36 @@ impl Scanner {
         Ok(counts
             .map(|count| KeyCount::new(count.keys, count.expiring, count.average_expiry()))
             .into())
+    }
+
+    /// Turns the `entries` of a page into those that a fetch would return. `pending` lists the page's pending writes.
+    fn make_visible(
+        &self,
+        entries: &mut Vec<(Vec<u8>, Listed)>,
+        pending: &mut Vec<(Vec<u8>, i64)>,
+    ) -> Result<(), StoreError> {
+        self.resolve_intents(entries)?;
+        self.drop_expired(entries, pending)
+    }
+
+    fn resolve_intents(&self, entries: &mut Vec<(Vec<u8>, Listed)>) -> Result<(), StoreError> {
+        let (deadline, mut absent) = (call_deadline(), BTreeSet::new());
+        let mut intents = Vec::from_iter(entries.iter_mut().filter(|(_, entry)| entry.is_intent));
+        // The page has not counted all these values towards its size.
+        for some in intents.chunks_mut(INTENTS_AT_ONCE) {
+            let keys = Vec::from_iter(some.iter().map(|(key, _)| Key::new(key)));
+            let mut found = self.lookup.read_latest(&keys, deadline, Purpose::Value)?;
+            self.resolver
+                .resolve(&keys, &mut found, Purpose::Value, deadline)?;
+            for ((key, listed), entry) in some.iter_mut().zip(found) {
+                match entry {
+                    Some(entry) if !entry.is_tombstone() => *listed = entry.into(),
+                    _ => _ = absent.insert(key.clone()),
+                }
+            }
+        }
+        entries.retain(|(key, _)| !absent.contains(key));
+        Ok(())
     }
 
     /// Deletes the expired values among the `entries` of a page, as a fetch would, and removes them from the page.
@@ -186,7 +225,7 @@ impl Scanner {
             let Some(held) = self.storage.table.look_up(Key::new(key)) else {
                 return false;
             };
-            if !held.is_committed {
+            if !held.is_committed || Intent::of(Some(&held.entry)).is_some() {
                 pending.push((key.clone(), held.entry.version));
             }
             *entry = held.entry.into();
@@ -254,9 +293,9 @@ fn span_of(range: &KeyRange) -> Span<'_> {
     }
 }
 
-/// Returns the size of a row in a page, or `None` if this node is not the primary of its key.
+/// Returns the size of a row in a page, or `None` if this node is not the primary of its key or the key is hidden.
 fn size_if_primary(routing: &Routing, row: &Row<'_>, with_values: bool) -> Option<usize> {
-    if !routing.current().is_primary(routing.me(), row.key()) {
+    if !routing.current().is_primary(routing.me(), row.key()) || is_record(row.key().bytes) {
         return None;
     }
     let value_len = if with_values { row.value_len() } else { 0 };

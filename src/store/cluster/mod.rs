@@ -5,10 +5,12 @@
 //! * [`peers`] holds the connections to other nodes, and the [`watchdog`] detects calls that hang on them.
 //! * [`releases`] and `other_store` recognize the nodes with which this node must not form a cluster, and a [`survey`]
 //!   asks the members before the join.
+//! * `levels` knows whether all members understand transactions.
 //! * [`throttle`] detects whether clients are keeping this node busy, so that a rebalance can slow down.
 //!
 //! This module calls `rebalance`, and reads the state of `storage` and `consensus`.
 
+mod levels;
 mod lineage_file;
 mod other_store;
 pub(super) mod peers;

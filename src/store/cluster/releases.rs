@@ -1,6 +1,7 @@
-//! `Releases`: keeps store nodes of version 0.1.2 or earlier out of the cluster.
+//! `Releases`: keeps store nodes of version 0.1.2 or earlier out of the cluster, and lets those of 0.1.3 in only when no
+//! member holds anything of a transaction (see [`levels`](super::levels)).
 //!
-//! Such a node has no lineage, and would bring deleted keys back. Its messages are refused before they change
+//! A retired node has no lineage, and would bring deleted keys back. Its messages are refused before they change
 //! anything. Since version 0.1.4, gossip and consensus reports state the sender's feature level. All earlier
 //! versions state none, so each process without a level is asked once for its version.
 //!
@@ -10,16 +11,19 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use log::error;
 
+use super::view::View;
 use crate::base::error::Error;
 use crate::base::location::Location;
+use crate::base::parallel::parallel_map;
 use crate::diststore::{self as wire, NodeStats, StoreSyncClient, TStoreSyncClient};
 use crate::locator::{Gossip, TLocatorSyncClient};
-use crate::node::{Node, Screen};
-use crate::protocol::features::FEATURE_LEVEL;
+use crate::node::Screen;
+use crate::protocol::features::{FEATURE_LEVEL, Feature};
 use crate::protocol::types::Client;
 use crate::rpc::dialer::{Dialer, Timeouts};
 use crate::store::rebalance::RebalanceStatus;
@@ -33,12 +37,17 @@ const TIMEOUTS: Timeouts = Timeouts::of_millis(500, 500);
 /// With more peers than this, all are asked again.
 const MAX_PEERS: usize = 4_096;
 
+/// The most members that are asked at the same time to pause transactions.
+const PARALLEL: usize = 32;
+
 /// How often a stalled rebalance is logged.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Shared between threads.
 pub(crate) struct Releases {
     me: Location,
+    /// The view holds the node, which holds this screen.
+    view: Weak<View>,
     dialer: Dialer,
     /// The last process that was asked at each address. The lock is not held during a call.
     asked: Mutex<BTreeMap<Location, Asked>>,
@@ -67,10 +76,11 @@ pub(crate) fn refusal_of(peer: &Location) -> Error {
 }
 
 impl Releases {
-    pub fn new(node: &Node) -> Releases {
+    pub fn new(view: &Arc<View>) -> Releases {
         Releases {
-            me: node.location().clone(),
-            dialer: node.member_dialer(),
+            me: view.node.location().clone(),
+            view: Arc::downgrade(view),
+            dialer: view.node.member_dialer(),
             asked: Mutex::default(),
             are_mixed: AtomicBool::new(false),
             stall_reported_at: Mutex::default(),
@@ -140,6 +150,23 @@ impl Releases {
         Ok(is_retired)
     }
 
+    /// Pauses transactions at all members, and fails unless none of them holds an intent or a commit record.
+    fn pause_transactions(&self, view: &View) -> Result<(), String> {
+        let members = Vec::from_iter(view.routing().active_members().cloned());
+        let ask = |member: &Location| match self.call(member, |it| it.pause_transactions()) {
+            Ok(is_clean) => is_clean,
+            Err(e) => e.is_unknown_method(),
+        };
+        // A member can become clean only when the others have been paused too, and have removed their share.
+        for _ in 0..2 {
+            let are_clean = parallel_map(&members, PARALLEL, |member| ask(&member.location));
+            if !are_clean.contains(&false) {
+                return Ok(());
+            }
+        }
+        Err("a node of version 0.1.3 can join only when all transactions have ended; try again shortly".into())
+    }
+
     /// Puts the reason into the peer's log. A retired release logs no failed call, but it does log the name of a
     /// foreign cluster that calls it.
     fn explain_to(&self, peer: &Location) {
@@ -165,7 +192,36 @@ impl Releases {
 
 impl Screen for Releases {
     fn feature_level(&self) -> i32 {
-        FEATURE_LEVEL
+        let view = self.view.upgrade();
+        view.map_or(FEATURE_LEVEL, |view| view.levels.lowest(&view.routing()))
+    }
+
+    fn lower_level(&self, peer: &Location, level: Option<i32>) -> Result<(), String> {
+        let Some(view) = self.view.upgrade() else {
+            return Ok(());
+        };
+        if !Feature::Transactions.is_in(self.feature_level()) {
+            return Ok(());
+        }
+        if view.routing().is_serving() {
+            return self.pause_transactions(&view);
+        }
+        // A cluster that runs beside an earlier release has replaced all intents that this directory may hold.
+        let is_serving = |stats: NodeStats| stats.serving == Some(true);
+        if level.is_some()
+            || !view.storage.has_stored_transactions()
+            || self
+                .call(peer, |client| client.stats(false))
+                .is_ok_and(is_serving)
+        {
+            return Ok(());
+        }
+        Err(format!(
+            "the data directory of {} may hold unfinished transactions, which version 0.1.3 at {peer} would not \
+             understand; start all nodes with version {} first",
+            self.me,
+            env!("CARGO_PKG_VERSION")
+        ))
     }
 
     fn check_peer(&self, peer: &Location, generation: Option<i64>) -> Result<(), String> {

@@ -18,13 +18,15 @@ use std::time::Duration;
 
 use arc_swap::Guard;
 
+use super::levels::Levels;
 use crate::base::error::Error;
 use crate::base::location::Location;
 use crate::base::refusal::StoreError;
 use crate::base::retry::jittered;
 use crate::base::shutdown::Shutdown;
 use crate::node::Node;
-use crate::protocol::features::{FEATURE_LEVEL, Feature};
+use crate::protocol::features::{Feature, OLDEST_LEVEL};
+use crate::protocol::limits::max_stored;
 use crate::protocol::placement::{Key, ProcessId};
 use crate::store::consensus::Agreement;
 use crate::store::rebalance::{ReadRoute, Reason, Rebalance, Routing, WriteTicket};
@@ -43,10 +45,13 @@ const SERVICE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 pub(crate) struct View {
     pub node: Node,
     pub agreement: Arc<Agreement>,
+    pub levels: Levels,
     /// The instant from which [`clock_ms`](View::clock_ms) counts.
     pub started: Instant,
     /// The number of times that calls have been retried.
     pub retries: AtomicU64,
+    /// The number of long transactions on this node that rely on no tombstone being dropped in the cluster.
+    pub tombstone_holds: AtomicU64,
     pub(super) storage: Arc<Storage>,
     /// The data directory, if there is one. The lock is held while the lineage is saved.
     pub(super) lineage_directory: Mutex<Option<PathBuf>>,
@@ -75,8 +80,10 @@ impl View {
         Arc::new(View {
             node,
             agreement: Arc::default(),
+            levels: Levels::default(),
             started: Instant::now(),
             retries: AtomicU64::new(0),
+            tombstone_holds: AtomicU64::new(0),
             storage: storage.clone(),
             lineage_directory: Mutex::default(),
             routing: ArcSwap::from_pointee(state.routing()),
@@ -130,10 +137,20 @@ impl View {
     /// Checks that all members support `feature`. Never blocks.
     ///
     /// # Errors
-    /// Fails if the cluster has legacy nodes.
+    /// Fails if the cluster has legacy nodes, or has or is about to get a member of a release without the feature.
     pub fn require(&self, feature: Feature) -> Result<(), StoreError> {
         if self.node.has_legacy() {
             return Err(feature.refusal("the cluster has legacy nodes"));
+        }
+        if feature.is_in(OLDEST_LEVEL) {
+            return Ok(());
+        }
+        let routing = self.routing();
+        if !feature.is_in(self.levels.lowest(&routing)) {
+            return Err(feature.refusal("the cluster has nodes of version 0.1.3"));
+        }
+        if self.levels.are_transactions_paused(&routing) {
+            return Err(feature.refusal("a node of version 0.1.3 is joining"));
         }
         Ok(())
     }
@@ -143,8 +160,13 @@ impl View {
         if self.node.has_legacy() {
             0
         } else {
-            FEATURE_LEVEL
+            self.levels.lowest(&self.routing())
         }
+    }
+
+    /// Returns the length of the longest stored value that fits into a message between nodes.
+    pub fn max_stored(&self) -> usize {
+        max_stored(self.node.endpoint().server().limits().max_message)
     }
 
     /// Returns where `key` must currently be read.

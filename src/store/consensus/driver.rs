@@ -172,12 +172,14 @@ impl Consensus {
 
     /// Decodes another node's report. An error says why the core must not get it.
     fn receive(&self, report: wire::Report, network: &str) -> Result<Report, String> {
-        let has_level = report.feature_level.is_some();
+        let level = report.feature_level;
         let report = from_report(report, network)?;
-        if !has_level {
-            self.node
-                .screen(&report.sender.node.location, Some(report.gossip_generation))?;
+        let (peer, generation) = (&report.sender.node.location, report.gossip_generation);
+        if level.is_none() {
+            self.node.screen(peer, Some(generation))?;
         }
+        self.node
+            .screen_newcomers(peer, level, [(peer, generation)].into_iter())?;
         // The era of a new store ranks above the saved era, and would replace the votes of this node's own store.
         let is_other_era =
             |own: Arc<LeaseStatus>| own.configuration.id.founder != report.configuration_id.founder;

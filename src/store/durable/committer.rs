@@ -57,8 +57,8 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// Returns the version of a key's newest entry that is in the table or is being written, or 0 if there is none.
 pub type Newest = dyn Fn(Key<'_>) -> i64 + Send + Sync;
 
-/// Is told the key of each row that is about to be written or removed. An error makes the disk fail.
-type BeforeWrite = dyn Fn(Key<'_>) -> io::Result<()> + Send + Sync;
+/// Is told of each row that is about to be written or removed. An error makes the disk fail.
+type BeforeWrite = dyn Fn(&RowWrite) -> io::Result<()> + Send + Sync;
 
 /// A position in the sequence of row writes. Pass it to [`Disk::wait`] to wait until that row write is on disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
@@ -396,9 +396,7 @@ impl Committer {
             let bytes = row_writes.iter().map(RowWrite::size).sum::<usize>() as u64;
             self.wait_for_room(bytes)?;
             if let Some(before_write) = self.before_write.get() {
-                row_writes
-                    .iter()
-                    .try_for_each(|row_write| before_write(row_write.table_key()))?;
+                row_writes.iter().try_for_each(before_write)?;
             }
             if !row_writes.is_empty() {
                 self.timer.lock().start(bytes);

@@ -3,53 +3,35 @@
 //! | File | Contents |
 //! |---|---|
 //! | `lock` | Locked by the process that uses the directory. Records when the node was last settled. |
-//! | `node.json` | The format, the cluster, the provenance and the node's role ([`Saved`]). Replaced atomically. |
+//! | `node.json` | The format, the cluster, the provenance and the node's role (`node_file`). Replaced atomically. |
 //! | `promises` | With `--on-split stop`, the agreed members and this node's vote on the next change. |
 //! | `lineage` | Which writes the entries reflect, and which members are away (`lineage`). |
 //! | `legacy` | Empty. It exists while tombstones are kept for a legacy node (`legacy::retention`). |
 //! | `roster` | Only versions 0.1.2 and 0.1.3 use this file. It stays for a downgrade. |
 //! | `rows` | The database that holds the entries. |
 //! | `rows.synced` | With `--sync interval`, how much of the database's journal has been synced. |
-//!
-//! # Changing the format
-//!
-//! Older versions ignore unknown files and unknown fields in `node.json`, and they drop those fields when they
-//! save. An addition that is safe to ignore and drop does not need a new format.
-//!
-//! For any other change, including a new [row](super::row) flag, raise `FORMAT`. Save the new number just
-//! before the feature is first used, so that users can downgrade until then. Keep reading all older formats,
-//! and add a sample directory for each format to `tests/data/released`.
 
 use std::fs::{self, File, TryLockError};
-use std::io::{self, Write};
+use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use md5::{Digest, Md5};
-use serde_json::{Value, json};
-
 use super::damage::damaged;
 use super::engine::{Engine, Fjall, MEMTABLE, SyncMode};
+pub use super::node_file::State;
+use super::node_file::{NodeFile, STATE};
 use super::provenance::{Origin, Provenance, origin_without_provenance};
 use crate::base::error::Error;
 use crate::base::location::Location;
-use crate::protocol::placement::{Placement, ProcessId};
-use crate::store::rebalance::Saved;
-use crate::sys::{sync_all, sync_directory};
-
-/// The newest directory format. If no node has a zone, format 1 is written, so that older versions can still
-/// read the directory.
-const FORMAT: u64 = 2;
-
-const STATE: &str = "node.json";
-const NEW_STATE: &str = "node.json.new";
+use crate::sys::sync_directory;
 
 /// An open data directory. It is locked, so no other process can use it at the same time.
 pub struct Directory {
     path: PathBuf,
     engine: Arc<dyn Engine>,
     sync: SyncMode,
+    node_file: Arc<NodeFile>,
     state: Option<State>,
     /// The provenance that is saved with the state. Earlier releases save none.
     provenance: Option<Provenance>,
@@ -57,21 +39,6 @@ pub struct Directory {
     lock: File,
     used_at: Option<i64>,
     skew: i64,
-}
-
-/// The state that a node saves so that it can rejoin its cluster after a restart.
-#[derive(Debug, Clone, PartialEq)]
-pub struct State {
-    /// The name of the cluster: the service type, a slash, and the cluster id.
-    pub network: String,
-    /// The number of replicas of each key.
-    pub replicas: usize,
-    /// True if nodes without a majority stop serving during a network partition (`--on-split stop`).
-    pub stops_on_split: bool,
-    /// The rebalance state, which determines the keys that the node holds.
-    pub saved: Saved,
-    /// The sync mode in which the entries are written.
-    pub sync: SyncMode,
 }
 
 impl Directory {
@@ -123,15 +90,8 @@ impl Directory {
             Ok(()) => (),
         }
         let (used_at, skew) = read_use(&lock);
-        let stored = match fs::read(path.join(STATE)) {
-            Ok(bytes) => Some(read_state(&bytes).map_err(|why| {
-                let file = path.join(STATE);
-                Error::Data(format!("{} {why}", file.display()))
-            })?),
-            Err(e) if e.kind() == io::ErrorKind::NotFound => None,
-            Err(e) => return Err(failed(e)),
-        };
-        let (stored, provenance) = stored.unzip();
+        let node_file = NodeFile::open(path).map_err(Error::Data)?;
+        let (stored, provenance) = node_file.saved().unzip();
         let provenance = provenance.flatten();
         let origin = find_origin(path, provenance.as_ref());
         if let (Some(state), Some(wanted)) = (&stored, network) {
@@ -150,6 +110,7 @@ impl Directory {
             engine,
             path: path.to_owned(),
             sync,
+            node_file: Arc::new(node_file),
             state: stored.map(|state| State { sync, ..state }),
             provenance,
             origin,
@@ -168,7 +129,7 @@ impl Directory {
     /// Returns the cluster of the directory at `path` if it is a node's original directory. Returns `None` for a
     /// copy, and for a directory without a readable state. Unlike opening the directory, this changes no file.
     pub(crate) fn cluster_of_original(path: &Path) -> Option<String> {
-        let (state, provenance) = read_state(&fs::read(path.join(STATE)).ok()?).ok()?;
+        let (state, provenance) = NodeFile::open(path).ok()?.saved()?;
         let is_original = find_origin(path, provenance.as_ref()) == Origin::Original;
         is_original.then_some(state.network)
     }
@@ -274,12 +235,11 @@ impl Directory {
     /// Fails if the file cannot be written.
     #[doc(hidden)]
     pub fn save(&self, state: &State) -> io::Result<()> {
-        let new = self.path.join(NEW_STATE);
-        let mut file = File::create(&new)?;
-        file.write_all(&write_state(state, self.provenance.as_ref()))?;
-        sync_all(&file)?;
-        fs::rename(&new, self.path.join(STATE))?;
-        sync_directory(&self.path)
+        self.node_file.save(state, self.provenance.as_ref())
+    }
+
+    pub(crate) fn node_file(&self) -> Arc<NodeFile> {
+        self.node_file.clone()
     }
 }
 
@@ -306,133 +266,10 @@ fn find_origin(path: &Path, provenance: Option<&Provenance>) -> Origin {
     origin_without_provenance(&lock, used_at.map(|at| at.saturating_add(skew)))
 }
 
-fn write_state(state: &State, provenance: Option<&Provenance>) -> Vec<u8> {
-    let nodes = |nodes: &mut dyn Iterator<Item = &ProcessId>| -> Vec<String> {
-        nodes.map(ToString::to_string).collect()
-    };
-    let saved = &state.saved;
-    let placed = saved
-        .placement
-        .iter()
-        .flat_map(|placement| placement.members());
-    let has_zones = saved
-        .processes
-        .iter()
-        .chain(placed)
-        .any(|node| node.zone.is_some());
-    let mut text = json!({
-        "format": if has_zones { FORMAT } else { 1 },
-        "network": state.network,
-        "replicas": state.replicas,
-        "stops_on_split": state.stops_on_split,
-        "is_synced_always": state.sync == SyncMode::Always,
-        "lives": nodes(&mut saved.processes.iter()),
-        "placement": saved.placement.as_ref().map(|placement| nodes(&mut placement.members())),
-        "settlement": saved.switch_number,
-    });
-    if let Some(provenance) = provenance {
-        text["identity"] = provenance.to_json();
-    }
-    // Sort explicitly, because the order of a map depends on a serde_json feature that any crate can enable.
-    text.sort_all_objects();
-    text["checksum"] = checksum(&text.to_string()).into();
-    format!("{text:#}\n").into_bytes()
-}
-
-/// Returns the md5 of `state`, which is the compact JSON of all fields except the checksum.
-fn checksum(state: &str) -> String {
-    let digest = Md5::digest(state);
-    digest.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
-/// Returns the text that a file's checksum covers: all other fields, in file order, as compact JSON.
-fn checked_text(file: &str, checksum: &str) -> String {
-    let (mut is_quoted, mut is_escaped) = (false, false);
-    let mut text = file.to_owned();
-    text.retain(|character| {
-        is_quoted ^= character == '"' && !is_escaped;
-        is_escaped = character == '\\' && !is_escaped;
-        is_quoted || !character.is_whitespace()
-    });
-    let field = format!(r#""checksum":"{checksum}""#);
-    text.replace(&format!("{field},"), "")
-        .replace(&format!(",{field}"), "")
-}
-
-/// Parses and verifies the contents of `node.json`.
-///
-/// # Errors
-/// Fails if the file is damaged or has a newer format.
-fn read_state(bytes: &[u8]) -> Result<(State, Option<Provenance>), String> {
-    let damaged = || "is damaged".to_owned();
-    let state: Value = serde_json::from_slice(bytes).map_err(|_| damaged())?;
-    let format = state["format"].as_u64().ok_or_else(damaged)?;
-    if format > FORMAT {
-        return Err(format!(
-            "has format {format}, but this version only reads formats up to {FORMAT}; use a newer version"
-        ));
-    }
-    let written = state["checksum"].as_str().ok_or_else(damaged)?;
-    if written != checksum(&checked_text(&String::from_utf8_lossy(bytes), written)) {
-        return Err(damaged());
-    }
-    let provenance = Provenance::from_json(&state["identity"]);
-    Ok((parse_state(&state).ok_or_else(damaged)?, provenance))
-}
-
-fn parse_state(state: &Value) -> Option<State> {
-    let node = |text: &Value| {
-        let mut parts = text.as_str()?.splitn(3, '@');
-        let location: Location = parts.next()?.parse().ok()?;
-        let generation = parts.next()?.parse().ok()?;
-        let zone = parts.next().map(|zone| u32::from_str_radix(zone, 16));
-        Some(ProcessId {
-            zone: zone.transpose().ok()?,
-            ..ProcessId::new(location, generation)
-        })
-    };
-    let nodes = |field: &str| {
-        let nodes = state[field].as_array()?.iter();
-        nodes.map(node).collect::<Option<Vec<_>>>()
-    };
-    let placement = match state["placement"].is_null() {
-        true => None,
-        false => Some(Arc::new(Placement::new(nodes("placement")?))),
-    };
-    let saved = Saved {
-        processes: nodes("lives")?,
-        placement,
-        switch_number: state["settlement"].as_u64()?,
-    };
-    Some(State {
-        network: state["network"].as_str()?.to_owned(),
-        replicas: state["replicas"].as_u64()?.try_into().ok()?,
-        stops_on_split: state["stops_on_split"].as_bool()?,
-        saved,
-        sync: match state["is_synced_always"].as_bool()? {
-            true => SyncMode::Always,
-            false => SyncMode::Interval,
-        },
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_state_is_read_in_whatever_order_its_fields_were_written() {
-        let fields = concat!(
-            r#""format":1,"network":"a \" b\\","replicas":3,"stops_on_split":false,"#,
-            r#""is_synced_always":true,"lives":[],"placement":null,"settlement":7"#
-        );
-        let sum = checksum(&format!("{{{fields}}}"));
-        let file = format!(r#"{{ {fields}, "checksum": "{sum}" }}"#);
-        let (state, _) = read_state(file.as_bytes()).unwrap();
-        assert_eq!(state.network, r#"a " b\"#);
-        assert_eq!(read_state(&write_state(&state, None)), Ok((state, None)));
-        assert!(read_state(file.replace("a ", "a").as_bytes()).is_err());
-    }
+    use crate::store::rebalance::Saved;
 
     #[test]
     fn a_directory_that_has_lost_a_part_is_not_taken_for_an_empty_one() {

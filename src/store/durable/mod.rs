@@ -5,7 +5,8 @@
 //! acknowledges it once it is on the primary's disk too. Each node appends its entries to one
 //! [committer](committer::Disk) and waits for it. The primary syncs while the write is being replicated.
 //!
-//! * [`directory`] locks the data directory and stores the node's role in its cluster.
+//! * [`directory`] locks and opens the data directory.
+//! * `node_file` stores the directory's format and the node's role in its cluster.
 //! * `provenance` records which node the directory belongs to, and recognizes a copy.
 //! * [`engine`] defines the storage engine, and explains why it is fjall.
 //! * `database` holds the code that depends on fjall's internals.
@@ -27,6 +28,7 @@ mod database;
 pub mod directory;
 pub mod engine;
 mod journal;
+pub(crate) mod node_file;
 pub(crate) mod provenance;
 mod quota;
 mod reclaimer;

@@ -8,6 +8,7 @@
 
 use crate::protocol::placement::Key;
 use crate::protocol::request::{WriteId, WriteOutcome};
+use crate::protocol::transactions::is_internal;
 use crate::protocol::versions::{Entry, Value};
 
 // A released name.
@@ -103,6 +104,16 @@ impl RowWrite {
     /// Returns the key in the form that the table uses.
     pub fn table_key(&self) -> Key<'_> {
         key_of(&self.key).unwrap_or(Key::new(&self.key))
+    }
+
+    /// Returns true if the row holds an intent or a commit record. Neither has an expiry.
+    pub(crate) fn is_internal(&self) -> bool {
+        let Some(row @ [flags, ..]) = self.row.as_deref() else {
+            return false;
+        };
+        let start = if flags & HAS_ID == 0 { HEAD } else { HEAD + ID };
+        let value = row.get(start..).unwrap_or_default();
+        flags & (TOMBSTONE | EXPIRES) == 0 && is_internal(self.table_key().bytes, value)
     }
 
     /// Returns true if `row`, a stored row for the same key, has a higher version than this row write.

@@ -76,6 +76,7 @@ impl CacheKeys {
         let name = Database::of(key).map_or(key, |database| database.name(key));
         let is_lock = row.expires_at().is_some() && is_holder(row.value());
         is_lock
+            || row.is_internal()
             || self
                 .exceptions
                 .iter()

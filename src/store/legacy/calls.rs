@@ -18,6 +18,7 @@ use crate::diststore::{StoreSyncClient, TStoreSyncClient};
 use crate::locator;
 use crate::locator::{TBaseSyncClient, TLocatorSyncClient};
 use crate::protocol::placement::Key;
+use crate::protocol::transactions::is_internal;
 use crate::protocol::types::Client;
 use crate::protocol::versions::{Entry, written_at};
 use crate::rpc::dialer::Timeouts;
@@ -128,8 +129,10 @@ impl LegacyNodes {
                     }
                     for index in some {
                         let (key, entry) = &entries[*index];
-                        let value = entry.value.as_deref().unwrap_or_default();
-                        client.put(key.bytes.to_vec(), value.to_vec())?;
+                        if !is_hidden(*key, entry) {
+                            let value = entry.value.as_deref().unwrap_or_default();
+                            client.put(key.bytes.to_vec(), value.to_vec())?;
+                        }
                     }
                     // A legacy node processes calls in order, so the reply to a ping confirms the puts.
                     client.ping()?;
@@ -238,8 +241,9 @@ impl LegacyNodes {
         let routing = self.view.routing();
         let primary = routing.primary(key);
         let is_primary = primary.is_none_or(|primary| primary == routing.me());
-        held.as_ref()
-            .is_none_or(|entry| is_primary && !self.doubts.lock().may_lack(peer, entry))
+        held.as_ref().is_none_or(|entry| {
+            is_primary && !is_hidden(key, entry) && !self.doubts.lock().may_lack(peer, entry)
+        })
     }
 
     fn merge_legacy_value(
@@ -274,4 +278,9 @@ impl LegacyNodes {
             });
         }
     }
+}
+
+/// Returns true if the entry belongs to a transaction, so that a legacy node must not get it.
+pub(super) fn is_hidden(key: Key<'_>, entry: &Entry) -> bool {
+    is_internal(key.bytes, entry.value.as_deref().unwrap_or_default())
 }

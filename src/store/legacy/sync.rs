@@ -293,6 +293,10 @@ impl LegacyNodes {
         let Some(entry) = self.storage.table.read(key) else {
             return Ok(());
         };
+        // The release of an intent sends the value.
+        if super::calls::is_hidden(key, &entry) {
+            return Ok(());
+        }
         let has_value = usize::from(!entry.is_tombstone());
         let ours = entry.value.as_deref().unwrap_or_default();
         let theirs = client.get(key.bytes.to_vec())?;

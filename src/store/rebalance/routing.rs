@@ -252,6 +252,11 @@ impl Routing {
         *node != self.me && !self.active_peers.contains(node)
     }
 
+    /// Returns this process and its active peers.
+    pub(crate) fn active_members(&self) -> impl Iterator<Item = &ProcessId> {
+        std::iter::once(&self.me).chain(&self.active_peers)
+    }
+
     /// Returns true if the sender of `status` treats this process as a peer. It is not enough that the sender
     /// knows an earlier process at the same address.
     pub(super) fn is_counted_on_by(&self, status: &RebalanceStatus) -> bool {

@@ -32,6 +32,7 @@
 //! No step relies on how long a message or a thread can be delayed.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use log::debug;
@@ -146,6 +147,9 @@ impl Clearance {
     /// Answers the first call.
     pub fn finish_writes(&self, placement_id: i64) -> thrift::Result<FinishedWrites> {
         let routing = self.check_members(placement_id)?;
+        if self.view.tombstone_holds.load(SeqCst) > 0 {
+            return Err(refused("a transaction on this node needs the tombstones"));
+        }
         // A replay leaves its write on the pending list until it has ended.
         let mut coordinators = self.storage.pending.coordinators().into_iter();
         if coordinators

@@ -17,7 +17,7 @@ use crate::base::plural::counted;
 use crate::base::retry::jittered;
 use crate::diststore::{self as wire, TStoreSyncClient};
 use crate::membership::Member;
-use crate::protocol::features::FEATURE_LEVEL;
+use crate::protocol::features::OLDEST_LEVEL;
 use crate::protocol::placement::ProcessId;
 use crate::protocol::wire::{invalid, refused};
 use crate::store::cluster::peers::Peers;
@@ -115,12 +115,13 @@ impl StatusExchange {
         status: wire::RebalanceStatus,
         wants_history: bool,
     ) -> thrift::Result<wire::StatusReply> {
-        let is_retired = status.feature_level < Some(FEATURE_LEVEL);
+        let level = status.feature_level;
         let status = RebalanceStatus::try_from(status).map_err(invalid)?;
-        if is_retired {
+        if level < Some(OLDEST_LEVEL) {
             return self.reply_to_retired(&status);
         }
         let sender = status.sender.clone();
+        self.view.levels.on_status(&sender, level);
         self.view.node.report_call(&sender.location);
         // The rebalance must first catch up with the latest membership changes. Otherwise the reply could
         // confirm a process that this node has already declared down.
@@ -210,10 +211,26 @@ impl StatusExchange {
             client.rebalance_status((&status).into(), wants_history)
         });
         let reply = reply.map_err(|e| e.to_string());
-        match reply.and_then(decode_reply) {
+        match reply.and_then(|reply| self.decode_reply(reply)) {
             Ok((status, history)) => self.on_status_reply(peer, asked_at, status, history),
             Err(e) => debug!("status exchange with {} failed: {e}", peer.location),
         }
+    }
+
+    /// Decodes a reply, and records its sender's level.
+    fn decode_reply(
+        &self,
+        reply: wire::StatusReply,
+    ) -> Result<(RebalanceStatus, Option<PlacementHistory>), String> {
+        let status = reply.status.unwrap_or_default();
+        let level = status.feature_level;
+        if level < Some(OLDEST_LEVEL) {
+            return Err("the peer runs a retired release".into());
+        }
+        let status = RebalanceStatus::try_from(status)?;
+        self.view.levels.on_status(&status.sender, level);
+        let history = reply.history.map(PlacementHistory::try_from);
+        Ok((status, history.transpose()?))
     }
 
     /// Processes the status with which `peer` has replied. `asked_at` is the number of times that this node
@@ -301,16 +318,4 @@ impl StatusExchange {
         }
         Ok(())
     }
-}
-
-fn decode_reply(
-    reply: wire::StatusReply,
-) -> Result<(RebalanceStatus, Option<PlacementHistory>), String> {
-    let status = reply.status.unwrap_or_default();
-    if status.feature_level < Some(FEATURE_LEVEL) {
-        return Err("the peer runs a retired release".into());
-    }
-    let status = RebalanceStatus::try_from(status)?;
-    let history = reply.history.map(PlacementHistory::try_from);
-    Ok((status, history.transpose()?))
 }

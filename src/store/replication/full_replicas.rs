@@ -10,7 +10,6 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 
-use super::key_writes::KeyWrites;
 use crate::base::refusal::{RefusalKind, StoreError};
 use crate::diststore::{ReplicateResult, TStoreSyncClient};
 use crate::protocol::placement::{Key, ProcessId};
@@ -108,14 +107,19 @@ impl Shortages {
     }
 
     /// Fails with `OutOfSpace` if another replica is known to have no room for the values of `writes`.
-    pub fn check(&self, writes: &KeyWrites, routing: &Routing) -> Result<(), StoreError> {
+    pub fn check(
+        &self,
+        key: Key<'_>,
+        needs_memory: bool,
+        routing: &Routing,
+    ) -> Result<(), StoreError> {
         for (node, shortage) in self.0.iter() {
             let reason = match shortage {
                 Shortage::Disk(reason) => reason,
-                Shortage::Memory(reason) if writes.need_memory() => reason,
+                Shortage::Memory(reason) if needs_memory => reason,
                 Shortage::Memory(_) | Shortage::Brief => continue,
             };
-            if routing.is_owner(node, writes.key()) {
+            if routing.is_owner(node, key) {
                 return Err(RefusalKind::OutOfSpace.because(format!("{}: {reason}", node.location)));
             }
         }

@@ -3,6 +3,7 @@
 //! Storage never talks to other nodes, and it calls only `table` and `durable`. When it gets two entries of
 //! the same key, it keeps the entry with the larger version, in whichever order they arrive.
 
+mod awaited_keys;
 pub(super) mod hints;
 pub(super) mod key_locks;
 pub(super) mod key_log;
@@ -14,7 +15,9 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, LazyLock, OnceLock};
 
 use arc_swap::ArcSwapOption;
+use log::warn;
 
+use self::awaited_keys::AwaitedKeys;
 use self::hints::Hints;
 use self::key_locks::KeyLocks;
 use self::memory::MemoryBudget;
@@ -24,9 +27,11 @@ use crate::base::error::Error;
 use crate::base::refusal::StoreError;
 use crate::protocol::limits::StoreLimits;
 use crate::protocol::placement::Key;
+use crate::protocol::transactions::{Intent, is_record};
 use crate::protocol::versions::Entry;
 use crate::store::durable::committer::{Disk, PATIENCE, Receipt};
 use crate::store::durable::directory::Directory;
+use crate::store::durable::node_file::NodeFile;
 use crate::store::durable::room::Need;
 use crate::store::durable::row::{RowWrite, STORED_OVERHEAD};
 use crate::store::table::{Page, Table, Usage};
@@ -43,12 +48,15 @@ pub(crate) struct Storage {
     pub pending: PendingWrites,
     /// The keys and prefixes whose watchers must hear of writes.
     pub hints: Hints,
+    pub awaited: AwaitedKeys,
     /// The entries that were on disk when this process started, or None once they are not needed any more.
     pub recovered: ArcSwapOption<Recovered>,
     pub limits: StoreLimits,
     pub memory: MemoryBudget,
     /// The writer of the data directory. If the node has a data directory, this is set before the node joins.
     disk: OnceLock<Disk>,
+    /// The file that states the format of that directory.
+    node_file: OnceLock<Arc<NodeFile>>,
 }
 
 impl Storage {
@@ -90,11 +98,16 @@ impl Storage {
             table.bytes_with(STORED_OVERHEAD).max(loaded) as u64
         }));
         let (table, loaded) = (self.table.clone(), Arc::downgrade(&recovered));
-        self.disk()
-            .before_each_write(Box::new(move |key| match loaded.upgrade() {
-                Some(recovered) => recovered.displace(key, &table),
+        let node_file = self.node_file.get_or_init(|| directory.node_file()).clone();
+        self.disk().before_each_write(Box::new(move |row_write| {
+            if row_write.is_internal() {
+                node_file.set_has_transactions(true)?;
+            }
+            match loaded.upgrade() {
+                Some(recovered) => recovered.displace(row_write.table_key(), &table),
                 None => Ok(()),
-            }));
+            }
+        }));
         self.recovered.store(Some(recovered));
         Ok(())
     }
@@ -103,6 +116,26 @@ impl Storage {
     pub fn disk(&self) -> &Disk {
         static NONE: LazyLock<Disk> = LazyLock::new(Disk::default);
         self.disk.get().unwrap_or(&NONE)
+    }
+
+    /// Returns true if the data directory may hold intents or commit records.
+    pub fn has_stored_transactions(&self) -> bool {
+        let file = self.node_file.get();
+        file.is_some_and(|file| file.has_transactions())
+    }
+
+    /// Lets earlier releases open the data directory again, if no transaction has left anything in it. Call this only
+    /// when no write is in progress or can begin.
+    pub fn lower_format(&self) {
+        if let Some(file) = self.node_file.get()
+            && file.has_transactions()
+            && self.table.internal() == 0
+            && self.recovered.load().is_none()
+            && self.disk().sync()
+            && let Err(e) = file.set_has_transactions(false)
+        {
+            warn!("the data directory keeps a format that earlier versions cannot open: {e}");
+        }
     }
 
     /// Stores a committed entry, unless the table has a newer entry. Returns a receipt with which the caller
@@ -165,7 +198,8 @@ impl Storage {
     /// Fails if the entry exceeds a size limit or the memory limit, or if the disk is full.
     pub fn check_replicated_write(&self, key: Key<'_>, entry: &Entry) -> Result<(), StoreError> {
         // A replica whose memory is full still accepts a deletion for which the primary had room.
-        let mut used = if entry.is_tombstone() {
+        let deletes = |intent: Intent<'_>| intent.new_len().is_none();
+        let mut used = if entry.is_tombstone() || Intent::of(Some(entry)).is_some_and(deletes) {
             Usage::default()
         } else {
             self.table.usage()
@@ -184,28 +218,49 @@ impl Storage {
         entries: impl IntoIterator<Item = (Key<'a>, &'a Entry)>,
     ) -> Result<(), StoreError> {
         for (key, entry) in entries {
-            let need = if entry.is_tombstone() {
-                Need::Deletion
-            } else {
-                Need::Value
+            // A transaction that has begun must be able to end, and one that deletes is how users free space.
+            if is_record(key.bytes) {
+                self.disk().check_room(Need::Deletion)?;
+                continue;
+            }
+            let length = match Intent::of(Some(entry)) {
+                Some(intent) => intent.new_len(),
+                None => entry.value.as_ref().map(|value| value.len()),
             };
-            self.disk().check_room(need)?;
-            self.limits
-                .check_sizes(key.bytes.len(), entry.value_len())?;
-            if let Some(container) = self.memory.container() {
-                let stored_length = || {
-                    self.table
-                        .look_up(key)
-                        .map_or(0, |held| held.entry.value_len())
-                };
-                let counted = self.memory.counted(*used);
-                container.check_value(entry.value_len(), counted, stored_length)?;
+            if let Err(refusal) = self.check_room_for_value(used, key, length) {
+                if Intent::of(self.table.read(key).as_ref()).is_none() {
+                    return Err(refusal);
+                }
+                self.disk().check_room(Need::Deletion)?;
             }
-            // The check costs a lookup in the table, which is wasted if there is no memory limit.
-            if self.memory.limit().is_some() {
-                let (old, new) = (self.table.usage_of(key), Usage::of(key, entry));
-                self.memory.admit(used, old, new)?;
-            }
+        }
+        Ok(())
+    }
+
+    /// Works like [`check_room`](Storage::check_room) for one value of this length, or else for a tombstone.
+    fn check_room_for_value(
+        &self,
+        used: &mut Usage,
+        key: Key<'_>,
+        length: Option<usize>,
+    ) -> Result<(), StoreError> {
+        self.disk()
+            .check_room(length.map_or(Need::Deletion, |_| Need::Value))?;
+        self.limits
+            .check_sizes(key.bytes.len(), length.unwrap_or(0))?;
+        if let Some(container) = self.memory.container() {
+            let stored_length = || {
+                self.table
+                    .look_up(key)
+                    .map_or(0, |held| held.entry.value_len())
+            };
+            let counted = self.memory.counted(*used);
+            container.check_value(length.unwrap_or(0), counted, stored_length)?;
+        }
+        // The check costs a lookup in the table, which is wasted if there is no memory limit.
+        if self.memory.limit().is_some() {
+            let (old, new) = (self.table.usage_of(key), Usage::of_value(key, length));
+            self.memory.admit(used, old, new)?;
         }
         Ok(())
     }

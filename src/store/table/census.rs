@@ -63,7 +63,9 @@ impl Census {
     }
 
     pub fn replace(&mut self, old: &Row<'_>, new: &Row<'_>) {
-        if (old.is_tombstone, old.expires_at()) != (new.is_tombstone, new.expires_at()) {
+        if (old.counts_as_key(), old.counted_expiry())
+            != (new.counts_as_key(), new.counted_expiry())
+        {
             self.add(old, -1);
             self.add(new, 1);
         }
@@ -71,7 +73,7 @@ impl Census {
 
     /// Adds a row if `sign` is 1, or subtracts it if `sign` is -1.
     pub fn add(&mut self, row: &Row<'_>, sign: i64) {
-        if row.is_tombstone || !self.placement.is_primary(&self.primary, row.key()) {
+        if !row.counts_as_key() || !self.placement.is_primary(&self.primary, row.key()) {
             return;
         }
         let Some(number) = Database::of(row.key().bytes).map(Database::number) else {
@@ -80,6 +82,6 @@ impl Census {
         if number >= self.counts.len() {
             self.counts.resize(number + 1, Count::default());
         }
-        self.counts[number].add(Count::of_value(row.expires_at(), sign));
+        self.counts[number].add(Count::of_value(row.counted_expiry(), sign));
     }
 }

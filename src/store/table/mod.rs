@@ -28,6 +28,7 @@ mod stripe;
 mod sweep;
 mod writer;
 
+use std::collections::BTreeSet;
 use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -40,7 +41,7 @@ use self::rows::Slot;
 use self::stripe::Stripe;
 use crate::protocol::databases::DATABASES;
 use crate::protocol::limits::COUNTED;
-use crate::protocol::placement::{Key, Placement, ProcessId};
+use crate::protocol::placement::{Key, KeyBytes, Placement, ProcessId};
 use crate::protocol::stripes::points_of;
 use crate::protocol::versions::{Entry, written_at};
 use crate::sys::{Instant, Mutex, MutexGuard, Recycled};
@@ -101,6 +102,10 @@ pub struct Table {
     /// The part of `value_bytes` that was written to expire within [`BRIEF_LIFE`].
     brief_bytes: AtomicI64,
     tombstone_bytes: AtomicI64,
+    /// The keys of the [internal](Row::is_internal) rows. The lock is taken under the lock of a stripe.
+    internal_keys: Mutex<BTreeSet<KeyBytes>>,
+    /// The number of those keys.
+    internal: AtomicI64,
     /// The instant from which the time stamps of the rows count.
     created: Instant,
     /// True if a lookup renews the time stamp of a value.
@@ -122,6 +127,8 @@ impl Default for Table {
             value_bytes: AtomicI64::new(0),
             brief_bytes: AtomicI64::new(0),
             tombstone_bytes: AtomicI64::new(0),
+            internal_keys: Mutex::default(),
+            internal: AtomicI64::new(0),
             created: Instant::now(),
             tracks_reads: AtomicBool::new(false),
             coarse_stamp: AtomicU32::new(0),
@@ -281,7 +288,7 @@ impl Table {
             let mut count = 0;
             for stripe in 0..STRIPES {
                 self.each_row(stripe, |row| {
-                    count += usize::from(!row.is_tombstone && wanted(row.key().point));
+                    count += usize::from(row.counts_as_key() && wanted(row.key().point));
                 });
             }
             return count;
@@ -320,6 +327,16 @@ impl Table {
     /// Returns the number of tombstones.
     pub fn tombstones(&self) -> usize {
         self.tombstones.load(Relaxed).max(0) as usize
+    }
+
+    /// Returns the number of intents and commit records.
+    pub(crate) fn internal(&self) -> usize {
+        self.internal.load(Relaxed).max(0) as usize
+    }
+
+    /// Returns the keys of the intents and commit records, in order.
+    pub(crate) fn internal_keys(&self) -> Vec<KeyBytes> {
+        self.internal_keys.lock().iter().cloned().collect()
     }
 
     /// Returns true if any value has an expiry time.
@@ -361,18 +378,27 @@ impl Table {
             &self.tombstone_bytes,
             &self.expiring,
             &self.brief_bytes,
+            &self.internal,
         ];
         let share = |row: &Row<'_>| {
-            let size = row.size() as i64;
+            let (keys, size) = (row.counts_as_key().into(), row.size() as i64);
             let brief_until = written_at(row.version) + BRIEF_LIFE.as_millis() as i64;
             match row.expires_at() {
-                _ if row.is_tombstone => [0, 0, 1, size, 0, 0],
-                Some(time) if time <= brief_until => [1, size, 0, 0, 1, size],
-                Some(_) => [1, size, 0, 0, 1, 0],
-                None => [1, size, 0, 0, 0, 0],
+                _ if row.is_tombstone => [0, 0, 1, size, 0, 0, 0],
+                Some(time) if time <= brief_until => [keys, size, 0, 0, 1, size, 0],
+                Some(_) => [keys, size, 0, 0, 1, 0, 0],
+                None => [keys, size, 0, 0, 0, 0, row.is_internal().into()],
             }
         };
-        let (added, removed) = (added.map_or([0; 6], share), removed.map_or([0; 6], share));
+        let row = added.or(removed);
+        let (added, removed) = (added.map_or([0; 7], share), removed.map_or([0; 7], share));
+        match (row, added, removed) {
+            (Some(row), [.., 1], [.., 0]) => {
+                _ = self.internal_keys.lock().insert(row.key().bytes.into())
+            }
+            (Some(row), [.., 0], [.., 1]) => _ = self.internal_keys.lock().remove(row.key().bytes),
+            _ => (),
+        }
         for (nth, total) in totals.into_iter().enumerate() {
             // Most writes replace a similar value, and all threads share these counters.
             if added[nth] != removed[nth] {

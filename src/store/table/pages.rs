@@ -6,6 +6,7 @@ use super::row::Row;
 use super::{BUCKETS, Table, bucket_at};
 use crate::protocol::placement::Key;
 use crate::protocol::stripes::{Cursor, STRIPES, stripe_of};
+use crate::protocol::transactions::Intent;
 use crate::protocol::versions::{Entry, Value};
 
 /// The maximum number of keys scanned for one page, which bounds the time that a page takes.
@@ -39,6 +40,7 @@ pub(crate) struct Listed {
     pub expires_at: Option<i64>,
     /// `None` for a tombstone, and if the listing has not counted the value towards the size of its page.
     pub value: Option<Value>,
+    pub is_intent: bool,
 }
 
 impl Listed {
@@ -51,6 +53,7 @@ impl Listed {
             value_len: row.value_len(),
             expires_at: row.expires_at(),
             value: if is_counted { row.entry().value } else { None },
+            is_intent: Intent::within(row.value()).is_some(),
         }
     }
 
@@ -65,6 +68,7 @@ impl From<Entry> for Listed {
             version: entry.version,
             value_len: entry.value_len(),
             expires_at: entry.expires_at(),
+            is_intent: Intent::of(Some(&entry)).is_some(),
             value: entry.value,
         }
     }

@@ -13,6 +13,7 @@
 use super::arena::{Address, Arena};
 use super::recency::Stamp;
 use crate::protocol::placement::Key;
+use crate::protocol::transactions::{Intent, is_internal, is_record};
 use crate::protocol::versions::{Entry, Value};
 
 /// The estimated memory for a row in addition to its key and value, in bytes.
@@ -67,8 +68,13 @@ pub(crate) struct Usage {
 impl Usage {
     /// Returns the memory that an entry takes in a table.
     pub fn of(key: Key<'_>, entry: &Entry) -> Usage {
-        let bytes = entry.value_len();
-        Usage::of_row(key.bytes.len() + bytes + OVERHEAD, entry.is_tombstone())
+        Usage::of_value(key, entry.value.as_ref().map(|value| value.len()))
+    }
+
+    /// Returns the memory of a value with this length, or else of a tombstone.
+    pub fn of_value(key: Key<'_>, length: Option<usize>) -> Usage {
+        let size = key.bytes.len() + length.unwrap_or(0) + OVERHEAD;
+        Usage::of_row(size, length.is_none())
     }
 
     fn of_row(size: usize, is_tombstone: bool) -> Usage {
@@ -280,6 +286,25 @@ impl<'a> Row<'a> {
     /// Returns true unless the row is a committed deletion. A pending deletion may still be rolled back.
     pub fn may_have_value(&self) -> bool {
         !self.is_tombstone || self.is_pending
+    }
+
+    /// Returns true for an intent or a commit record.
+    #[inline]
+    pub fn is_internal(&self) -> bool {
+        !self.is_tombstone && is_internal(self.key, self.value)
+    }
+
+    /// Returns true if the row is counted among the keys with a value. An intent counts as its old value.
+    pub(super) fn counts_as_key(&self) -> bool {
+        match Intent::within(self.value) {
+            Some(intent) => intent.had_value(),
+            None => !self.is_tombstone && !is_record(self.key),
+        }
+    }
+
+    /// Returns the expiry time with which the row is counted.
+    pub(super) fn counted_expiry(&self) -> Option<i64> {
+        Intent::within(self.value).map_or(self.expires_at, |intent| intent.old_expiry())
     }
 
     pub(super) fn usage(&self) -> Usage {

@@ -7,7 +7,7 @@ use log::debug;
 use super::StoreHandler;
 use super::fast_path::fetch_within;
 use super::monitoring::{for_any_user, node_stats};
-use super::rights::{check_prefix, check_read, check_write};
+use super::rights::{check_prefix, check_read, check_request, check_write};
 use super::tariffs;
 use crate::auth::Right;
 use crate::base::refusal::{MAY_HAVE_TAKEN_EFFECT, RefusalKind, StoreError};
@@ -15,8 +15,9 @@ use crate::diststore::{self as wire, StoreSyncHandler};
 use crate::protocol::collections::{Collection, display};
 use crate::protocol::lifetime::Lifetime;
 use crate::protocol::placement::{Key, ProcessId};
-use crate::protocol::request::{Condition, WriteReply, WriteRequest};
+use crate::protocol::request::{Condition, WriteId, WriteReply, WriteRequest};
 use crate::protocol::rights::TO_READ_ALL;
+use crate::protocol::transactions::{Comparison, Expected, Intent};
 use crate::protocol::types::{call_deadline, ttl_of};
 use crate::protocol::wire::{
     NOT_AN_OWNER, from_update, invalid, members, refused, to_read_result, to_requests,
@@ -70,9 +71,7 @@ impl StoreHandler {
 
     /// Sends a client's writes to their primaries, and encodes the results.
     fn execute(&self, requests: Vec<WriteRequest>) -> thrift::Result<Vec<wire::WriteResult>> {
-        requests
-            .iter()
-            .try_for_each(|request| check_write(&request.key))?;
+        requests.iter().try_for_each(check_request)?;
         let results = self.writer.write_requests(requests)?;
         let reply = |result| match result {
             Ok(executed) => WriteReply::from(executed),
@@ -112,7 +111,7 @@ impl StoreHandler {
     /// Checks the right to a write whose result will speak for all its attempts. An earlier attempt may have been
     /// allowed, by another node or before the user lost the right.
     fn check_attempt(&self, request: &WriteRequest) -> Result<(), StoreError> {
-        let Err(denial) = check_write(&request.key) else {
+        let Err(denial) = check_request(request) else {
             return Ok(());
         };
         let users = self.view.node.endpoint().gate.users.get();
@@ -121,6 +120,14 @@ impl StoreHandler {
             return Err(RefusalKind::OutcomeUnknown.because(reason));
         }
         Err(denial)
+    }
+}
+
+fn turn_of(id: wire::WriteId, millis: i32, is_exclusive: bool) -> Turn {
+    Turn {
+        write: id.into(),
+        length: Duration::from_millis(millis.max(0) as u64),
+        is_exclusive,
     }
 }
 
@@ -219,6 +226,48 @@ impl StoreSyncHandler for StoreHandler {
             |held| held.iter().map(tariffs::of_entry).sum(),
         )?;
         Ok(held.into_iter().map(to_read_result).collect())
+    }
+
+    fn handle_fetch_atomically(&self, keys: Vec<Vec<u8>>) -> thrift::Result<Vec<wire::ReadResult>> {
+        keys.iter().try_for_each(|key| check_read(key))?;
+        let held = self.tariff().read_within(
+            || self.transactions.fetch_atomically(&keys),
+            |held| held.iter().map(tariffs::of_entry).sum(),
+        )?;
+        Ok(held.into_iter().map(to_read_result).collect())
+    }
+
+    fn handle_write_atomically(
+        &self,
+        comparisons: Vec<wire::Comparison>,
+        writes: Vec<wire::Write>,
+        id: wire::WriteId,
+    ) -> thrift::Result<wire::TransactionResult> {
+        let decoded = comparisons.into_iter().map(Comparison::try_from);
+        let mut comparisons = decoded.collect::<Result<Vec<_>, _>>().map_err(invalid)?;
+        comparisons.iter().try_for_each(|it| check_read(&it.key))?;
+        let mut writes = self.requests(writes)?;
+        for write in &mut writes {
+            check_write(&write.key)?;
+            (write.id, write.is_retry, write.may_restart) = (WriteId::UNASSIGNED, false, true);
+            if let Some(Condition::Version(version)) = write.condition.take() {
+                let (key, expected) = (write.key.clone(), Expected::Version(version));
+                comparisons.push(Comparison { key, expected });
+            }
+        }
+        let id = Some(WriteId::from(id)).filter(|id| (id.origin, id.number) != (0, 0));
+        // This node may have been paused for longer than the receipt of a later attempt is kept.
+        if id.is_some() && caller::may_have_left() {
+            return Err(refused("the caller has closed its connection"));
+        }
+        let differing = self
+            .transactions
+            .write_atomically(&comparisons, writes, id)?;
+        let key = differing.and_then(|position| comparisons.get(position));
+        Ok(wire::TransactionResult::new(
+            differing.is_some(),
+            key.map(|it| it.key.to_vec()),
+        ))
     }
 
     fn handle_list_keys(
@@ -453,11 +502,7 @@ impl StoreSyncHandler for StoreHandler {
         is_exclusive: bool,
     ) -> thrift::Result<wire::ReadResult> {
         self.storage.limits.check_sizes(key.len(), 0)?;
-        let turn = Turn {
-            write: id.into(),
-            length: Duration::from_millis(millis.max(0) as u64),
-            is_exclusive,
-        };
+        let turn = turn_of(id, millis, is_exclusive);
         let answer = self.turn_taker.grant(&key, turn).map(to_read_result);
         answer.ok_or_else(|| refused("this node cannot read the key at once"))
     }
@@ -465,6 +510,30 @@ impl StoreSyncHandler for StoreHandler {
     fn handle_end_turn(&self, key: Vec<u8>, id: wire::WriteId) -> thrift::Result<()> {
         self.turn_taker.end(&key, id.into());
         Ok(())
+    }
+
+    fn handle_take_turns(
+        &self,
+        keys: Vec<Vec<u8>>,
+        id: wire::WriteId,
+        millis: i32,
+        is_exclusive: bool,
+    ) -> thrift::Result<()> {
+        let limits = &self.storage.limits;
+        keys.iter()
+            .try_for_each(|key| limits.check_sizes(key.len(), 0))?;
+        self.turn_taker
+            .grant_all(&keys, turn_of(id, millis, is_exclusive));
+        Ok(())
+    }
+
+    fn handle_end_turns(&self, keys: Vec<Vec<u8>>, id: wire::WriteId) -> thrift::Result<()> {
+        self.turn_taker.end_all(&keys, id.into());
+        Ok(())
+    }
+
+    fn handle_pause_transactions(&self) -> thrift::Result<bool> {
+        Ok(self.cleaner.pause_transactions())
     }
 
     fn handle_deliver(
@@ -569,7 +638,12 @@ impl StoreSyncHandler for StoreHandler {
 
     fn handle_held_copy(&self, key: Vec<u8>) -> thrift::Result<wire::HeldCopy> {
         check_read(&key).map_err(String::from)?;
-        let held = self.storage.table.look_up(Key::new(&key));
+        let mut held = self.storage.table.look_up(Key::new(&key));
+        if let Some(held) = &mut held
+            && let Some(intent) = Intent::of(Some(&held.entry))
+        {
+            (held.entry, held.is_committed) = (intent.old_entry(&key).unwrap_or_default(), false);
+        }
         let value = held.as_ref().and_then(|held| held.entry.value.as_ref());
         let collection = value.and_then(|value| Collection::within(value));
         let expires_at = value.and_then(|value| value.expires_at());

@@ -34,6 +34,7 @@ use crate::store::consensus::Host;
 use crate::store::rebalance_driver::handoff::leave_and_hand_off;
 use crate::store::store::Store;
 use crate::store::threads::Threads;
+use crate::sys::Instant;
 
 /// The Thrift handler of a store node. Cloning it is cheap, and all clones share the same store.
 #[derive(Clone)]
@@ -104,6 +105,7 @@ impl BaseHandler for StoreHandler {
             "evict",
             "idle_times",
             "mark_committed",
+            "pause_transactions",
         ])
     }
 
@@ -214,6 +216,7 @@ impl LocatorHandler for StoreHandler {
     }
 
     fn cleanup(&self) {
+        self.transactions.delete_records();
         leave_and_hand_off(
             &self.view,
             &self.storage,
@@ -229,6 +232,17 @@ impl LocatorHandler for StoreHandler {
         self.peers.cancel_pulls();
         self.consensus.say_goodbye();
         self.threads.join();
+        // A write that is still pending may be on the disk without being in the table.
+        if self.storage.has_stored_transactions()
+            && self
+                .view
+                .routing()
+                .sequence()
+                .finish_begun(Instant::now())
+                .is_some()
+        {
+            self.storage.lower_format();
+        }
         self.storage.disk().close();
     }
 }

@@ -103,6 +103,20 @@ impl Source for VisibleStore {
             store.lookup.forwarded_reads.load(Relaxed),
         );
         metrics.add("store_retries", store.view.retries.load(Relaxed));
+        let transactions = &store.transactions;
+        metrics.add(
+            "store_transaction_commits",
+            transactions.commits.load(Relaxed),
+        );
+        metrics.add(
+            "store_transaction_conflicts",
+            transactions.conflicts.load(Relaxed),
+        );
+        metrics.add(
+            "store_transaction_waits",
+            store.resolver.waits.load(Relaxed) + store.storage.awaited.total(),
+        );
+        metrics.add("store_transaction_entries", table.internal());
         metrics.add("store_watch_calls", store.watches.waiting_calls());
         if let Some(disk) = store.storage.disk().stats() {
             metrics.add("store_disk_syncs", disk.syncs);

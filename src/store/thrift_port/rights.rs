@@ -1,8 +1,10 @@
 //! Says which right each Thrift method of the store needs, and checks the keys of a call.
 
 use crate::auth::{Action, Right};
-use crate::base::refusal::StoreError;
+use crate::base::refusal::{RefusalKind, StoreError};
+use crate::protocol::request::WriteRequest;
 use crate::protocol::rights::{to_key, to_list};
+use crate::protocol::transactions::is_record;
 use crate::rpc::caller;
 
 /// What the server checks before it reads the arguments of a call.
@@ -12,7 +14,7 @@ pub(super) const METHODS: [(Right<'static>, &str); 4] = [
         Right::Anyone,
         "get put write fetch unset write_if unset_if increment touch write_keeping_ttl write_many update_many \
          fetch_many list_keys wait_for_change wait_for_prefix wait_for_lock scan scan_sorted write_as_primary \
-         update_as_primary held_copy",
+         update_as_primary held_copy fetch_atomically write_atomically",
     ),
     (Right::User, "topology stats"),
     (Right::Admin, "forget_directories"),
@@ -20,16 +22,27 @@ pub(super) const METHODS: [(Right<'static>, &str); 4] = [
         Right::Node,
         "replicate wait_until_finished recall_writes fetch_as_owner wait_as_owner wait_for_commits confirm report \
          rebalance_status pull pull_writes count_keys scan_from take_turn end_turn deliver finish_writes \
-         clear_tombstones vet evict idle_times mark_committed",
+         clear_tombstones vet evict idle_times mark_committed take_turns end_turns pause_transactions",
     ),
 ];
 
 pub(super) fn check_read(key: &[u8]) -> Result<(), StoreError> {
+    if is_record(key) {
+        return Err(RefusalKind::Invalid.because("the key is reserved for transactions"));
+    }
     caller::check("a read", to_key(Action::Read, key))
 }
 
 pub(super) fn check_write(key: &[u8]) -> Result<(), StoreError> {
     caller::check("a write", to_key(Action::Write, key))
+}
+
+/// Checks the right to a write, which may be the step of a transaction.
+pub(super) fn check_request(request: &WriteRequest) -> Result<(), StoreError> {
+    match request.step() {
+        Some(_) => caller::check("a step of a transaction", Right::Node),
+        None => check_write(&request.key),
+    }
 }
 
 pub(super) fn check_prefix(prefix: &[u8]) -> Result<(), StoreError> {

@@ -11,7 +11,7 @@
 //! 6. Compute the new entries, assign versions and check for room (`preparation`).
 //! 7. Hand the writes to the coordinator, which replicates and commits them.
 //!
-//! The requests that were not selected take the same steps in a further pass.
+//! The requests that were not selected take the same steps in a further pass. `steps` has the rules for transactions.
 //!
 //! A key that cannot proceed does not hold up the other keys in its batch. Every reply starts out as
 //! [`WriteReply::Pending`], so a step can simply drop a request from the batch. The sender then retries
@@ -20,6 +20,7 @@
 mod batch;
 mod preparation;
 mod selection;
+mod steps;
 
 use std::collections::BTreeSet;
 use std::mem;
@@ -27,7 +28,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use self::batch::{LockedKey, WriteBatch};
-use super::turns::Turns;
+use super::turns::{Turns, ends_turn};
 use crate::base::refusal::RefusalKind;
 use crate::protocol::placement::{Key, ProcessId};
 use crate::protocol::request::{Condition, Executed, WriteReply, WriteRequest};
@@ -115,7 +116,7 @@ impl Primary {
         let ended = requests
             .iter()
             .zip(&replies)
-            .filter(|(_, reply)| **reply != WriteReply::Pending);
+            .filter(|(request, reply)| **reply != WriteReply::Pending && ends_turn(request));
         self.turns
             .end(ended.map(|(request, _)| (&request.key[..], request.id)));
         for (request, reply) in requests.iter().zip(&mut replies) {

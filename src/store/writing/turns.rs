@@ -7,6 +7,9 @@
 //! Writers that need no read take no turns. A node that has lost against them asks for an *exclusive* turn, during
 //! which the primary tells them to retry. They get through between exclusive turns.
 //!
+//! A transaction takes the turns of its keys in a fixed order. The ids of its writes have one origin, so a turn belongs
+//! to all writes with the origin of the id that it names.
+//!
 //! Turns only provide progress. The write still has its condition, so nothing depends on a turn surviving a failover.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -14,14 +17,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
-use crate::protocol::request::{Condition, WriteId, WriteRequest};
+use crate::protocol::request::{WriteId, WriteRequest};
+use crate::protocol::transactions::{MAX_WRITTEN_KEYS, Step};
 use crate::sys::{Condvar, Instant, Mutex};
 
 /// The longest turn.
 const MAX_TURN: Duration = Duration::from_secs(5);
 
 /// The most keys that have turns at once. The writers of further keys go without.
-const MAX_KEYS: usize = 1024;
+const MAX_KEYS: usize = MAX_WRITTEN_KEYS;
 
 /// A request for a turn.
 #[derive(Debug, Clone, Copy)]
@@ -30,6 +34,11 @@ pub(crate) struct Turn {
     pub write: WriteId,
     pub length: Duration,
     pub is_exclusive: bool,
+}
+
+/// Returns false for the lock of a transaction, whose turn lasts until the release.
+pub(crate) fn ends_turn(request: &WriteRequest) -> bool {
+    !matches!(request.step(), Some(Step::Lock(_)))
 }
 
 /// The turns of one key.
@@ -107,15 +116,18 @@ impl Turns {
 
     /// Returns true if a write must be retried, because another write has an exclusive turn.
     pub fn defers(&self, request: &WriteRequest) -> bool {
-        // The turn's own read may need an expired value to be deleted.
-        if request.is_deletion() && request.condition == Some(Condition::Version(0)) {
-            return false;
-        }
-        self.lines.lock().get(&request.key[..]).is_some_and(|line| {
-            line.current.is_exclusive
-                && line.current.write != request.id
-                && Instant::now() < line.until
-        })
+        // The turn's own read may need an expired value to be deleted, or an intent to be released.
+        !request.is_expiry() && request.step().is_none() && self.excludes(request)
+    }
+
+    /// Returns true if another write has an exclusive turn for the key.
+    pub fn excludes(&self, request: &WriteRequest) -> bool {
+        self.are_taken()
+            && self.lines.lock().get(&request.key[..]).is_some_and(|line| {
+                line.current.is_exclusive
+                    && line.current.write.origin != request.id.origin
+                    && Instant::now() < line.until
+            })
     }
 
     /// Ends the turns of these writes, and the turns whose time is up.
@@ -126,7 +138,7 @@ impl Turns {
         let (mut lines, now) = (self.lines.lock(), Instant::now());
         for (key, id) in writes {
             if let Some(line) = lines.get_mut(key)
-                && line.current.write == id
+                && line.current.write.origin == id.origin
             {
                 line.until = now;
             }

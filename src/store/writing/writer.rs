@@ -8,14 +8,17 @@
 //! passes without a result, the client is told that the outcome is unknown. An update that is rolled back has
 //! had no effect and has no condition to check again, so it is restarted under a new id.
 
-use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
+use std::mem;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use foldhash::fast::RandomState;
 use log::debug;
 
 use super::inbox::Inbox;
+use crate::base::batches::fitting;
 use crate::base::collector::Collector;
 use crate::base::error::Error;
 use crate::base::location::Location;
@@ -26,7 +29,9 @@ use crate::protocol::placement::Key;
 use crate::protocol::request::{
     Executed, SentTo, Terms, WriteId, WriteIds, WriteOutcome, WriteReply, WriteRequest,
 };
+use crate::protocol::transactions::Step;
 use crate::protocol::types::CALL_TIMEOUT;
+use crate::protocol::updates::Update;
 use crate::protocol::versions::Value;
 use crate::protocol::write_queue::{Parcel, WriteQueue, pack, primary_of};
 use crate::rpc::batcher::{Group, Recipient, SendMode};
@@ -36,6 +41,17 @@ use crate::store::partitions::guard::PartitionGuard;
 use crate::store::rebalance::Routing;
 use crate::store::replica_reads::Lookup;
 use crate::sys::{Instant, Mutex, thread};
+
+/// The most writes that are started together. They share a deadline, so even a busy cluster must finish them in time.
+pub(crate) const MAX_WRITES: usize = 1024;
+
+/// Lets the `time` for these writes begin.
+pub(crate) fn start_clock(writes: &mut [WriteRequest], time: Duration) {
+    let started = Instant::now();
+    for write in writes {
+        (write.started, write.deadline) = (started, started + time);
+    }
+}
 
 /// The result of a write, as its caller receives it.
 pub(crate) type Written = Result<Executed, StoreError>;
@@ -70,7 +86,9 @@ impl Group<Parcel, Vec<WriteReply>> for Caller {
         let replies = replies.unwrap_or_default();
         // The client of a conditional write tends to read the key again before the commit has been reported.
         for (request, reply) in requests.iter().zip(&replies) {
-            if let (Some(_), WriteReply::Done(outcome)) = (request.condition, reply) {
+            if let WriteReply::Done(outcome) = reply
+                && (request.condition.is_some() || request.step().is_some())
+            {
                 self.writer
                     .lookup
                     .local
@@ -102,7 +120,7 @@ impl Group<Parcel, Vec<WriteReply>> for Caller {
 
 impl Drop for Caller {
     fn drop(&mut self) {
-        let Results { written, on_done } = std::mem::take(&mut *self.results.lock());
+        let Results { written, on_done } = mem::take(&mut *self.results.lock());
         let or_unknown = |result: Option<Written>| result.unwrap_or_else(outcome_unknown);
         if let Some(on_done) = on_done {
             on_done(written.into_iter().map(or_unknown).collect());
@@ -177,6 +195,30 @@ impl Writer {
         }
     }
 
+    /// Creates a request whose time begins only with [`start_clock`].
+    pub fn undated_request(&self, key: &[u8], value: Option<Value>, terms: Terms) -> WriteRequest {
+        let (key, id) = (Key::new(key), WriteId::UNASSIGNED);
+        let mut request = WriteRequest::of(key, value, id, self.view.started, Duration::ZERO);
+        // A write that was rolled back has had no effect, and its condition is checked again.
+        request.may_restart = true;
+        request.with(terms)
+    }
+
+    /// Creates the step of a transaction for [`write_all`](Writer::write_all).
+    pub fn step(
+        &self,
+        step: Step,
+        key: &[u8],
+        value: Option<Value>,
+        if_version: Option<i64>,
+    ) -> WriteRequest {
+        let terms = Terms {
+            update: Some(Update::Step(step)),
+            ..Terms::write(if_version)
+        };
+        self.undated_request(key, value, terms)
+    }
+
     /// Writes `value` to `key`, or deletes the key if `value` is None. With `if_version`, the write takes
     /// effect only if the key has that version. Blocks until the write has a result.
     pub fn write(
@@ -238,6 +280,48 @@ impl Writer {
         Ok(is_deferred.into_iter().filter_map(next_result).collect())
     }
 
+    /// Makes writes of distinct keys in parts, each of which may take `time`. Returns their results in order. Once a
+    /// write has timed out, no more are started.
+    pub fn write_all(self: &Arc<Self>, writes: Vec<WriteRequest>, time: Duration) -> Vec<Written> {
+        let total = writes.len();
+        let (mut results, mut rest) = (Vec::with_capacity(total), VecDeque::from(writes));
+        while !rest.is_empty() {
+            // An oversized write goes alone, because the writer would refuse the whole part for it.
+            let next = rest
+                .iter()
+                .take(MAX_WRITES)
+                .take_while(|write| self.fits(write));
+            let count = fitting(next.map(WriteRequest::value_len), MAX_VALUE).max(1);
+            let mut part: Vec<WriteRequest> = if count == rest.len() {
+                mem::take(&mut rest).into()
+            } else {
+                rest.drain(..count).collect()
+            };
+            start_clock(&mut part, time);
+            let written = match self.check_writes(&part) {
+                Ok(()) => self.send_and_wait(part),
+                Err(refusal) => vec![Err(refusal); count],
+            };
+            let has_timed_out = written.iter().any(|result| {
+                result
+                    .as_ref()
+                    .is_err_and(StoreError::may_have_taken_effect)
+            });
+            results.extend(written);
+            if has_timed_out {
+                let reason = "the write was not started, because an earlier write has timed out";
+                results.resize(total, Err(RefusalKind::Unavailable.because(reason)));
+                break;
+            }
+        }
+        results
+    }
+
+    /// Returns true if the key and the value of a write are within this node's limits.
+    pub fn fits(&self, write: &WriteRequest) -> bool {
+        self.limits.check_write(write).is_ok()
+    }
+
     /// Starts writes that have passed [`check_writes`](Writer::check_writes), and blocks until they have ended.
     pub fn send_and_wait(self: &Arc<Self>, requests: Vec<WriteRequest>) -> Vec<Written> {
         let collector = Collector::with_capacity(1);
@@ -295,9 +379,8 @@ impl Writer {
         self.guard.admit_call()?;
         let mut total = 0;
         for request in requests {
-            let length = request.value_len();
-            self.limits.check_sizes(request.key.len(), length)?;
-            total += length;
+            self.limits.check_write(request)?;
+            total += request.value_len();
         }
         if total > MAX_VALUE {
             return Err(RefusalKind::OverLimit.because(format!(
@@ -390,7 +473,7 @@ impl Writer {
         if let Some(waiting) = queue.as_mut()
             && !waiting.is_empty()
         {
-            return Some(std::mem::take(waiting));
+            return Some(mem::take(waiting));
         }
         // The lock is still held, so no write can be queued for a retrier that is about to exit.
         *queue = None;

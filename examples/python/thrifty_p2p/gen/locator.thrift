@@ -79,7 +79,7 @@ struct Gossip {
     8: optional Location review,
     /** In a reply, the fault for which the examiners want the caller to go out of service (see `health_verdict`). */
     9: optional string verdict,
-    /** The feature level of the sender's service. Store nodes send it since version 0.1.4. */
+    /** The lowest feature level among the sender and its peers. Store nodes send it since version 0.1.4. */
     10: optional i32 feature_level,
 }
 

@@ -22,6 +22,7 @@ use super::Storage;
 use crate::base::parallel::parallel_map;
 use crate::protocol::placement::Key;
 use crate::protocol::stripes::{STRIPES, points_of, stripe_at, stripe_of};
+use crate::protocol::transactions::is_record;
 use crate::protocol::versions::Entry;
 use crate::store::durable::engine::{Engine, OnStored, READERS};
 use crate::store::durable::row::{RowWrite, STORED_OVERHEAD};
@@ -62,7 +63,7 @@ impl Recovered {
             let mut stripe = stripes[stripe_of(key)].lock();
             let (marks, totals) = &mut *stripe;
             marks.push(mark_of(key, entry));
-            totals.keys += usize::from(!entry.is_tombstone());
+            totals.keys += usize::from(!entry.is_tombstone() && !is_record(key.bytes));
             totals.bytes += usage.values + usage.tombstones;
             totals.stored_bytes += key.bytes.len() + entry.value_len() + STORED_OVERHEAD;
             drop(stripe);

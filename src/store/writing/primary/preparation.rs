@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use super::Primary;
 use super::batch::{LockedKey, WriteBatch};
 use super::selection::{Selection, Unmet};
+use super::steps::{Demand, demand_of_step, low_version};
 use crate::base::refusal::{RefusalKind, StoreError};
 use crate::protocol::placement::Key;
 use crate::protocol::request::{Condition, WriteOutcome, WriteRequest};
@@ -52,7 +53,9 @@ impl Primary {
             before = self.storage.or_newer(locked.key, before);
         }
         let read_version = before.as_ref().map_or(0, |entry| entry.version);
+        let of_step = demand_of_step(requests[locked.indexes[0]], before.as_ref());
         let mut writes = self.assign_versions(&locked, before, sums, batch);
+        let demand = of_step.unwrap_or_else(|| demand_of(&writes));
         // A request that is not plain was selected alone, or with other increments that form a single write.
         if !selected().all(WriteRequest::is_plain) {
             writes = writes.conditional();
@@ -76,7 +79,9 @@ impl Primary {
         }
 
         // Even a deletion needs memory if the key has no entry.
-        if (read_version == 0 || writes.need_memory()) && self.is_room_being_made(&writes, batch) {
+        let adds_row = read_version == 0 && of_step.is_none();
+        if (adds_row || demand == Demand::DiskAndMemory) && self.is_room_being_made(&writes, batch)
+        {
             for index in locked.indexes {
                 if is_running_out_of_time(requests[index]) {
                     let error = RefusalKind::OutOfSpace.because(NO_ROOM_IN_TIME);
@@ -90,7 +95,7 @@ impl Primary {
         }
 
         // No replica has seen the writes yet, so they can be refused without a rollback.
-        if let Err(error) = self.check_room(&writes, batch) {
+        if let Err(error) = self.check_room(&writes, demand, batch) {
             for index in locked.indexes {
                 batch.replies[index] = self.refuse(locked.key, requests[index], error.clone());
             }
@@ -149,21 +154,26 @@ impl Primary {
         // An eviction treats the value as if it had expired.
         let is_eviction = matches!(first.condition, Some(Condition::Evictable(_)));
         let mut existed = current.is_some() && !is_eviction;
-        let ranks_low = !existed && self.only_confirms_absence(first, locked.key);
+        let low = if !existed && only_confirms_absence(first) {
+            Some(just_above(version))
+        } else {
+            low_version(first, version, &batch.ticket)
+        };
+        let low = low.filter(|_| self.may_rank_low(locked.key));
 
         let mut own_ttl = None;
         let mut next_write = |request: &WriteRequest, sums: Vec<Sum>| {
-            version = if ranks_low {
-                just_above(version)
-            } else {
-                batch.ticket.sequence().next_version(batch.now, version)
-            };
+            version =
+                low.unwrap_or_else(|| batch.ticket.sequence().next_version(batch.now, version));
             let outcome = WriteOutcome {
                 version,
                 existed,
                 ..WriteOutcome::default()
             };
-            let value = self.new_value(request, current, &sums);
+            let value = match request.step() {
+                Some(step) => self.value_after_step(step, request, before.as_ref()),
+                None => self.new_value(request, current, &sums),
+            };
             existed = value.is_some();
             own_ttl = request.own_ttl(current.is_some());
             PendingWrite {
@@ -191,15 +201,8 @@ impl Primary {
         KeyWrites::start(locked.key, batch.ticket.share(), before, writes, own_ttl)
     }
 
-    /// Returns true if the tombstone that `request` leaves in a key without a value must rank just above the key's
-    /// entry. This is how values expire and are evicted. No client has asked to remove a value, so the tombstone
-    /// must not beat what a client has written on the other side of a network partition.
-    fn only_confirms_absence(&self, request: &WriteRequest, key: Key<'_>) -> bool {
-        let confirms_absence = request.update == Some(Update::Touch)
-            || (request.is_deletion() && request.condition.is_some());
-        if !confirms_absence {
-            return false;
-        }
+    /// Returns true if the store's own writes of `key` must rank below all later writes of clients.
+    fn may_rank_low(&self, key: Key<'_>) -> bool {
         // With `--on-split stop` there is no other side. A version from the clock is then better, because it
         // also cancels a dead primary's renewal that only a hanging replica holds. But a gap from before the
         // consensus may hide a later write.
@@ -237,7 +240,12 @@ impl Primary {
 
     /// Checks that this node has room for the writes, and that no other replica is known to be full.
     /// Adds the size of the writes to the batch's bytes.
-    fn check_room(&self, writes: &KeyWrites, batch: &mut WriteBatch<'_>) -> Result<(), StoreError> {
+    fn check_room(
+        &self,
+        writes: &KeyWrites,
+        demand: Demand,
+        batch: &mut WriteBatch<'_>,
+    ) -> Result<(), StoreError> {
         // The tombstones in a gap cannot go, and must not take the room of all other keys.
         if self.storage.memory.has_many_tombstones(batch.used_bytes)
             && batch.routing.is_in_gap(writes.key(), None)
@@ -245,12 +253,32 @@ impl Primary {
         {
             return Err(RefusalKind::Unavailable.because(GAP_IS_FULL));
         }
-        // Deletions are sent to a full replica anyway, because they are how users free space.
-        if writes.entries().any(|(_, entry)| !entry.is_tombstone()) {
-            batch.shortages.check(writes, &batch.routing)?;
+        if demand != Demand::Nothing {
+            let needs_memory = demand == Demand::DiskAndMemory;
+            batch
+                .shortages
+                .check(writes.key(), needs_memory, &batch.routing)?;
         }
         self.storage
             .check_room(&mut batch.used_bytes, writes.entries())
+    }
+}
+
+/// Returns true if the tombstone that `request` leaves in a key without a value may rank just above the key's entry.
+/// This is how values expire and are evicted. No client has asked to remove a value, so the tombstone must not beat
+/// what a client has written on the other side of a network partition.
+fn only_confirms_absence(request: &WriteRequest) -> bool {
+    request.update == Some(Update::Touch) || (request.is_deletion() && request.condition.is_some())
+}
+
+/// Returns the demand of writes that are not steps of a transaction.
+fn demand_of(writes: &KeyWrites) -> Demand {
+    if writes.need_memory() {
+        Demand::DiskAndMemory
+    } else if writes.entries().all(|(_, entry)| entry.is_tombstone()) {
+        Demand::Nothing
+    } else {
+        Demand::Disk
     }
 }
 

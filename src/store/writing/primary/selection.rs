@@ -15,6 +15,7 @@ use crate::base::refusal::{RefusalKind, StoreError};
 use crate::protocol::features::Feature;
 use crate::protocol::placement::Key;
 use crate::protocol::request::{Condition, WriteId, WriteOutcome, WriteReply, WriteRequest};
+use crate::protocol::transactions::{Intent, Step};
 use crate::protocol::updates::parse_number;
 use crate::protocol::versions::Entry;
 use crate::store::replicated_write::Sum;
@@ -63,6 +64,15 @@ impl Primary {
                 batch.replies[index] = reply;
                 continue;
             }
+            if let Err(refusal) = self.check_reserved(request, before) {
+                batch.replies[index] = self.refuse(locked.key, request, refusal);
+                continue;
+            }
+            // Only its round's verdict can remove an intent. The sender retries until that has happened.
+            if matches!(request.step(), None | Some(Step::Record)) && Intent::of(before).is_some() {
+                self.storage.awaited.add(&request.key);
+                continue;
+            }
             if let Some(reply) = self.reply_if_key_may_be_elsewhere(locked.key, request, before) {
                 batch.replies[index] = reply;
                 continue;
@@ -74,7 +84,14 @@ impl Primary {
             // The writes selected so far replace `before`, but they may still be rolled back. A request that
             // depends on them must wait for their outcome, unless it is sure to be rolled back with them.
             let first = locked.indexes.first().map(|first| requests[*first]);
-            let verdict = check(request, before, sums.last(), batch.now);
+            let verdict = match self.unmet_step(request, before) {
+                Some(outcome) => Err(Unmet {
+                    id: request.id,
+                    outcome,
+                    number: None,
+                }),
+                None => check(request, before, sums.last(), batch.now),
+            };
             if first.is_some_and(|first| !shares_round(first, request) || verdict.is_err()) {
                 batch.deferred.push(index);
                 continue;
@@ -122,10 +139,11 @@ impl Primary {
             let error = RefusalKind::Unsupported.because(reason);
             return Some(self.refuse(key, request, error));
         }
-        if let Err(refusal) = self.view.require(Feature::Updates) {
-            return Some(self.refuse_this_attempt(key, request, refusal));
-        }
-        None
+        let support = match request.step() {
+            Some(step) => self.require_for_step(step, request),
+            None => self.view.require(Feature::Updates),
+        };
+        Some(self.refuse_this_attempt(key, request, support.err()?))
     }
 
     /// Returns the reply to a request whose effect depends on the key's value, if absent members may hold that
@@ -138,6 +156,11 @@ impl Primary {
     ) -> Option<WriteReply> {
         // A put of the legacy protocol has a condition only to keep it in order with other writes.
         if request.is_plain() || matches!(request.condition, Some(Condition::Unchanged(_))) {
+            return None;
+        }
+        // No other node can hold a commit record that is only now being created.
+        if request.step() == Some(Step::Record) && request.condition == Some(Condition::Version(0))
+        {
             return None;
         }
         let refusal = self.guard.hidden.check_entry(key, before).err()?;
@@ -192,12 +215,14 @@ fn shares_round(first: &WriteRequest, request: &WriteRequest) -> bool {
 }
 
 /// Returns true if a request that cannot be applied now may be applicable to a later entry. A key never returns
-/// to an earlier version, but it can lose its value or its tombstone, or get another number.
+/// to an earlier version, but it can lose its value or its tombstone, or get another number. The late step of a
+/// transaction does not count, because its round has been aborted.
 fn may_succeed_later(request: &WriteRequest) -> bool {
-    matches!(
+    let wants_absence = matches!(
         request.condition,
         Some(Condition::Version(0) | Condition::NoEntry)
-    ) || request.amount().is_some()
+    );
+    (wants_absence && request.step().is_none()) || request.amount().is_some()
 }
 
 /// Checks that `request` can be applied to the entry `before` at the cluster time `now`, and returns its sum if

@@ -170,6 +170,31 @@ class Iface(thrifty_p2p.gen.locator.Locator.Iface):
         """
         pass
 
+    def write_atomically(self, comparisons, writes, id):
+        """
+        Makes all writes at one instant if all comparisons hold at that instant, and otherwise none. The keys
+        may be on any nodes, and each may be written once. Of a write, only `key`, `value`, `ttl` and
+        `if_version` count. Attempts with the same `id` take effect once if they arrive within a minute.
+        An id whose numbers are both 0 does without that, and saves a write.
+
+        Parameters:
+         - comparisons
+         - writes
+         - id
+
+        """
+        pass
+
+    def fetch_atomically(self, keys):
+        """
+        Reads several keys at one instant. It is refused if their values do not fit into one reply.
+
+        Parameters:
+         - keys
+
+        """
+        pass
+
     def list_keys(self, prefix, cursor, limit):
         """
         Lists the keys that start with `prefix`, in byte order. A page has at most `limit` keys, and
@@ -510,6 +535,31 @@ class Iface(thrifty_p2p.gen.locator.Locator.Iface):
         """
         pass
 
+    def take_turns(self, keys, id, millis, is_exclusive):
+        """
+        Works like `take_turn` for each key in order, but reads none. A turn ends with any write whose id has
+        the same origin, unless that write is a LOCK.
+
+        Parameters:
+         - keys
+         - id
+         - millis
+         - is_exclusive
+
+        """
+        pass
+
+    def end_turns(self, keys, id):
+        """
+        Works like `end_turn` for several keys.
+
+        Parameters:
+         - keys
+         - id
+
+        """
+        pass
+
     def deliver(self, generation, link, first, messages):
         """
         Passes messages to this node's Redis port, and returns the answers to the first ones. The rest must be repeated.
@@ -591,6 +641,14 @@ class Iface(thrifty_p2p.gen.locator.Locator.Iface):
         Parameters:
          - primary
          - finished
+
+        """
+        pass
+
+    def pause_transactions(self):
+        """
+        Stops transactions on several keys for some seconds, because a node that does not know them wants to join.
+        Returns true if this node holds neither an intent nor a commit record.
 
         """
         pass
@@ -1075,6 +1133,85 @@ class Client(thrifty_p2p.gen.locator.Locator.Client, Iface):
         if result.refused is not None:
             raise result.refused
         raise TApplicationException(TApplicationException.MISSING_RESULT, "fetch_many failed: unknown result")
+
+    def write_atomically(self, comparisons, writes, id):
+        """
+        Makes all writes at one instant if all comparisons hold at that instant, and otherwise none. The keys
+        may be on any nodes, and each may be written once. Of a write, only `key`, `value`, `ttl` and
+        `if_version` count. Attempts with the same `id` take effect once if they arrive within a minute.
+        An id whose numbers are both 0 does without that, and saves a write.
+
+        Parameters:
+         - comparisons
+         - writes
+         - id
+
+        """
+        self.send_write_atomically(comparisons, writes, id)
+        return self.recv_write_atomically()
+
+    def send_write_atomically(self, comparisons, writes, id):
+        self._oprot.writeMessageBegin('write_atomically', TMessageType.CALL, self._seqid)
+        args = write_atomically_args()
+        args.comparisons = comparisons
+        args.writes = writes
+        args.id = id
+        args.write(self._oprot)
+        self._oprot.writeMessageEnd()
+        self._oprot.trans.flush()
+
+    def recv_write_atomically(self):
+        iprot = self._iprot
+        (fname, mtype, rseqid) = iprot.readMessageBegin()
+        if mtype == TMessageType.EXCEPTION:
+            x = TApplicationException()
+            x.read(iprot)
+            iprot.readMessageEnd()
+            raise x
+        result = write_atomically_result()
+        result.read(iprot)
+        iprot.readMessageEnd()
+        if result.success is not None:
+            return result.success
+        if result.refused is not None:
+            raise result.refused
+        raise TApplicationException(TApplicationException.MISSING_RESULT, "write_atomically failed: unknown result")
+
+    def fetch_atomically(self, keys):
+        """
+        Reads several keys at one instant. It is refused if their values do not fit into one reply.
+
+        Parameters:
+         - keys
+
+        """
+        self.send_fetch_atomically(keys)
+        return self.recv_fetch_atomically()
+
+    def send_fetch_atomically(self, keys):
+        self._oprot.writeMessageBegin('fetch_atomically', TMessageType.CALL, self._seqid)
+        args = fetch_atomically_args()
+        args.keys = keys
+        args.write(self._oprot)
+        self._oprot.writeMessageEnd()
+        self._oprot.trans.flush()
+
+    def recv_fetch_atomically(self):
+        iprot = self._iprot
+        (fname, mtype, rseqid) = iprot.readMessageBegin()
+        if mtype == TMessageType.EXCEPTION:
+            x = TApplicationException()
+            x.read(iprot)
+            iprot.readMessageEnd()
+            raise x
+        result = fetch_atomically_result()
+        result.read(iprot)
+        iprot.readMessageEnd()
+        if result.success is not None:
+            return result.success
+        if result.refused is not None:
+            raise result.refused
+        raise TApplicationException(TApplicationException.MISSING_RESULT, "fetch_atomically failed: unknown result")
 
     def list_keys(self, prefix, cursor, limit):
         """
@@ -2141,6 +2278,81 @@ class Client(thrifty_p2p.gen.locator.Locator.Client, Iface):
         iprot.readMessageEnd()
         return
 
+    def take_turns(self, keys, id, millis, is_exclusive):
+        """
+        Works like `take_turn` for each key in order, but reads none. A turn ends with any write whose id has
+        the same origin, unless that write is a LOCK.
+
+        Parameters:
+         - keys
+         - id
+         - millis
+         - is_exclusive
+
+        """
+        self.send_take_turns(keys, id, millis, is_exclusive)
+        self.recv_take_turns()
+
+    def send_take_turns(self, keys, id, millis, is_exclusive):
+        self._oprot.writeMessageBegin('take_turns', TMessageType.CALL, self._seqid)
+        args = take_turns_args()
+        args.keys = keys
+        args.id = id
+        args.millis = millis
+        args.is_exclusive = is_exclusive
+        args.write(self._oprot)
+        self._oprot.writeMessageEnd()
+        self._oprot.trans.flush()
+
+    def recv_take_turns(self):
+        iprot = self._iprot
+        (fname, mtype, rseqid) = iprot.readMessageBegin()
+        if mtype == TMessageType.EXCEPTION:
+            x = TApplicationException()
+            x.read(iprot)
+            iprot.readMessageEnd()
+            raise x
+        result = take_turns_result()
+        result.read(iprot)
+        iprot.readMessageEnd()
+        if result.refused is not None:
+            raise result.refused
+        return
+
+    def end_turns(self, keys, id):
+        """
+        Works like `end_turn` for several keys.
+
+        Parameters:
+         - keys
+         - id
+
+        """
+        self.send_end_turns(keys, id)
+        self.recv_end_turns()
+
+    def send_end_turns(self, keys, id):
+        self._oprot.writeMessageBegin('end_turns', TMessageType.CALL, self._seqid)
+        args = end_turns_args()
+        args.keys = keys
+        args.id = id
+        args.write(self._oprot)
+        self._oprot.writeMessageEnd()
+        self._oprot.trans.flush()
+
+    def recv_end_turns(self):
+        iprot = self._iprot
+        (fname, mtype, rseqid) = iprot.readMessageBegin()
+        if mtype == TMessageType.EXCEPTION:
+            x = TApplicationException()
+            x.read(iprot)
+            iprot.readMessageEnd()
+            raise x
+        result = end_turns_result()
+        result.read(iprot)
+        iprot.readMessageEnd()
+        return
+
     def deliver(self, generation, link, first, messages):
         """
         Passes messages to this node's Redis port, and returns the answers to the first ones. The rest must be repeated.
@@ -2404,6 +2616,37 @@ class Client(thrifty_p2p.gen.locator.Locator.Client, Iface):
         iprot.readMessageEnd()
         return
 
+    def pause_transactions(self):
+        """
+        Stops transactions on several keys for some seconds, because a node that does not know them wants to join.
+        Returns true if this node holds neither an intent nor a commit record.
+
+        """
+        self.send_pause_transactions()
+        return self.recv_pause_transactions()
+
+    def send_pause_transactions(self):
+        self._oprot.writeMessageBegin('pause_transactions', TMessageType.CALL, self._seqid)
+        args = pause_transactions_args()
+        args.write(self._oprot)
+        self._oprot.writeMessageEnd()
+        self._oprot.trans.flush()
+
+    def recv_pause_transactions(self):
+        iprot = self._iprot
+        (fname, mtype, rseqid) = iprot.readMessageBegin()
+        if mtype == TMessageType.EXCEPTION:
+            x = TApplicationException()
+            x.read(iprot)
+            iprot.readMessageEnd()
+            raise x
+        result = pause_transactions_result()
+        result.read(iprot)
+        iprot.readMessageEnd()
+        if result.success is not None:
+            return result.success
+        raise TApplicationException(TApplicationException.MISSING_RESULT, "pause_transactions failed: unknown result")
+
 
 class Processor(thrifty_p2p.gen.locator.Locator.Processor, Iface, TProcessor):
     def __init__(self, handler):
@@ -2421,6 +2664,8 @@ class Processor(thrifty_p2p.gen.locator.Locator.Processor, Iface, TProcessor):
         self._processMap["write_many"] = Processor.process_write_many
         self._processMap["update_many"] = Processor.process_update_many
         self._processMap["fetch_many"] = Processor.process_fetch_many
+        self._processMap["write_atomically"] = Processor.process_write_atomically
+        self._processMap["fetch_atomically"] = Processor.process_fetch_atomically
         self._processMap["list_keys"] = Processor.process_list_keys
         self._processMap["wait_for_change"] = Processor.process_wait_for_change
         self._processMap["wait_for_prefix"] = Processor.process_wait_for_prefix
@@ -2448,6 +2693,8 @@ class Processor(thrifty_p2p.gen.locator.Locator.Processor, Iface, TProcessor):
         self._processMap["scan_from"] = Processor.process_scan_from
         self._processMap["take_turn"] = Processor.process_take_turn
         self._processMap["end_turn"] = Processor.process_end_turn
+        self._processMap["take_turns"] = Processor.process_take_turns
+        self._processMap["end_turns"] = Processor.process_end_turns
         self._processMap["deliver"] = Processor.process_deliver
         self._processMap["finish_writes"] = Processor.process_finish_writes
         self._processMap["clear_tombstones"] = Processor.process_clear_tombstones
@@ -2455,6 +2702,7 @@ class Processor(thrifty_p2p.gen.locator.Locator.Processor, Iface, TProcessor):
         self._processMap["evict"] = Processor.process_evict
         self._processMap["idle_times"] = Processor.process_idle_times
         self._processMap["mark_committed"] = Processor.process_mark_committed
+        self._processMap["pause_transactions"] = Processor.process_pause_transactions
         self._on_message_begin = None
 
     def on_message_begin(self, func):
@@ -2793,6 +3041,58 @@ class Processor(thrifty_p2p.gen.locator.Locator.Processor, Iface, TProcessor):
             msg_type = TMessageType.EXCEPTION
             result = TApplicationException(TApplicationException.INTERNAL_ERROR, 'Internal error')
         oprot.writeMessageBegin("fetch_many", msg_type, seqid)
+        result.write(oprot)
+        oprot.writeMessageEnd()
+        oprot.trans.flush()
+
+    def process_write_atomically(self, seqid, iprot, oprot):
+        args = write_atomically_args()
+        args.read(iprot)
+        iprot.readMessageEnd()
+        result = write_atomically_result()
+        try:
+            result.success = self._handler.write_atomically(args.comparisons, args.writes, args.id)
+            msg_type = TMessageType.REPLY
+        except TTransport.TTransportException:
+            raise
+        except Refused as refused:
+            msg_type = TMessageType.REPLY
+            result.refused = refused
+        except TApplicationException as ex:
+            logging.exception('TApplication exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = ex
+        except Exception:
+            logging.exception('Unexpected exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = TApplicationException(TApplicationException.INTERNAL_ERROR, 'Internal error')
+        oprot.writeMessageBegin("write_atomically", msg_type, seqid)
+        result.write(oprot)
+        oprot.writeMessageEnd()
+        oprot.trans.flush()
+
+    def process_fetch_atomically(self, seqid, iprot, oprot):
+        args = fetch_atomically_args()
+        args.read(iprot)
+        iprot.readMessageEnd()
+        result = fetch_atomically_result()
+        try:
+            result.success = self._handler.fetch_atomically(args.keys)
+            msg_type = TMessageType.REPLY
+        except TTransport.TTransportException:
+            raise
+        except Refused as refused:
+            msg_type = TMessageType.REPLY
+            result.refused = refused
+        except TApplicationException as ex:
+            logging.exception('TApplication exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = ex
+        except Exception:
+            logging.exception('Unexpected exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = TApplicationException(TApplicationException.INTERNAL_ERROR, 'Internal error')
+        oprot.writeMessageBegin("fetch_atomically", msg_type, seqid)
         result.write(oprot)
         oprot.writeMessageEnd()
         oprot.trans.flush()
@@ -3487,6 +3787,55 @@ class Processor(thrifty_p2p.gen.locator.Locator.Processor, Iface, TProcessor):
         oprot.writeMessageEnd()
         oprot.trans.flush()
 
+    def process_take_turns(self, seqid, iprot, oprot):
+        args = take_turns_args()
+        args.read(iprot)
+        iprot.readMessageEnd()
+        result = take_turns_result()
+        try:
+            self._handler.take_turns(args.keys, args.id, args.millis, args.is_exclusive)
+            msg_type = TMessageType.REPLY
+        except TTransport.TTransportException:
+            raise
+        except Refused as refused:
+            msg_type = TMessageType.REPLY
+            result.refused = refused
+        except TApplicationException as ex:
+            logging.exception('TApplication exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = ex
+        except Exception:
+            logging.exception('Unexpected exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = TApplicationException(TApplicationException.INTERNAL_ERROR, 'Internal error')
+        oprot.writeMessageBegin("take_turns", msg_type, seqid)
+        result.write(oprot)
+        oprot.writeMessageEnd()
+        oprot.trans.flush()
+
+    def process_end_turns(self, seqid, iprot, oprot):
+        args = end_turns_args()
+        args.read(iprot)
+        iprot.readMessageEnd()
+        result = end_turns_result()
+        try:
+            self._handler.end_turns(args.keys, args.id)
+            msg_type = TMessageType.REPLY
+        except TTransport.TTransportException:
+            raise
+        except TApplicationException as ex:
+            logging.exception('TApplication exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = ex
+        except Exception:
+            logging.exception('Unexpected exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = TApplicationException(TApplicationException.INTERNAL_ERROR, 'Internal error')
+        oprot.writeMessageBegin("end_turns", msg_type, seqid)
+        result.write(oprot)
+        oprot.writeMessageEnd()
+        oprot.trans.flush()
+
     def process_deliver(self, seqid, iprot, oprot):
         args = deliver_args()
         args.read(iprot)
@@ -3653,6 +4002,29 @@ class Processor(thrifty_p2p.gen.locator.Locator.Processor, Iface, TProcessor):
             msg_type = TMessageType.EXCEPTION
             result = TApplicationException(TApplicationException.INTERNAL_ERROR, 'Internal error')
         oprot.writeMessageBegin("mark_committed", msg_type, seqid)
+        result.write(oprot)
+        oprot.writeMessageEnd()
+        oprot.trans.flush()
+
+    def process_pause_transactions(self, seqid, iprot, oprot):
+        args = pause_transactions_args()
+        args.read(iprot)
+        iprot.readMessageEnd()
+        result = pause_transactions_result()
+        try:
+            result.success = self._handler.pause_transactions()
+            msg_type = TMessageType.REPLY
+        except TTransport.TTransportException:
+            raise
+        except TApplicationException as ex:
+            logging.exception('TApplication exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = ex
+        except Exception:
+            logging.exception('Unexpected exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = TApplicationException(TApplicationException.INTERNAL_ERROR, 'Internal error')
+        oprot.writeMessageBegin("pause_transactions", msg_type, seqid)
         result.write(oprot)
         oprot.writeMessageEnd()
         oprot.trans.flush()
@@ -4248,6 +4620,104 @@ class fetch_many_result(TBase):
         self.refused = refused
 all_structs.append(fetch_many_result)
 fetch_many_result.thrift_spec = (
+    (0, TType.LIST, 'success', (TType.STRUCT, [ReadResult, None], False), None, ),  # 0
+    (1, TType.STRUCT, 'refused', [Refused, None], None, ),  # 1
+)
+
+
+class write_atomically_args(TBase):
+    """
+    Attributes:
+     - comparisons
+     - writes
+     - id
+
+    """
+
+    __slots__ = (
+        'comparisons',
+        'writes',
+        'id',
+    )
+
+
+    def __init__(self, comparisons=None, writes=None, id=None,):
+        self.comparisons = comparisons
+        self.writes = writes
+        self.id = id
+all_structs.append(write_atomically_args)
+write_atomically_args.thrift_spec = (
+    None,  # 0
+    (1, TType.LIST, 'comparisons', (TType.STRUCT, [Comparison, None], False), None, ),  # 1
+    (2, TType.LIST, 'writes', (TType.STRUCT, [Write, None], False), None, ),  # 2
+    (3, TType.STRUCT, 'id', [WriteId, None], None, ),  # 3
+)
+
+
+class write_atomically_result(TBase):
+    """
+    Attributes:
+     - success
+     - refused
+
+    """
+
+    __slots__ = (
+        'success',
+        'refused',
+    )
+
+
+    def __init__(self, success=None, refused=None,):
+        self.success = success
+        self.refused = refused
+all_structs.append(write_atomically_result)
+write_atomically_result.thrift_spec = (
+    (0, TType.STRUCT, 'success', [TransactionResult, None], None, ),  # 0
+    (1, TType.STRUCT, 'refused', [Refused, None], None, ),  # 1
+)
+
+
+class fetch_atomically_args(TBase):
+    """
+    Attributes:
+     - keys
+
+    """
+
+    __slots__ = (
+        'keys',
+    )
+
+
+    def __init__(self, keys=None,):
+        self.keys = keys
+all_structs.append(fetch_atomically_args)
+fetch_atomically_args.thrift_spec = (
+    None,  # 0
+    (1, TType.LIST, 'keys', (TType.STRING, 'BINARY', False), None, ),  # 1
+)
+
+
+class fetch_atomically_result(TBase):
+    """
+    Attributes:
+     - success
+     - refused
+
+    """
+
+    __slots__ = (
+        'success',
+        'refused',
+    )
+
+
+    def __init__(self, success=None, refused=None,):
+        self.success = success
+        self.refused = refused
+all_structs.append(fetch_atomically_result)
+fetch_atomically_result.thrift_spec = (
     (0, TType.LIST, 'success', (TType.STRUCT, [ReadResult, None], False), None, ),  # 0
     (1, TType.STRUCT, 'refused', [Refused, None], None, ),  # 1
 )
@@ -5565,6 +6035,95 @@ end_turn_result.thrift_spec = (
 )
 
 
+class take_turns_args(TBase):
+    """
+    Attributes:
+     - keys
+     - id
+     - millis
+     - is_exclusive
+
+    """
+
+    __slots__ = (
+        'keys',
+        'id',
+        'millis',
+        'is_exclusive',
+    )
+
+
+    def __init__(self, keys=None, id=None, millis=None, is_exclusive=None,):
+        self.keys = keys
+        self.id = id
+        self.millis = millis
+        self.is_exclusive = is_exclusive
+all_structs.append(take_turns_args)
+take_turns_args.thrift_spec = (
+    None,  # 0
+    (1, TType.LIST, 'keys', (TType.STRING, 'BINARY', False), None, ),  # 1
+    (2, TType.STRUCT, 'id', [WriteId, None], None, ),  # 2
+    (3, TType.I32, 'millis', None, None, ),  # 3
+    (4, TType.BOOL, 'is_exclusive', None, None, ),  # 4
+)
+
+
+class take_turns_result(TBase):
+    """
+    Attributes:
+     - refused
+
+    """
+
+    __slots__ = (
+        'refused',
+    )
+
+
+    def __init__(self, refused=None,):
+        self.refused = refused
+all_structs.append(take_turns_result)
+take_turns_result.thrift_spec = (
+    None,  # 0
+    (1, TType.STRUCT, 'refused', [Refused, None], None, ),  # 1
+)
+
+
+class end_turns_args(TBase):
+    """
+    Attributes:
+     - keys
+     - id
+
+    """
+
+    __slots__ = (
+        'keys',
+        'id',
+    )
+
+
+    def __init__(self, keys=None, id=None,):
+        self.keys = keys
+        self.id = id
+all_structs.append(end_turns_args)
+end_turns_args.thrift_spec = (
+    None,  # 0
+    (1, TType.LIST, 'keys', (TType.STRING, 'BINARY', False), None, ),  # 1
+    (2, TType.STRUCT, 'id', [WriteId, None], None, ),  # 2
+)
+
+
+class end_turns_result(TBase):
+
+    __slots__ = (
+    )
+
+all_structs.append(end_turns_result)
+end_turns_result.thrift_spec = (
+)
+
+
 class deliver_args(TBase):
     """
     Attributes:
@@ -5880,6 +6439,36 @@ class mark_committed_result(TBase):
 
 all_structs.append(mark_committed_result)
 mark_committed_result.thrift_spec = (
+)
+
+
+class pause_transactions_args(TBase):
+
+    __slots__ = (
+    )
+
+all_structs.append(pause_transactions_args)
+pause_transactions_args.thrift_spec = (
+)
+
+
+class pause_transactions_result(TBase):
+    """
+    Attributes:
+     - success
+
+    """
+
+    __slots__ = (
+        'success',
+    )
+
+
+    def __init__(self, success=None,):
+        self.success = success
+all_structs.append(pause_transactions_result)
+pause_transactions_result.thrift_spec = (
+    (0, TType.BOOL, 'success', None, None, ),  # 0
 )
 fix_spec(all_structs)
 del all_structs

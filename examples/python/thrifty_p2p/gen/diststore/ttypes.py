@@ -75,12 +75,20 @@ class UpdateKind(TBase):
     INCREMENT = 2
     TOUCH = 3
     KEEP_TTL = 4
+    LOCK = 5
+    RELEASE_NEW = 6
+    RELEASE_OLD = 7
+    RECORD = 8
 
     _VALUES_TO_NAMES = {
         1: "PLAIN",
         2: "INCREMENT",
         3: "TOUCH",
         4: "KEEP_TTL",
+        5: "LOCK",
+        6: "RELEASE_NEW",
+        7: "RELEASE_OLD",
+        8: "RECORD",
     }
 
     _NAMES_TO_VALUES = {
@@ -88,6 +96,10 @@ class UpdateKind(TBase):
         "INCREMENT": 2,
         "TOUCH": 3,
         "KEEP_TTL": 4,
+        "LOCK": 5,
+        "RELEASE_NEW": 6,
+        "RELEASE_OLD": 7,
+        "RECORD": 8,
     }
 
 
@@ -322,6 +334,30 @@ class Write(TBase):
         self.ttl = ttl
 
 
+class Round(TBase):
+    """
+    One attempt to commit a transaction.
+
+    Attributes:
+     - coordinator: The generation of the process that runs it.
+     - record: Tells the commit records of that process apart.
+     - number
+
+    """
+
+    __slots__ = (
+        'coordinator',
+        'record',
+        'number',
+    )
+
+
+    def __init__(self, coordinator=None, record=None, number=None,):
+        self.coordinator = coordinator
+        self.record = record
+        self.number = number
+
+
 class Update(TBase):
     """
     A write that may depend on the key's current entry. Updates have methods of their own, so that an older
@@ -334,6 +370,7 @@ class Update(TBase):
      - amount: The number that an INCREMENT adds, which may be negative.
      - expires_at: Replaces `Write.ttl`, which must also be set, by an exact expiry in cluster time. Only nodes send it.
      - if_no_entry: Narrows a `Write.if_version` of 0: the key must not even have a tombstone. Only nodes send it.
+     - round
 
     """
 
@@ -343,15 +380,17 @@ class Update(TBase):
         'amount',
         'expires_at',
         'if_no_entry',
+        'round',
     )
 
 
-    def __init__(self, kind=None, request=None, amount=None, expires_at=None, if_no_entry=None,):
+    def __init__(self, kind=None, request=None, amount=None, expires_at=None, if_no_entry=None, round=None,):
         self.kind = kind
         self.request = request
         self.amount = amount
         self.expires_at = expires_at
         self.if_no_entry = if_no_entry
+        self.round = round
 
 
 class WriteResult(TBase):
@@ -388,6 +427,51 @@ class WriteResult(TBase):
         self.differs = differs
         self.refusal_kind = refusal_kind
         self.number = number
+
+
+class Comparison(TBase):
+    """
+    A condition of `write_atomically`. It needs `key`, and either `version` or `value`.
+
+    Attributes:
+     - key
+     - version: The key must have this version. 0 means that it must have no value.
+     - value: The key must have this value. Unlike its version, the value of a lock stays the same when it is renewed.
+
+    """
+
+    __slots__ = (
+        'key',
+        'version',
+        'value',
+    )
+
+
+    def __init__(self, key=None, version=None, value=None,):
+        self.key = key
+        self.version = version
+        self.value = value
+
+
+class TransactionResult(TBase):
+    """
+    The result of `write_atomically`.
+
+    Attributes:
+     - differs: True if nothing was written because a condition was not met.
+     - key: The key of such a condition.
+
+    """
+
+    __slots__ = (
+        'differs',
+        'key',
+    )
+
+
+    def __init__(self, differs=None, key=None,):
+        self.differs = differs
+        self.key = key
 
 
 class ListedKey(TBase):
@@ -1490,8 +1574,8 @@ class RebalanceStatus(TBase):
      - saved: What the sender has saved, if it has a data directory and has not been admitted yet.
      - is_forced: True if the operator passed `--force-bootstrap`, in order not to wait for missing members.
      - saved_in_join: Sent instead of `saved` if the directory has no placement yet.
-     - feature_level: Says which operations the sender supports. It is 4 since version 0.1.3, and nodes refuse a peer with less.
-    For clients, level 1 has updates, watches and locks, level 2 databases and lock queues, and 4 collections.
+     - feature_level: Says which operations the sender supports. It is 4 in version 0.1.3, and nodes refuse a peer with less. Level 1
+    has updates, watches and locks, level 2 databases and lock queues, 4 collections, and 5 transactions.
      - holds_store: False if the sender has no keys yet, or has missed writes while it was out of service. It counts as
     true if it is absent.
      - brings_writes: True if the sender may have writes from another side of a network partition that are not merged yet.
@@ -2160,6 +2244,13 @@ Write.thrift_spec = (
     (7, TType.I64, 'if_version', None, None, ),  # 7
     (8, TType.I64, 'ttl', None, None, ),  # 8
 )
+all_structs.append(Round)
+Round.thrift_spec = (
+    None,  # 0
+    (1, TType.I64, 'coordinator', None, None, ),  # 1
+    (2, TType.I64, 'record', None, None, ),  # 2
+    (3, TType.I64, 'number', None, None, ),  # 3
+)
 all_structs.append(Update)
 Update.thrift_spec = (
     None,  # 0
@@ -2168,6 +2259,7 @@ Update.thrift_spec = (
     (3, TType.I64, 'amount', None, None, ),  # 3
     (4, TType.I64, 'expires_at', None, None, ),  # 4
     (5, TType.BOOL, 'if_no_entry', None, None, ),  # 5
+    (6, TType.STRUCT, 'round', [Round, None], None, ),  # 6
 )
 all_structs.append(WriteResult)
 WriteResult.thrift_spec = (
@@ -2178,6 +2270,19 @@ WriteResult.thrift_spec = (
     (4, TType.BOOL, 'differs', None, None, ),  # 4
     (5, TType.I32, 'refusal_kind', None, None, ),  # 5
     (6, TType.I64, 'number', None, None, ),  # 6
+)
+all_structs.append(Comparison)
+Comparison.thrift_spec = (
+    None,  # 0
+    (1, TType.STRING, 'key', 'BINARY', None, ),  # 1
+    (2, TType.I64, 'version', None, None, ),  # 2
+    (3, TType.STRING, 'value', 'BINARY', None, ),  # 3
+)
+all_structs.append(TransactionResult)
+TransactionResult.thrift_spec = (
+    None,  # 0
+    (1, TType.BOOL, 'differs', None, None, ),  # 1
+    (2, TType.STRING, 'key', 'BINARY', None, ),  # 2
 )
 all_structs.append(ListedKey)
 ListedKey.thrift_spec = (

@@ -191,7 +191,7 @@ class Gossip(TBase):
      - review: In the reply to `exchange`: asks the caller to have the health of this member reviewed. The
     member is the sender of the reply. Version 0.1.1 may also name the caller.
      - verdict: In a reply, the fault for which the examiners want the caller to go out of service (see `health_verdict`).
-     - feature_level: The feature level of the sender's service. Store nodes send it since version 0.1.4.
+     - feature_level: The lowest feature level among the sender and its peers. Store nodes send it since version 0.1.4.
 
     """
 

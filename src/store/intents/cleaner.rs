@@ -1,0 +1,164 @@
+//! `Cleaner`: removes the intents and commit records that rounds have left behind, for the keys whose first replica is
+//! this node.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use log::debug;
+
+use super::resolver::{Asker, Held, OVERDUE, Resolver};
+use crate::base::refusal::StoreError;
+use crate::protocol::features::Feature;
+use crate::protocol::placement::{Key, KeyBytes};
+use crate::protocol::transactions::{Record, RecordId, Round, Step, Verdict};
+use crate::protocol::types::call_deadline;
+use crate::store::cluster::view::View;
+use crate::store::rebalance::ReadRoute;
+use crate::store::replica_reads::Purpose;
+use crate::store::storage::Storage;
+use crate::sys::Instant;
+
+/// The age at which an intent is removed although nobody waits for it. Its round has timed out by then.
+const INTENT_LIFE: Duration = Duration::from_secs(15);
+
+/// The age at which a commit record is deleted. Its coordinator has stopped using it by then.
+pub(crate) const RECORD_LIFE: Duration = Duration::from_secs(30);
+
+/// How long [`Cleaner::pause_transactions`] may take. It is below the timeout of its caller.
+const PAUSE_TIMEOUT: Duration = Duration::from_millis(300);
+
+/// Shared between threads.
+pub(crate) struct Cleaner {
+    view: Arc<View>,
+    storage: Arc<Storage>,
+    resolver: Arc<Resolver>,
+}
+
+impl Cleaner {
+    pub fn new(view: &Arc<View>, storage: &Arc<Storage>, resolver: &Arc<Resolver>) -> Cleaner {
+        Cleaner {
+            view: view.clone(),
+            storage: storage.clone(),
+            resolver: resolver.clone(),
+        }
+    }
+
+    /// Removes what is due. Blocks for about ten seconds at most.
+    pub fn clean(&self) {
+        if self.storage.table.internal() > 0 || !self.storage.awaited.is_empty() {
+            self.clean_until(call_deadline());
+        }
+    }
+
+    /// Stops transactions for a while, and ends those that have begun. Returns true if none has left anything here.
+    pub fn pause_transactions(&self) -> bool {
+        self.view.levels.pause_transactions();
+        let deadline = Instant::now() + PAUSE_TIMEOUT;
+        // An intent that is being replicated is not in the table of its primary yet.
+        if self
+            .view
+            .routing()
+            .sequence()
+            .finish_begun(deadline)
+            .is_none()
+        {
+            return false;
+        }
+        while self.storage.table.internal() > 0 {
+            self.clean_until(deadline);
+            if self.storage.table.internal() > 0 && !self.view.pause_until(deadline) {
+                return false;
+            }
+        }
+        true
+    }
+
+    fn clean_until(&self, deadline: Instant) {
+        let is_all_due = self.view.require(Feature::Transactions).is_err();
+        let unless_due = |age| if is_all_due { Duration::ZERO } else { age };
+        let awaited = Vec::from_iter(self.storage.awaited.take());
+        log_failure(self.free_awaited(&awaited, unless_due(OVERDUE), deadline));
+
+        let (mut intents, keys) = (Vec::new(), self.storage.table.internal_keys());
+        for key in keys.iter().map(|key| Key::new(key)) {
+            if self.view.read_route(key) != ReadRoute::Local || Instant::now() >= deadline {
+                continue;
+            }
+            let Some(entry) = self.storage.table.read(key) else {
+                continue;
+            };
+            if let Some(id) = RecordId::of(key.bytes) {
+                if self
+                    .resolver
+                    .is_abandoned(id, entry.version, unless_due(RECORD_LIFE))
+                {
+                    log_failure(self.remove_record(id, deadline));
+                }
+            } else if let Some(held) = Held::of(key, Some(&entry))
+                && self.resolver.is_older(&held, unless_due(INTENT_LIFE))
+            {
+                intents.push(held);
+            }
+        }
+        self.end_each_round(intents, Duration::ZERO, Asker::Reader, deadline);
+    }
+
+    /// Ends the rounds whose intents have kept writes of `keys` waiting.
+    fn free_awaited(
+        &self,
+        keys: &[KeyBytes],
+        patience: Duration,
+        deadline: Instant,
+    ) -> Result<(), StoreError> {
+        let keys = Vec::from_iter(keys.iter().map(|key| Key::new(key)));
+        let mut intents = Vec::new();
+        let read = self
+            .resolver
+            .read_each(&keys, Purpose::Value, deadline, |nth, entry| {
+                intents.extend(Held::of(keys[nth], entry.as_ref()));
+            });
+        intents.retain(|held| self.resolver.is_older(held, patience / 10));
+        self.end_each_round(intents, patience, Asker::Writer, deadline);
+        read
+    }
+
+    /// Ends the rounds one by one, so that a record which cannot be read holds up only its own intents.
+    fn end_each_round(
+        &self,
+        mut intents: Vec<Held<'_>>,
+        patience: Duration,
+        asker: Asker,
+        deadline: Instant,
+    ) {
+        intents.sort_by_key(|held| held.round);
+        for of_round in intents.chunk_by(|one, next| one.round == next.round) {
+            log_failure(
+                self.resolver
+                    .end(of_round, patience, asker, deadline)
+                    .map(drop),
+            );
+        }
+    }
+
+    /// Deletes a commit record, once no intent is left that needs it to prove a commit.
+    fn remove_record(&self, id: RecordId, deadline: Instant) -> Result<(), StoreError> {
+        let entry = self
+            .resolver
+            .read(Key::new(&id.key()), deadline)?
+            .unwrap_or_default();
+        let Some(value) = &entry.value else {
+            return Ok(());
+        };
+        let Record { number, keys } = Record::decode(value).unwrap_or_default();
+        let step = Step::Release(Round { record: id, number }, Verdict::Committed);
+        let steps = keys.iter().map(|key| (&key[..], step));
+        self.resolver.release(steps, deadline)?;
+        self.resolver.delete_record(id, entry.version, deadline)
+    }
+}
+
+fn log_failure(result: Result<(), StoreError>) {
+    if let Err(why) = result {
+        debug!("cannot clean up after a transaction yet: {why}");
+    }
+}
