@@ -301,6 +301,18 @@ struct KeyRange {
     1: binary prefix,
     2: binary first,
     3: optional binary limit,
+    /** Only for `scan`: read the keys as they were in this snapshot (see `take_snapshot`). */
+    4: optional i64 snapshot,
+}
+
+/** The steps of `take_snapshot`, in order. */
+enum SnapshotStep {
+    /** Holds the node's writes for up to 800 ms. It returns once no write or transaction is in progress there. */
+    HOLD = 1,
+    /** Resumes the writes, and keeps what they replace. It is refused if the hold has expired. */
+    KEEP = 2,
+    /** Drops the snapshot, or ends the hold. A node does so itself if the snapshot is not read for five minutes. */
+    DROP = 3,
 }
 
 /** One page of a scan, in the order of `Cursor`. */
@@ -1179,6 +1191,11 @@ service Store extends locator.Locator {
      */
     ScannedKeys scan(1: i64 placement_id, 2: Cursor cursor, 3: KeyRange range, 4: bool with_values)
         throws (1: Refused refused),
+    /**
+     * Takes one step of a snapshot of the keys for which this node is the primary. Choose `id` at random, and
+     * complete each step at all members before the next. A change of the members ends the snapshot.
+     */
+    void take_snapshot(1: i64 placement_id, 2: i64 id, 3: SnapshotStep step) throws (1: Refused refused),
     /**
      * Works like `scan`, but returns the first keys of `range` in byte order, at most `limit` of them.
      * To continue, set `range.first` to the page's `next_key`. Older nodes lack this method.

@@ -18,7 +18,8 @@
 //! be applied twice.
 //!
 //! [`RingClient::write_many`] is not atomic, and its error describes only one failed write. The other writes
-//! may have taken effect even if `may_have_taken_effect` returns false.
+//! may have taken effect even if `may_have_taken_effect` returns false. A [`Transaction`] takes effect as a whole or
+//! not at all.
 
 pub mod bulk;
 mod by_node;
@@ -32,8 +33,10 @@ mod refusals;
 pub mod ring;
 mod router;
 pub(crate) mod scan;
+pub(crate) mod snapshot;
 mod store_client;
 pub(crate) mod topology;
+mod transaction;
 pub(crate) mod unwritten;
 mod values;
 mod watch;
@@ -48,5 +51,6 @@ pub use self::lock::Lock;
 pub use self::prefix_watch::{Change, PrefixWatch};
 pub use self::ring::RingClient;
 pub use self::store_client::StoreClient;
+pub use self::transaction::{Commit, Transaction};
 pub use self::values::{Conditional, Versioned};
 pub use self::watch::KeyWatch;

@@ -11,7 +11,8 @@
 
 use std::time::Duration;
 
-use super::values::{Conditional, check_size};
+use super::transaction::{Commit, Transaction, read_atomically, write_atomically};
+use super::values::{Conditional, Versioned, check_size};
 use super::{RingClient, StoreClient};
 use crate::base::error::Error;
 use crate::base::refusal::RefusalKind;
@@ -147,6 +148,29 @@ macro_rules! impl_operations {
             ) -> Result<Conditional, Error> {
                 let executed = self.update(key, Some(value), Terms::keep_ttl(Some(version)))?;
                 Ok(executed.outcome.into())
+            }
+
+            /// Makes all writes of `transaction` at one instant if its conditions hold, and otherwise none. It takes
+            /// effect once, however often the client has to resend it.
+            ///
+            /// # Errors
+            /// Fails in the same cases as [`put`](Self::put), if a key is written twice, if the transaction exceeds a
+            /// [limit](crate::guide::limits), and if the cluster has older or legacy nodes. Check
+            /// [`Error::may_have_taken_effect`] to learn whether all writes may have been made.
+            pub fn write_atomically(&self, transaction: &Transaction) -> Result<Commit, Error> {
+                write_atomically(self, transaction)
+            }
+
+            /// Returns what [`read`](Self::read) would have returned for each of `keys` at one instant.
+            ///
+            /// # Errors
+            /// Fails in the same cases as [`read`](Self::read), if the values do not fit into one message, and if the
+            /// cluster has older or legacy nodes.
+            pub fn read_atomically(
+                &self,
+                keys: &[impl AsRef<[u8]>],
+            ) -> Result<Vec<Versioned>, Error> {
+                read_atomically(self, keys.iter().map(|key| key.as_ref().to_vec()).collect())
             }
 
             fn update(

@@ -17,6 +17,7 @@ use super::by_node;
 use super::refusals::is_unavailable;
 use super::router::Router;
 use super::topology::{Access, KeyBatch, Target};
+use super::transaction::{Attempt, Coordinated};
 use super::unwritten::{Late, Unwritten, WriteResults, existed};
 use super::values::{Conditional, Versioned, check_size};
 use crate::base::error::Error;
@@ -404,6 +405,33 @@ impl RingClient {
     /// Returns the nodes that the client knows, in sorted order. The list is never empty.
     pub fn nodes(&self) -> Vec<Location> {
         self.router.topology().nodes().to_vec()
+    }
+}
+
+impl Coordinated for RingClient {
+    fn at_coordinator<T: Send>(
+        &self,
+        key: &[u8],
+        attempt: impl Fn(&Attempt<'_, T>) -> Result<T, Error> + Sync,
+    ) -> Result<T, Error> {
+        self.require(Feature::Transactions)?;
+        // These connections wait for as long as a node may take to coordinate.
+        let call = |batch: &KeyBatch<'_>| {
+            let (proxies, node) = (&self.router.proxies, batch.target.location());
+            let result = attempt(&|body| proxies.call(node, |(client, _)| body(client)))?;
+            Ok(vec![Some(result)])
+        };
+        let (mut results, failure) =
+            self.router
+                .retry_until_done(&[Key::new(key)], Access::Read, |_| 0, call)?;
+        results
+            .pop()
+            .flatten()
+            .ok_or_else(|| failure.unwrap_or_else(|| self.router.no_primary()))
+    }
+
+    fn any_node(&self) -> Location {
+        self.peer()
     }
 }
 

@@ -9,6 +9,7 @@ use log::debug;
 use super::by_node;
 use super::liveness::Liveness;
 use super::refusals::is_unavailable;
+use super::transaction::{Attempt, Coordinated};
 use super::values::{Conditional, Versioned, check_size};
 use crate::base::error::Error;
 use crate::base::location::Location;
@@ -322,6 +323,20 @@ impl StoreClient {
             }
         }
         legacy()
+    }
+}
+
+impl Coordinated for StoreClient {
+    fn at_coordinator<T: Send>(
+        &self,
+        _: &[u8],
+        attempt: impl Fn(&Attempt<'_, T>) -> Result<T, Error> + Sync,
+    ) -> Result<T, Error> {
+        self.at_any(|node| attempt(&|body| self.pool.call(node, |(client, _)| body(client))))
+    }
+
+    fn any_node(&self) -> Location {
+        self.peer()
     }
 }
 

@@ -201,6 +201,64 @@ impl From<&UpdateKind> for i32 {
   }
 }
 
+/// The steps of `take_snapshot`, in order.
+#[derive(Copy, Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct SnapshotStep(pub i32);
+
+impl SnapshotStep {
+  /// Holds the node's writes for up to 800 ms. It returns once no write or transaction is in progress there.
+  pub const HOLD: SnapshotStep = SnapshotStep(1);
+  /// Resumes the writes, and keeps what they replace. It is refused if the hold has expired.
+  pub const KEEP: SnapshotStep = SnapshotStep(2);
+  /// Drops the snapshot, or ends the hold. A node does so itself if the snapshot is not read for five minutes.
+  pub const DROP: SnapshotStep = SnapshotStep(3);
+  pub const ENUM_VALUES: &'static [Self] = &[
+    Self::HOLD,
+    Self::KEEP,
+    Self::DROP,
+  ];
+}
+
+impl TSerializable for SnapshotStep {
+  #[allow(clippy::trivially_copy_pass_by_ref)]
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    o_prot.write_i32(self.0)
+  }
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<SnapshotStep> {
+    let enum_value = i_prot.read_i32()?;
+    Ok(SnapshotStep::from(enum_value))
+  }
+}
+
+impl From<i32> for SnapshotStep {
+  fn from(i: i32) -> Self {
+    match i {
+      1 => SnapshotStep::HOLD,
+      2 => SnapshotStep::KEEP,
+      3 => SnapshotStep::DROP,
+      _ => SnapshotStep(i)
+    }
+  }
+}
+
+impl From<&i32> for SnapshotStep {
+  fn from(i: &i32) -> Self {
+    SnapshotStep::from(*i)
+  }
+}
+
+impl From<SnapshotStep> for i32 {
+  fn from(e: SnapshotStep) -> i32 {
+    e.0
+  }
+}
+
+impl From<&SnapshotStep> for i32 {
+  fn from(e: &SnapshotStep) -> i32 {
+    e.0
+  }
+}
+
 /// What one Redis port tells or asks the others. The name of a subscription starts with a byte for its kind.
 #[derive(Copy, Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct BusTopic(pub i32);
@@ -2177,6 +2235,8 @@ pub struct KeyRange {
   pub prefix: Option<Vec<u8>>,
   pub first: Option<Vec<u8>>,
   pub limit: Option<Vec<u8>>,
+  /// Only for `scan`: read the keys as they were in this snapshot (see `take_snapshot`).
+  pub snapshot: Option<i64>,
 }
 
 impl KeyRange {
@@ -2185,6 +2245,7 @@ impl KeyRange {
       prefix: prefix.into(),
       first: first.into(),
       limit: limit.into(),
+      snapshot: None,
     }
   }
 }
@@ -2195,6 +2256,7 @@ impl TSerializable for KeyRange {
     let mut f_1: Option<Vec<u8>> = Some(Vec::new());
     let mut f_2: Option<Vec<u8>> = Some(Vec::new());
     let mut f_3: Option<Vec<u8>> = None;
+    let mut f_4: Option<i64> = None;
     loop {
       let field_ident = i_prot.read_field_begin()?;
       if field_ident.field_type == TType::Stop {
@@ -2214,6 +2276,10 @@ impl TSerializable for KeyRange {
           let val = i_prot.read_bytes()?;
           f_3 = Some(val);
         },
+        4 => {
+          let val = i_prot.read_i64()?;
+          f_4 = Some(val);
+        },
         _ => {
           i_prot.skip(field_ident.field_type)?;
         },
@@ -2225,6 +2291,7 @@ impl TSerializable for KeyRange {
       prefix: f_1,
       first: f_2,
       limit: f_3,
+      snapshot: f_4,
     };
     Ok(ret)
   }
@@ -2246,6 +2313,11 @@ impl TSerializable for KeyRange {
       o_prot.write_bytes(fld_var)?;
       o_prot.write_field_end()?
     }
+    if let Some(fld_var) = self.snapshot {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 4))?;
+      o_prot.write_i64(fld_var)?;
+      o_prot.write_field_end()?
+    }
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
   }
@@ -2257,6 +2329,7 @@ impl Default for KeyRange {
       prefix: Some(Vec::new()),
       first: Some(Vec::new()),
       limit: Some(Vec::new()),
+      snapshot: Some(0),
     }
   }
 }
@@ -9316,6 +9389,12 @@ pub trait TStoreSyncClient : locator::TLocatorSyncClient {
   /// all members with the same placement id sees every key once. If keys may be beyond a network
   /// partition, it throws an application exception instead, because asking again would not help.
   fn scan(&mut self, placement_id: i64, cursor: Cursor, range: KeyRange, with_values: bool) -> thrift::Result<ScannedKeys>;
+  /// Takes one step of a snapshot of the keys for which this node is the primary. Choose `id` at random, and
+  /// complete each step at all members before the next. A change of the members ends the snapshot.
+  #[allow(unused_variables)]
+  fn take_snapshot(&mut self, placement_id: i64, id: i64, step: SnapshotStep) -> thrift::Result<()> {
+    Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method take_snapshot"))
+  }
   /// Works like `scan`, but returns the first keys of `range` in byte order, at most `limit` of them.
   /// To continue, set `range.first` to the page's `next_key`. Older nodes lack this method.
   #[allow(unused_variables)]
@@ -10035,6 +10114,33 @@ impl <C: TThriftClient + TStoreSyncClientMarker + locator::TLocatorSyncClientMar
       }
       verify_expected_message_type(TMessageType::Reply, message_ident.message_type)?;
       let result = StoreScanResult::read_from_in_protocol(self.i_prot_mut())?;
+      self.i_prot_mut().read_message_end()?;
+      result.ok_or()
+    }
+  }
+  fn take_snapshot(&mut self, placement_id: i64, id: i64, step: SnapshotStep) -> thrift::Result<()> {
+    (
+      {
+        self.increment_sequence_number();
+        let message_ident = TMessageIdentifier::new("take_snapshot", TMessageType::Call, self.sequence_number());
+        let call_args = StoreTakeSnapshotArgs { placement_id, id, step };
+        self.o_prot_mut().write_message_begin(&message_ident)?;
+        call_args.write_to_out_protocol(self.o_prot_mut())?;
+        self.o_prot_mut().write_message_end()?;
+        self.o_prot_mut().flush()
+      }
+    )?;
+    {
+      let message_ident = self.i_prot_mut().read_message_begin()?;
+      verify_expected_sequence_number(self.sequence_number(), message_ident.sequence_number)?;
+      verify_expected_service_call("take_snapshot", &message_ident.name)?;
+      if message_ident.message_type == TMessageType::Exception {
+        let remote_error = thrift::Error::read_application_error_from_in_protocol(self.i_prot_mut())?;
+        self.i_prot_mut().read_message_end()?;
+        return Err(thrift::Error::Application(remote_error))
+      }
+      verify_expected_message_type(TMessageType::Reply, message_ident.message_type)?;
+      let result = StoreTakeSnapshotResult::read_from_in_protocol(self.i_prot_mut())?;
       self.i_prot_mut().read_message_end()?;
       result.ok_or()
     }
@@ -10991,6 +11097,12 @@ pub trait StoreSyncHandler : locator::LocatorSyncHandler {
   /// all members with the same placement id sees every key once. If keys may be beyond a network
   /// partition, it throws an application exception instead, because asking again would not help.
   fn handle_scan(&self, placement_id: i64, cursor: Cursor, range: KeyRange, with_values: bool) -> thrift::Result<ScannedKeys>;
+  /// Takes one step of a snapshot of the keys for which this node is the primary. Choose `id` at random, and
+  /// complete each step at all members before the next. A change of the members ends the snapshot.
+  #[allow(unused_variables)]
+  fn handle_take_snapshot(&self, placement_id: i64, id: i64, step: SnapshotStep) -> thrift::Result<()> {
+    Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method take_snapshot"))
+  }
   /// Works like `scan`, but returns the first keys of `range` in byte order, at most `limit` of them.
   /// To continue, set `range.first` to the page's `next_key`. Older nodes lack this method.
   #[allow(unused_variables)]
@@ -11206,6 +11318,9 @@ impl <H: StoreSyncHandler> StoreSyncProcessor<H> {
   }
   fn process_scan(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     TStoreProcessFunctions::process_scan(&self.handler, incoming_sequence_number, i_prot, o_prot)
+  }
+  fn process_take_snapshot(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    TStoreProcessFunctions::process_take_snapshot(&self.handler, incoming_sequence_number, i_prot, o_prot)
   }
   fn process_scan_sorted(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     TStoreProcessFunctions::process_scan_sorted(&self.handler, incoming_sequence_number, i_prot, o_prot)
@@ -12560,6 +12675,66 @@ impl TStoreProcessFunctions {
               )
             };
             let message_ident = TMessageIdentifier::new("scan", TMessageType::Exception, incoming_sequence_number);
+            o_prot.write_message_begin(&message_ident)?;
+            thrift::Error::write_application_error_to_out_protocol(&ret_err, o_prot)?;
+            o_prot.write_message_end()?;
+            o_prot.flush()
+          },
+        }
+      },
+    }
+  }
+  pub fn process_take_snapshot<H: StoreSyncHandler>(handler: &H, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let args = StoreTakeSnapshotArgs::read_from_in_protocol(i_prot)?;
+    match handler.handle_take_snapshot(args.placement_id, args.id, args.step) {
+      Ok(_) => {
+        let message_ident = TMessageIdentifier::new("take_snapshot", TMessageType::Reply, incoming_sequence_number);
+        o_prot.write_message_begin(&message_ident)?;
+        let ret = StoreTakeSnapshotResult { refused: None };
+        ret.write_to_out_protocol(o_prot)?;
+        o_prot.write_message_end()?;
+        o_prot.flush()
+      },
+      Err(e) => {
+        match e {
+          thrift::Error::User(usr_err) => {
+            if usr_err.downcast_ref::<Refused>().is_some() {
+              let err = usr_err.downcast::<Refused>().expect("downcast already checked");
+              let ret_err = StoreTakeSnapshotResult{ refused: Some(*err) };
+              let message_ident = TMessageIdentifier::new("take_snapshot", TMessageType::Reply, incoming_sequence_number);
+              o_prot.write_message_begin(&message_ident)?;
+              ret_err.write_to_out_protocol(o_prot)?;
+              o_prot.write_message_end()?;
+              o_prot.flush()
+            } else {
+              let ret_err = {
+                ApplicationError::new(
+                  ApplicationErrorKind::Unknown,
+                  usr_err.to_string()
+                )
+              };
+              let message_ident = TMessageIdentifier::new("take_snapshot", TMessageType::Exception, incoming_sequence_number);
+              o_prot.write_message_begin(&message_ident)?;
+              thrift::Error::write_application_error_to_out_protocol(&ret_err, o_prot)?;
+              o_prot.write_message_end()?;
+              o_prot.flush()
+            }
+          },
+          thrift::Error::Application(app_err) => {
+            let message_ident = TMessageIdentifier::new("take_snapshot", TMessageType::Exception, incoming_sequence_number);
+            o_prot.write_message_begin(&message_ident)?;
+            thrift::Error::write_application_error_to_out_protocol(&app_err, o_prot)?;
+            o_prot.write_message_end()?;
+            o_prot.flush()
+          },
+          _ => {
+            let ret_err = {
+              ApplicationError::new(
+                ApplicationErrorKind::Unknown,
+                e.to_string()
+              )
+            };
+            let message_ident = TMessageIdentifier::new("take_snapshot", TMessageType::Exception, incoming_sequence_number);
             o_prot.write_message_begin(&message_ident)?;
             thrift::Error::write_application_error_to_out_protocol(&ret_err, o_prot)?;
             o_prot.write_message_end()?;
@@ -14267,6 +14442,9 @@ impl <H: StoreSyncHandler> TProcessor for StoreSyncProcessor<H> {
       },
       "scan" => {
         self.process_scan(message_ident.sequence_number, i_prot, o_prot)
+      },
+      "take_snapshot" => {
+        self.process_take_snapshot(message_ident.sequence_number, i_prot, o_prot)
       },
       "scan_sorted" => {
         self.process_scan_sorted(message_ident.sequence_number, i_prot, o_prot)
@@ -17304,6 +17482,132 @@ impl StoreScanResult {
       fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
+    if let Some(ref fld_var) = self.refused {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
+// StoreTakeSnapshotArgs
+//
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+struct StoreTakeSnapshotArgs {
+  placement_id: i64,
+  id: i64,
+  step: SnapshotStep,
+}
+
+impl StoreTakeSnapshotArgs {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<StoreTakeSnapshotArgs> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<i64> = None;
+    let mut f_2: Option<i64> = None;
+    let mut f_3: Option<SnapshotStep> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let val = i_prot.read_i64()?;
+          f_1 = Some(val);
+        },
+        2 => {
+          let val = i_prot.read_i64()?;
+          f_2 = Some(val);
+        },
+        3 => {
+          let val = SnapshotStep::read_from_in_protocol(i_prot)?;
+          f_3 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    verify_required_field_exists("StoreTakeSnapshotArgs.placement_id", &f_1)?;
+    verify_required_field_exists("StoreTakeSnapshotArgs.id", &f_2)?;
+    verify_required_field_exists("StoreTakeSnapshotArgs.step", &f_3)?;
+    let ret = StoreTakeSnapshotArgs {
+      placement_id: f_1.expect("auto-generated code should have checked for presence of required fields"),
+      id: f_2.expect("auto-generated code should have checked for presence of required fields"),
+      step: f_3.expect("auto-generated code should have checked for presence of required fields"),
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 1))?;
+    o_prot.write_i64(self.placement_id)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 2))?;
+    o_prot.write_i64(self.id)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I32, 3))?;
+    self.step.write_to_out_protocol(o_prot)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
+// StoreTakeSnapshotResult
+//
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+struct StoreTakeSnapshotResult {
+  refused: Option<Refused>,
+}
+
+impl StoreTakeSnapshotResult {
+  fn ok_or(self) -> thrift::Result<()> {
+    if self.refused.is_some() {
+      Err(thrift::Error::User(Box::new(self.refused.unwrap())))
+    } else {
+      Ok(())
+    }
+  }
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<StoreTakeSnapshotResult> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<Refused> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let val = Refused::read_from_in_protocol(i_prot)?;
+          f_1 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = StoreTakeSnapshotResult {
+      refused: f_1,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
     if let Some(ref fld_var) = self.refused {
       o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
       fld_var.write_to_out_protocol(o_prot)?;

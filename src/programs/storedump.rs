@@ -13,6 +13,7 @@ use crate::client::bulk::dump::{DumpFormat, dump_as, has_keys, is_empty_dump};
 use crate::client::bulk::progress::Progress;
 use crate::client::bulk::redis_commands;
 use crate::client::ring::RingClient;
+use crate::client::snapshot::Snapshot;
 use crate::programs::cli::{self, ClientOptions};
 use crate::protocol::placement::Key;
 use crate::protocol::stripes::STRIPES;
@@ -24,7 +25,7 @@ use nix::errno::Errno;
 /// The number of bytes that are read to see whether a file is an empty dump. Such a dump is much shorter.
 const PEEKED_BYTES: u64 = 1024;
 
-const EXAMPLES: &[&str] = &["storedump --end backup.tsv"];
+const EXAMPLES: &[&str] = &["storedump --snapshot --end backup.tsv"];
 
 /// Export the key-value pairs of the store to a file or stdout
 ///
@@ -32,8 +33,8 @@ const EXAMPLES: &[&str] = &["storedump --end backup.tsv"];
 /// the key on the ring. Special bytes are escaped as \t, \n, \r, \\, or \x followed by two hexadecimal
 /// digits.
 ///
-/// Nodes may join and leave during the dump. The dump is not a snapshot: a pair that is written or deleted
-/// while the command runs may or may not be included.
+/// Without --snapshot, nodes may join and leave during the dump, and a pair that is written or deleted while the
+/// command runs may or may not be included.
 #[derive(Parser)]
 #[command(name = "storedump", version, disable_help_flag = true)]
 #[command(after_help = cli::after_help(EXAMPLES, cli::STATUSES))]
@@ -61,6 +62,13 @@ struct Options {
     /// announces the marker. `storeload` refuses the file if it has been cut off.
     #[arg(long)]
     end: bool,
+
+    /// Export the pairs as they were at one instant
+    ///
+    /// The dump then has all or none of each transaction. All writes to the store wait for less than a second at the
+    /// start. The dump fails if a node joins, leaves or fails meanwhile. It needs the right to read all keys.
+    #[arg(long)]
+    snapshot: bool,
 
     /// Replace FILE even if there are no keys to export
     ///
@@ -107,8 +115,13 @@ pub fn main() -> ExitCode {
             warn!("--end is ignored, because the redis format has no end marker");
         }
         let progress = Progress::of(Some(STRIPES as u64));
+        let snapshot = options
+            .snapshot
+            .then(|| Snapshot::take(&client))
+            .transpose()?;
+        let source = (&client, snapshot.as_ref());
         let dump = |output: &mut dyn Write| {
-            progress.shown_while(|| dump_as(format, is_marked, &prefix, &client, output, &progress))
+            progress.shown_while(|| dump_as(format, is_marked, &prefix, source, output, &progress))
         };
         cli::until_closed(match file {
             None => dump(&mut BufWriter::new(cli::stdout()?)),

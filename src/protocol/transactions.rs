@@ -18,7 +18,6 @@
 use super::collections::{HEADER_LEN, Header, begin_value};
 use super::lifetime::Lifetime;
 use super::placement::KeyBytes;
-use super::request::WriteId;
 use super::versions::{Entry, Value};
 
 /// The start of the keys of commit records. It lies under the marker of the databases, but in none of them.
@@ -62,8 +61,8 @@ impl RecordId {
 
 /// Returns the key that records the result of a client's transaction with this id, for its retries. It is hidden like
 /// a commit record, but its value expires.
-pub(crate) fn receipt_key(id: WriteId) -> KeyBytes {
-    let name = format!("receipt/{:016x}{:016x}", id.origin, id.number);
+pub(crate) fn receipt_key(origin: i64, number: i64) -> KeyBytes {
+    let name = format!("receipt/{origin:016x}{number:016x}");
     [RECORDS, name.as_bytes()].concat().into()
 }
 

@@ -37,6 +37,9 @@ pub(crate) const PENDING: i64 = -2;
 /// a hung node down, so that a call can outlast a failover.
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// No tombstone is dropped within this time after it was written. The sweeper waits at least twice as long.
+pub(crate) const TOMBSTONE_LIFE: Duration = Duration::from_secs(1);
+
 /// Returns the deadline for a client's call that starts now.
 pub(crate) fn call_deadline() -> Instant {
     Instant::now() + CALL_TIMEOUT

@@ -9,10 +9,11 @@ pub(crate) use super::replica_reads::Purpose;
 use super::replica_reads::{Answer, ForwardedRead};
 use super::store::Store;
 pub(crate) use super::table::{Count, OVERHEAD as ROW_OVERHEAD};
+pub(crate) use super::transactions::{Outcome, Seen, Transaction};
 pub(crate) use super::writing::turns::Turn;
 use super::writing::writer::{MAX_WRITES, OpenWrites, Written, start_clock};
 use crate::base::collector::Collector;
-use crate::base::refusal::StoreError;
+use crate::base::refusal::{RefusalKind, StoreError};
 use crate::diststore::{KeyPage, RingKeys};
 use crate::node::Node;
 use crate::protocol::databases::DATABASES;
@@ -237,6 +238,62 @@ impl Store {
         self.storage.table.idle_time(key, self.view.node.time())
     }
 
+    /// Reads one key. Blocks until the deadline at most.
+    pub(crate) fn read(
+        &self,
+        key: &[u8],
+        purpose: Purpose,
+        deadline: Instant,
+    ) -> Result<Option<Entry>, StoreError> {
+        if Instant::now() >= deadline {
+            return Err(RefusalKind::Unavailable.because("the keys could not be read in time"));
+        }
+        self.fetcher.fetch_until(key, deadline, purpose)
+    }
+
+    /// Makes one attempt to read each key, and blocks for one call at most.
+    pub(crate) fn try_read(
+        &self,
+        keys: &[KeyBytes],
+        purpose: Purpose,
+        has_room: impl HasRoom,
+    ) -> Vec<Option<Found>> {
+        let mut calls = Calls::new(self);
+        let found = calls.add_reads(keys, purpose, has_room);
+        self.lookup.start_reads(calls.reads, SendMode::MayBlock);
+        found.wait()
+    }
+
+    /// Returns the values that `keys` have had at one instant, if this node can tell at once. Never blocks.
+    pub(crate) fn values_at_hand(
+        &self,
+        keys: &[KeyBytes],
+        max_bytes: usize,
+    ) -> Option<Vec<Option<Value>>> {
+        let keys = Vec::from_iter(keys.iter().map(|key| Key::new(key)));
+        let entries = self.fetcher.entries_at_hand(&keys, max_bytes)?;
+        Some(entries.into_iter().map(|entry| entry?.value).collect())
+    }
+
+    /// Returns a transaction, which begins no attempt after `deadline`.
+    pub(crate) fn transaction(&self, deadline: Instant) -> Transaction<'_> {
+        Transaction::new(&self.transactions, deadline)
+    }
+
+    /// Returns true if a transaction can be expected to work on all these keys. A key that absent members may hold
+    /// takes only writes that do not depend on its value. Never blocks.
+    pub(crate) fn can_transact<'k>(&self, mut keys: impl Iterator<Item = &'k [u8]>) -> bool {
+        let hidden = &self.guard.hidden;
+        self.view.require(Feature::Transactions).is_ok()
+            && (hidden.check_all_keys().is_ok()
+                || keys.all(|key| hidden.check_entry(Key::new(key), None).is_ok()))
+    }
+
+    /// Checks that a key is short enough to be written.
+    pub(crate) fn check_key(&self, key: &[u8]) -> Result<(), StoreError> {
+        self.storage.limits.check_sizes(key.len(), 0)
+    }
+
     /// Works like [`Calls::read`], but blocks until it has read all keys.
     pub(crate) fn read_some(
         &self,
@@ -250,10 +307,7 @@ impl Store {
                 self.fetcher.fetch_until(key, deadline, purpose)?,
             )]);
         }
-        let mut calls = Calls::new(self);
-        let found = calls.add_reads(keys, purpose, has_room.clone());
-        self.lookup.start_reads(calls.reads, SendMode::MayBlock);
-        let mut found = found.wait();
+        let mut found = self.try_read(keys, purpose, has_room.clone());
         let mut open = Vec::from_iter((0..keys.len()).filter(|index| found[*index].is_none()));
         while !open.is_empty() {
             let rest = Vec::from_iter(open.iter().map(|index| Key::new(&keys[*index])));

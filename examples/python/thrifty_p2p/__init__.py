@@ -10,9 +10,9 @@ membership. `Node` makes this process a member of a cluster, so that it takes it
 `thrifty_p2p.aio.AsyncStore` wraps a `Store` for asyncio.
 
 The modules, from the bottom up, are errors, address, keys, ring, rendezvous, share, cancellation, parallel,
-tls, connection, background, pool, liveness and peers. The clients (network, router, watches, claim,
-local_queue, lease, delivery, locks, status, store, awaiting, aio) and the node (server, peer_variable,
-service) build on them. `gen` holds the Thrift interfaces and their stubs.
+tls, connection, background, pool, liveness and peers. The clients (network, router, transactions,
+watches, claim, local_queue, lease, delivery, locks, status, store, awaiting, aio) and the node (server,
+peer_variable, service) build on them. `gen` holds the Thrift interfaces and their stubs.
 """
 
 from .errors import Conflict, Error, LockBusy, LockLost, RefusalKind, Refused, Unavailable

@@ -161,6 +161,22 @@ class AsyncStore(Generic[V]):
     async def delete_many(self, keys: Iterable[Key]) -> int:
         return await short_call(partial(self._store.delete_many, several(keys)))
 
+    async def read_atomically(self, keys: Iterable[Key]) -> list[Entry[V]]:
+        return await short_call(partial(self._store.read_atomically, several(keys)))
+
+    async def write_atomically(
+        self,
+        writes: Mapping[K, Value | None],
+        *,
+        if_versions: Mapping[K, int] | None = None,
+        if_held: BaseLock | None = None,
+        ttl: float | timedelta | None = None,
+    ) -> None:
+        copied, versions = dict(writes), dict(if_versions or {})
+        await short_call(
+            lambda: self._store.write_atomically(copied, if_versions=versions, if_held=if_held, ttl=ttl)
+        )
+
     def keys(self, prefix: Key = b"") -> AsyncIterator[V]:
         return listing(self._store.keys(prefix))
 

@@ -55,7 +55,7 @@ class Claim:
         if not MIN_TTL <= ttl <= MAX_TTL:
             raise ValueError(f"the ttl of a lock must be between one second and one day, not {ttl:g} seconds")
         self._router, self.name, self.ttl = router, name, ttl
-        self._value = f"process {os.getpid()} on {socket.gethostname()} ({os.urandom(8).hex()})".encode()
+        self.value = f"process {os.getpid()} on {socket.gethostname()} ({os.urandom(8).hex()})".encode()
         self.lock_id = router, name  # the same for all claims that one client makes on this lock
         self._began = now()
         self._seen = 0  # the version that was read last
@@ -121,7 +121,7 @@ class Claim:
     def _wait(self, deadline: float) -> int | None:
         """Waits for a few seconds at most. Returns the version to replace, or None if the lock is busy."""
         found = self._read()
-        if found.value == self._value:
+        if found.value == self.value:
             return version_of(found)
         if now() < deadline:
             return 0 if self._until_free(version_of(found), min(deadline, now() + MAX_WAIT)) else None
@@ -162,7 +162,7 @@ class Claim:
         # The primary starts the time to live at some moment between the request and the reply. Only the time
         # of the request is certain not to be later.
         sent_at = now()
-        write = Write(self.name, self._value, if_version=version, ttl=math.ceil(self.ttl * 1000))
+        write = Write(self.name, self.value, if_version=version, ttl=math.ceil(self.ttl * 1000))
         try:
             result = self._router.write([write])[0]
         except Error as e:
@@ -175,4 +175,4 @@ class Claim:
 
     def _own_version(self) -> int | None:
         found = self._router.read([self.name])[0]
-        return version_of(found) if found.value == self._value else None
+        return version_of(found) if found.value == self.value else None

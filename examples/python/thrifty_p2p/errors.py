@@ -38,7 +38,7 @@ class Error(Exception):
     def may_have_taken_effect(self) -> bool:
         """True if the failed write may have taken effect, so that repeating it could apply it twice.
 
-        A call that writes several keys is not atomic. Its other writes may have taken effect either way.
+        `put_many` and `delete_many` are not atomic. Their other writes may have taken effect either way.
         """
         return self.kind is RefusalKind.OUTCOME_UNKNOWN
 

@@ -51,7 +51,7 @@ class Lease:
     """The thread first calls `prepare`, and then waits for the lock until the deadline."""
 
     def __init__(self, claim: Claim, deadline: float, prepare: Callable[[], None]) -> None:
-        self.name = claim.name
+        self.name, self.value = claim.name, claim.value
         self.handle = Handle.ALIVE  # not guarded, because a finalizer must not take a lock
         self._claim, self._deadline, self._prepare = claim, deadline, prepare
         self._process = os.getpid()

@@ -94,6 +94,10 @@ class Router:
 
         return self._until_done(keys, True, attempt, sum(map(len, keys)))
 
+    def ask(self, key: bytes, question: Callable[[Connection], T], size: int) -> T:
+        """Makes a call that changes nothing and has `size` bytes, at the primary of `key` if possible."""
+        return self._until_done([key], True, lambda _, node: [question(node)], size)[0]
+
     def write(self, writes: list[ttypes.Write], send: Send | None = None) -> list[ttypes.WriteResult]:
         """Executes these writes, which must have distinct keys and fit into one message.
 

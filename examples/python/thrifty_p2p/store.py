@@ -12,14 +12,14 @@ from functools import partial
 from itertools import chain
 from typing import Generic, Literal, TypeVar, cast, overload
 
-from . import delivery, status, updates, watches
+from . import delivery, status, transactions, updates, watches
 from .claim import Claim
 from .connection import MAX_VALUE, now
-from .errors import Conflict, Error
-from .gen.diststore.ttypes import ReadResult, Update, UpdateKind, Write, WriteResult
+from .errors import Conflict, Error, LockLost
+from .gen.diststore.ttypes import Comparison, ReadResult, Update, UpdateKind, Write, WriteResult
 from .keys import K, Key, Value, as_bytes, several
 from .lease import Lease
-from .locks import DEFAULT_TTL, Lock
+from .locks import DEFAULT_TTL, BaseLock, Lock
 from .network import MAX_TIMEOUT, Network
 from .peers import QUESTION_TIMEOUT, STORE
 from .router import Router, at_serving_node, size_of
@@ -274,6 +274,43 @@ class Store(Network, Generic[V]):
     def delete_many(self, keys: Iterable[Key]) -> int:
         """Deletes several keys and returns how many had a value. Like `put_many`, this is not atomic."""
         return self._write_many(Write(_key(key)) for key in several(keys))
+
+    def read_atomically(self, keys: Iterable[Key]) -> list[Entry[V]]:
+        """Returns what `read` would have returned for each key at one instant."""
+        keys = several(keys)
+        return list(map(self._entry, keys, transactions.read(self._router, list(map(_key, keys)))))
+
+    def write_atomically(
+        self,
+        writes: Mapping[K, Value | None],
+        *,
+        if_versions: Mapping[K, int] | None = None,
+        if_held: BaseLock | None = None,
+        ttl: float | timedelta | None = None,
+    ) -> None:
+        """Writes several keys at one instant, exactly once. The value None deletes a key.
+
+        Nothing is written, and the call raises `Conflict`, unless each key in `if_versions` has its version
+        there. Version 0 stands for no value. If the store does not have the lock `if_held` for this process
+        any more, nothing is written either, and the call raises `LockLost`. After any other error, either
+        all writes have been made or none: see `may_have_taken_effect`.
+        """
+        comparisons = [] if if_held is None else [Comparison(if_held._lease.name, value=if_held._lease.value)]
+        for key, version in (if_versions or {}).items():
+            _check_version("a version", version)
+            comparisons.append(Comparison(_key(key), version))
+        millis = _millis(ttl)
+        sent = [
+            Write(_key(key)) if value is None else Write(_key(key), _value(value), ttl=millis)
+            for key, value in writes.items()
+        ]
+        differing = transactions.write(self._router, comparisons, sent)
+        if differing is None:
+            return
+        if if_held is not None and differing == if_held._lease.name:
+            raise LockLost(f"nothing was written, because the lock {differing!r} is no longer held")
+        found = self._router.read([differing])[0]
+        raise Conflict(differing, 0 if found.value is None else found.version)
 
     def keys(self, prefix: Key = b"") -> Iterator[V]:
         """Yields the keys that start with `prefix`, sorted by their bytes.

@@ -1,8 +1,8 @@
 //! Exports all key-value pairs of a store. Nodes may join and leave while the export runs.
 //!
 //! Every key that exists for the whole duration of the dump is exported exactly once (see `client::scan`).
-//! A pair that is written during the dump may or may not be included. Keys that are stored only on legacy
-//! nodes are not included.
+//! A pair that is written during the dump may or may not be included, unless the dump reads a [`Snapshot`]. Keys
+//! that are stored only on legacy nodes are not included.
 
 use std::io::Write;
 
@@ -18,12 +18,14 @@ use crate::base::error::Error;
 use crate::base::plural::counted;
 use crate::client::ring::RingClient;
 use crate::client::scan::Scan;
+use crate::client::snapshot::Snapshot;
 use crate::hashing::hash_ring::point;
 use crate::protocol::databases::Database;
 use crate::protocol::placement::Key;
-use crate::protocol::scan::network_scan::Chunk;
+use crate::protocol::scan::network_scan::{Chunk, SETTLE_TIMEOUT};
 use crate::protocol::scan::pages::size;
 use crate::protocol::stripes::STRIPES;
+use crate::sys::Instant;
 
 /// The most bytes of pairs with a prefix that a dump sorts in memory.
 const MAX_SORTED: usize = 32 * 1024 * 1024;
@@ -125,7 +127,35 @@ impl Encoder {
 /// Returns [`Error::Output`] if writing to `output` fails. The dump also fails if the cluster does not settle
 /// within two minutes, or if some keys may be on the other side of a network partition.
 pub fn dump(client: &RingClient, output: impl Write, progress: &Progress) -> Result<(), Error> {
-    dump_as(DumpFormat::Tsv, false, b"", client, output, progress)
+    dump_as(
+        DumpFormat::Tsv,
+        false,
+        b"",
+        (client, None),
+        output,
+        progress,
+    )
+}
+
+/// Works like [`dump`], but writes the pairs as they were at one instant. It holds up the writes of all clients for
+/// less than a second.
+///
+/// # Errors
+/// Fails in the same cases as [`dump`], if the members change meanwhile, and if one is of an earlier release.
+pub fn dump_snapshot(
+    client: &RingClient,
+    output: impl Write,
+    progress: &Progress,
+) -> Result<(), Error> {
+    let snapshot = Snapshot::take(client)?;
+    dump_as(
+        DumpFormat::Tsv,
+        false,
+        b"",
+        (client, Some(&snapshot)),
+        output,
+        progress,
+    )
 }
 
 /// Works like [`dump`], but writes the given format, and only the keys that start with `prefix`. If `is_marked`
@@ -134,7 +164,7 @@ pub(crate) fn dump_as(
     format: DumpFormat,
     is_marked: bool,
     prefix: &[u8],
-    client: &RingClient,
+    (client, snapshot): (&RingClient, Option<&Snapshot<'_>>),
     mut output: impl Write,
     progress: &Progress,
 ) -> Result<(), Error> {
@@ -166,10 +196,11 @@ pub(crate) fn dump_as(
     };
     for database in &early {
         let prefix = database.prefix();
-        let mut scan = Scan::new(client, &prefix, true);
-        while let Some(Chunk { keys, .. }) = scan.next_chunk()? {
-            // The progress counts the stripes of the last scan, which walks through all keys.
-            write_chunk(Chunk { keys, stripes: 0 })?;
+        // The progress counts the stripes of the last scan, which walks through all keys.
+        let write = |Chunk { keys, .. }| write_chunk(Chunk { keys, stripes: 0 });
+        match snapshot {
+            Some(snapshot) => read_snapshot(snapshot, &prefix, write)?,
+            None => read_scan(Scan::new(client, &prefix, true), write)?,
         }
     }
     let is_early = |key: &[u8]| Database::of(key).is_some_and(|database| early.contains(&database));
@@ -177,16 +208,37 @@ pub(crate) fn dump_as(
         chunk.keys.retain(|pair| !is_early(&pair.key));
         write_chunk(chunk)
     };
-    if let Some(all) = read_if_few(client, prefix)? {
+    if let Some(snapshot) = snapshot {
+        read_snapshot(snapshot, prefix, write_rest)?;
+    } else if let Some(all) = read_if_few(client, prefix)? {
         write_rest(all)?;
     } else {
-        let mut scan = Scan::by_stripes(client, prefix, true);
-        while let Some(chunk) = scan.next_chunk()? {
-            write_rest(chunk)?;
-        }
+        read_scan(Scan::by_stripes(client, prefix, true), write_rest)?;
     }
     write!(output, "{}{}", encoder.finish()?, line(Mark::End(count))).map_err(Error::Output)?;
     output.flush().map_err(Error::Output)
+}
+
+fn read_scan(
+    mut scan: Scan<'_>,
+    mut write: impl FnMut(Chunk) -> Result<(), Error>,
+) -> Result<(), Error> {
+    while let Some(chunk) = scan.next_chunk()? {
+        write(chunk)?;
+    }
+    Ok(())
+}
+
+fn read_snapshot(
+    snapshot: &Snapshot<'_>,
+    prefix: &[u8],
+    mut write: impl FnMut(Chunk) -> Result<(), Error>,
+) -> Result<(), Error> {
+    let mut scan = snapshot.scan(prefix);
+    while let Some(chunk) = scan.next_chunk(Instant::now() + SETTLE_TIMEOUT)? {
+        write(chunk)?;
+    }
+    Ok(())
 }
 
 /// Returns true if the store has a key that starts with `prefix`.

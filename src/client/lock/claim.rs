@@ -36,8 +36,8 @@ const WITHDRAW_PAUSE: Duration = Duration::from_secs(1);
 
 pub(crate) struct Claim {
     store: RingClient,
-    name: Vec<u8>,
-    value: Vec<u8>,
+    pub(super) name: Vec<u8>,
+    pub(super) value: Vec<u8>,
     pub(super) ttl: Duration,
     /// The lock is held during a write that takes the key, so that a withdrawal cannot overtake that write.
     progress: Mutex<Progress>,

@@ -37,10 +37,14 @@ use crate::sys::{process, thread};
 ///
 /// The lock is lost if it cannot be renewed in time, and a lost lock stays lost. Check
 /// [`is_held`](Lock::is_held) before each step of your work. A process can be paused right after that check, so
-/// also pass the [`token`](Lock::token) to the resource that the lock protects.
+/// also pass the [`token`](Lock::token) to the resource that the lock protects. If that resource is in the store, write
+/// to it with a [`Transaction`](super::Transaction) that has the condition [`if_held`](super::Transaction::if_held).
 #[must_use = "the lock is released when it is dropped"]
 pub struct Lock {
     token: i64,
+    /// The lock's key, and the value that it has while this process holds it.
+    pub(super) name: Vec<u8>,
+    pub(super) value: Vec<u8>,
     lease: Arc<Lease>,
     /// The process in which the thread runs.
     process: u32,
@@ -139,6 +143,8 @@ impl Lock {
         }
         Ok(Some(Lock {
             token: grant.version,
+            name: claim.name.clone(),
+            value: claim.value.clone(),
             lease,
             process: process::id(),
         }))

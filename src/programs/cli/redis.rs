@@ -92,12 +92,12 @@ pub(crate) struct RedisOptions {
 
     /// Scope of MULTI
     ///
-    /// The store cannot write several keys atomically. Many caches use MULTI only to send their writes together,
-    /// and work with per-key. Use the same value on all nodes.
+    /// Many caches use MULTI only to send their writes together, and are faster with per-key. Use the same value on all
+    /// nodes.
     #[arg(
         long,
         value_name = "MODE",
-        default_value = "single-key",
+        default_value = "atomic",
         requires = "redis"
     )]
     redis_transactions: Transactions,

@@ -131,7 +131,8 @@ proptest! {
                     _ => body[at] = byte,
                 }
             }
-            let Some(mut mutant) = decode(&[begin_value(type_number, ENCODING, HEADER_LEN + body.len()), body].concat()) else {
+            let header = begin_value(type_number, ENCODING, HEADER_LEN + body.len());
+            let Some(mut mutant) = decode(&[header, body].concat()) else {
                 continue;
             };
             if mutant.kind() != Kind::List {

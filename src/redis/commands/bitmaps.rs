@@ -2,8 +2,9 @@
 
 use std::ops::{Range, RangeInclusive};
 
-use super::definition::{Call, Command, reads, writes};
+use super::definition::{Access, Call, Command, KeyUse, Touch, across, reads, writes};
 use super::key_state::KeyState;
+use super::operation::procedure::procedure;
 use super::operation::{Growth, OnExpiry, Operation, Parsed};
 use super::strings::{clamped_range, range_of};
 use crate::protocol::updates::parse_number;
@@ -20,7 +21,12 @@ pub(super) const COMMANDS: &[Command] = &[
     reads("bitpos", -3, "key,bit,[start [end [BYTE|BIT]]]", find_bit),
     writes("bitfield", -2, FIELDS, bit_field),
     reads("bitfield_ro", -2, "key,[GET type offset ...]", bit_field),
+    across("bitop", -4, "AND|OR|XOR|NOT,destination,key,[key ...]", COMBINES, combine),
 ];
+
+const COMBINES: KeyUse = (Access::Write, [2, -1, 1], |words| {
+    Touch::storing(words[1], &words[2..])
+});
 
 /// An integer of up to 64 bits at any offset.
 #[derive(Clone, Copy)]
@@ -328,5 +334,45 @@ fn bit_field(call: &Call<'_>) -> Parsed {
         }
         let replies = steps.iter().map(|step| step.run(state));
         replies.collect::<Result<_, _>>().map(Reply::Array)
+    })
+}
+
+/// Parses `BITOP`. The shorter strings count as if they were filled up with zeros.
+fn combine(call: &Call<'_>) -> Parsed {
+    // The result begins with the first byte, and the function adds each source to it.
+    let (start, add): (u8, fn(u8, u8) -> u8) =
+        match call.arguments[0].to_ascii_lowercase().as_slice() {
+            b"and" => (u8::MAX, |one, other| one & other),
+            b"or" => (0, |one, other| one | other),
+            b"xor" => (0, |one, other| one ^ other),
+            b"not" if call.rest.len() == 1 => (u8::MAX, |one, other| one ^ other),
+            b"not" => {
+                return Err(Reply::error(
+                    "ERR BITOP NOT must be called with a single source key.",
+                ));
+            }
+            _ => return Err(SYNTAX_ERROR),
+        };
+    let stored = call.stored_each(&call.arguments[1..])?;
+    procedure(stored.clone(), move |keys, meter| {
+        let states = Result::<Vec<_>, _>::from_iter(stored[1..].iter().map(|key| keys.read(key)))?;
+        let length = states.iter().map(KeyState::len).max().unwrap_or(0);
+        meter.spend(length.saturating_mul(1 + states.len()))?;
+        let mut result = vec![start; length];
+        for state in &states {
+            let source = state.string()?.unwrap_or_default();
+            let (covered, rest) = result.split_at_mut(source.len());
+            covered
+                .iter_mut()
+                .zip(source)
+                .for_each(|(byte, other)| *byte = add(*byte, *other));
+            rest.iter_mut().for_each(|byte| *byte = add(*byte, 0));
+        }
+        let mut state = keys.blank();
+        if length > 0 {
+            state.replace(&result);
+        }
+        keys.write(&stored[0], &state)?;
+        Ok(count(length))
     })
 }

@@ -7,9 +7,9 @@ use smallvec::SmallVec;
 
 use super::definition::Call;
 use super::meter::Meter;
+use super::operation::procedure::procedure;
 use super::operation::{Operation, Parsed};
 use crate::base::rng::Rng;
-use crate::node::redis_errors::Refusal;
 use crate::protocol::collections::{Collection, Item, Kind};
 use crate::protocol::updates::parse_number;
 use crate::redis::wire::arguments::{at_least, cursor, integer, is, negatable};
@@ -21,10 +21,8 @@ use crate::sys::random_bits;
 /// A scan returns a collection of up to this many items whole and in order, as Redis does.
 const SMALL: usize = 128;
 
-pub(super) const OTHER_KEY: Reply = Reply::refusal(
-    Refusal::SeveralKeys,
-    "CROSSSLOT this command can touch only one key, so it has changed nothing",
-);
+/// Redis keeps a set of up to this many integers in ascending order.
+const MAX_INTEGERS: usize = 512;
 
 /// An end of a list or a sorted set.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -115,17 +113,28 @@ pub(super) fn pair(
     Ok((meter.copy(item.name)?, value))
 }
 
-/// Returns a set of up to 512 integers in ascending order. Redis does, and programs have come to rely on that.
+/// Returns a small set of integers in ascending order. Redis does, and programs have come to rely on that.
 pub(super) fn sorted_integers<'a>(set: &'a Collection<'_>) -> Option<Vec<Item<'a>>> {
     if set.kind() != Kind::Set
-        || set.len() > 512
+        || set.len() > MAX_INTEGERS
         || set.iter().any(|member| parse_number(member.name).is_none())
     {
         return None;
     }
     let mut members = Vec::from_iter(set.iter());
-    members.sort_by_cached_key(|member| parse_number(member.name));
+    ascending_if_integers(&mut members);
     Some(members)
+}
+
+/// Puts the members of a set into the order of [`sorted_integers`], if that applies to them.
+pub(super) fn ascending_if_integers(members: &mut [Item<'_>]) {
+    if members.len() <= MAX_INTEGERS
+        && members
+            .iter()
+            .all(|member| parse_number(member.name).is_some())
+    {
+        members.sort_by_cached_key(|member| parse_number(member.name));
+    }
 }
 
 pub(super) fn length(kind: Kind) -> Parsed {
@@ -155,8 +164,8 @@ pub(super) fn look_up_each(kind: Kind, call: &Call<'_>, describe: Describe) -> P
     })
 }
 
-pub(super) fn remove(kind: Kind, call: &Call<'_>) -> Parsed {
-    let names = owned(call.rest);
+pub(super) fn remove(kind: Kind, names: &[&[u8]]) -> Parsed {
+    let names = owned(names);
     Operation::removal(kind, move |collection, _| {
         let before = collection.len();
         for name in &names {
@@ -175,7 +184,7 @@ pub(super) fn pop_count(call: &Call<'_>) -> Result<Option<usize>, Reply> {
     }
 }
 
-/// Parses `LMPOP` or `ZMPOP`, which may name only one key here.
+/// Parses `LMPOP` or `ZMPOP`.
 pub(super) fn pop_from_first(
     kind: Kind,
     call: &Call<'_>,
@@ -183,10 +192,10 @@ pub(super) fn pop_from_first(
     build: fn(&mut Meter<'_>, Item<'_>) -> Outcome,
 ) -> Parsed {
     let keys = at_least(1, call.arguments[0], "ERR numkeys should be greater than 0")?;
-    let Some((other_keys, [end, options @ ..])) = call.rest.split_at_checked(keys - 1) else {
+    let Some((names, [end, options @ ..])) = call.arguments[1..].split_at_checked(keys) else {
         return Err(SYNTAX_ERROR);
     };
-    let (key, end) = (call.arguments[1].to_vec(), End::parse(end, ends)?);
+    let end = End::parse(end, ends)?;
     let count = match options {
         [] => 1,
         [name, count, ..] if is(name, "count") => {
@@ -197,17 +206,33 @@ pub(super) fn pop_from_first(
     if options.len() > 2 {
         return Err(SYNTAX_ERROR);
     }
-    if other_keys.iter().any(|other| *other != key) {
-        return Err(OTHER_KEY);
+    let pop_from = |name: &&[u8]| {
+        let name = name.to_vec();
+        Operation::removal(kind, move |collection, meter| {
+            if collection.is_empty() {
+                return Ok(Reply::NilArray);
+            }
+            Ok(Reply::Array(vec![
+                meter.copy(&name)?,
+                Reply::Array(end.pop(collection, meter, count, build)?),
+            ]))
+        })
+    };
+    if names.iter().all(|name| *name == names[0]) {
+        return pop_from(&names[0]);
     }
-    Operation::removal(kind, move |collection, meter| {
-        if collection.is_empty() {
-            return Ok(Reply::NilArray);
-        }
-        Ok(Reply::Array(vec![
-            meter.copy(&key)?,
-            Reply::Array(end.pop(collection, meter, count, build)?),
-        ]))
+    let (stored, pops) = (
+        call.stored_each(names)?,
+        Result::<Vec<_>, _>::from_iter(names.iter().map(pop_from))?,
+    );
+    procedure(stored.clone(), move |keys, _| {
+        let mut popped = stored
+            .iter()
+            .zip(&pops)
+            .map(|(key, pop)| keys.apply(key, pop));
+        popped
+            .find(|outcome| *outcome != Ok(Reply::NilArray))
+            .unwrap_or(Ok(Reply::NilArray))
     })
 }
 

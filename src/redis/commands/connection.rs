@@ -12,7 +12,7 @@ use crate::redis::profile::DEFAULT_USER;
 use crate::redis::sentinel::Port;
 use crate::redis::state::client::Client;
 use crate::redis::state::service::Service;
-use crate::redis::wire::arguments::{integer, is};
+use crate::redis::wire::arguments::{database, is};
 use crate::redis::wire::reply::{OK, Outcome, Reply, Resp, SYNTAX_ERROR, quoted};
 use crate::redis::workers::Effort;
 
@@ -164,8 +164,7 @@ fn echo(_: &Context<'_>, arguments: &[&[u8]]) -> Outcome {
 }
 
 fn select(service: &Service, arguments: &[&[u8]]) -> Result<Database, Reply> {
-    let database = Database::new(integer(arguments[0])?)
-        .ok_or(Reply::error("ERR DB index is out of range"))?;
+    let database = database(arguments[0])?;
     if database != Database::default() {
         service.store.require_databases()?;
     }

@@ -2,6 +2,7 @@
 //!
 //! No property has a default. Each follows from the kind of [`Handler`], or must be stated with it.
 
+use super::operation::procedure::{Survey, procedure};
 use super::operation::{Operation, Parsed};
 use super::rights::{Requirement, Rights, matching};
 use crate::auth::{Action, Guess, Names, Principal, Restricted, Right};
@@ -9,9 +10,10 @@ use crate::node::redis_errors::Refusal;
 use crate::protocol::databases::Database;
 use crate::protocol::placement::KeyBytes;
 use crate::redis::pubsub::names::Kind;
+use crate::redis::scripts::invocation::NO_KEY;
 use crate::redis::state::client::Client;
 use crate::redis::state::service::Service;
-use crate::redis::wire::arguments::{integer, is, stored_key};
+use crate::redis::wire::arguments::{integer, is, magnitude, stored_key};
 use crate::redis::wire::excerpt::REDACTED;
 use crate::redis::wire::reply::{OK, Outcome, Reply, quoted};
 use crate::redis::workers::Effort;
@@ -35,9 +37,14 @@ pub(crate) enum Handler {
     /// The number is the key's position among the arguments.
     Key(Access, usize, Parse),
     Keys(EachKey),
+    Across(Across),
     Script(Eval),
     /// Asks all members about their keys. It may block.
-    AllKeys(Access, Requirement, fn(&Client, &[&[u8]]) -> Outcome),
+    AllKeys(
+        Access,
+        Requirement,
+        fn(&mut Survey<'_>, &[&[u8]]) -> Outcome,
+    ),
     Publish(Kind),
     Subscribe(Kind),
     Unsubscribe(Kind),
@@ -61,7 +68,36 @@ pub(crate) enum Access {
     Write,
 }
 
-/// A command on one key.
+/// Keys that a command reads or may change.
+#[derive(Clone, Copy)]
+pub(crate) struct Touch<'a> {
+    pub access: Access,
+    pub names: Names<'a>,
+    /// None stands for the selected database.
+    pub database: Option<Database>,
+}
+
+impl<'a> Touch<'a> {
+    pub fn each(access: Access, names: &[&'a [u8]]) -> Vec<Touch<'a>> {
+        let touch = |name: &&'a [u8]| Touch {
+            access,
+            names: Names::Exactly(name),
+            database: None,
+        };
+        names.iter().map(touch).collect()
+    }
+
+    /// Returns the touches of a command that stores in `destination` what it has read from `sources`.
+    pub fn storing(destination: &'a [u8], sources: &[&'a [u8]]) -> Vec<Touch<'a>> {
+        [
+            Touch::each(Access::Write, &[destination]),
+            Touch::each(Access::Read, sources),
+        ]
+        .concat()
+    }
+}
+
+/// A command on one key, or on several of which this is the first.
 pub(crate) struct Call<'a> {
     /// The command's name in lower case.
     pub name: &'static str,
@@ -72,9 +108,35 @@ pub(crate) struct Call<'a> {
     pub rest: &'a [&'a [u8]],
     /// The present date, with which a time to live must not overflow.
     pub now: i64,
+    pub database: Database,
 }
 
-/// A command that does the same to each of several keys, one key at a time.
+impl Call<'_> {
+    pub fn stored(&self, name: &[u8]) -> Result<KeyBytes, Reply> {
+        stored_key(self.database, name)
+    }
+
+    pub fn stored_each(&self, names: &[&[u8]]) -> Result<Vec<KeyBytes>, Reply> {
+        names.iter().map(|name| self.stored(name)).collect()
+    }
+}
+
+/// A command that may need several keys at one instant.
+#[derive(Clone, Copy)]
+pub(crate) struct Across {
+    /// The positions of the first and the last key among the words of a request, and the distance between two keys. If
+    /// the request states the number of keys, these cover only the first key.
+    pub positions: [i8; 3],
+    /// `Write` if any call of the command may write.
+    pub access: Access,
+    /// Returns all keys that a call may use. It must accept any arguments of a valid number.
+    pub touches: Touches,
+    pub parse: Parse,
+}
+
+type Touches = for<'a> fn(&[&'a [u8]]) -> Vec<Touch<'a>>;
+
+/// A command that does the same to each of several keys.
 #[derive(Clone, Copy)]
 pub(crate) struct EachKey {
     pub access: Access,
@@ -172,14 +234,49 @@ pub(super) const fn writes(
     command(name, arity, syntax, Handler::Key(Access::Write, 0, parse))
 }
 
-/// Defines a command that may change the key that follows its count of keys.
-pub(super) const fn writes_counted(
+/// Defines a command that may need several keys at one instant.
+pub(super) const fn across(
     name: &'static str,
     arity: i8,
     syntax: &'static str,
+    (access, positions, touches): (Access, [i8; 3], Touches),
     parse: Parse,
 ) -> Command {
-    command(name, arity, syntax, Handler::Key(Access::Write, 1, parse))
+    let across = Across {
+        positions,
+        access,
+        touches,
+        parse,
+    };
+    command(name, arity, syntax, Handler::Across(across))
+}
+
+/// Where the keys of a command are, and what it does with them.
+pub(super) type KeyUse = (Access, [i8; 3], Touches);
+
+pub(super) const READS_ALL: KeyUse = (Access::Read, [1, -1, 1], |keys| {
+    Touch::each(Access::Read, keys)
+});
+pub(super) const READS_COUNTED: KeyUse = (Access::Read, [2, 2, 1], |words| {
+    Touch::each(Access::Read, counted(words))
+});
+pub(super) const WRITES_COUNTED: KeyUse = (Access::Write, [2, 2, 1], |words| {
+    Touch::each(Access::Write, counted(words))
+});
+pub(super) const MOVES: KeyUse = (Access::Write, [1, 2, 1], |words| {
+    Touch::each(Access::Write, &words[..2])
+});
+pub(super) const STORES_ONE: KeyUse = (Access::Write, [1, 2, 1], |words| {
+    Touch::storing(words[0], &words[1..2])
+});
+pub(super) const STORES_ALL: KeyUse = (Access::Write, [1, -1, 1], |words| {
+    Touch::storing(words[0], &words[1..])
+});
+
+/// Returns the keys that follow their number, or only the first if that number is invalid.
+pub(super) fn counted<'a, 'b>(words: &'a [&'b [u8]]) -> &'a [&'b [u8]] {
+    let count = integer(words[0]).map_or(1, |count| magnitude(count.max(1)));
+    words[1..].get(..count).unwrap_or(&words[1..2])
 }
 
 impl Command {
@@ -290,8 +387,20 @@ impl Command {
     pub fn access(&self) -> Option<Access> {
         match self.handler {
             Handler::Key(access, ..) | Handler::AllKeys(access, ..) => Some(access),
-            Handler::Keys(each) => Some(each.access),
+            Handler::Keys(EachKey { access, .. }) | Handler::Across(Across { access, .. }) => {
+                Some(access)
+            }
             _ => None,
+        }
+    }
+
+    /// Returns true if the command may change a key when it has these arguments.
+    pub fn may_write(&self, arguments: &[&[u8]]) -> bool {
+        match self.handler {
+            Handler::Across(across) => (across.touches)(arguments)
+                .iter()
+                .any(|it| it.access == Access::Write),
+            _ => self.access() == Some(Access::Write),
         }
     }
 
@@ -310,6 +419,14 @@ impl Command {
         match self.handler {
             Handler::Key(_, at, _) => rights.need_keys(Names::Exactly(arguments[at])),
             Handler::Keys(each) => rights.need_each(on_keys, arguments.iter().step_by(each.step)),
+            Handler::Across(across) => (across.touches)(arguments).into_iter().find_map(|touch| {
+                let databases = touch.database.unwrap_or(database).into();
+                let action = match touch.access {
+                    Access::Read => Action::Read(databases),
+                    Access::Write => Action::Write(databases),
+                };
+                rights.need(Right::To(action, touch.names))
+            }),
             Handler::Control(Verb::Watch) => rights.need_each(on_keys, arguments),
             Handler::Script(_) => {
                 rights.need_each(on_keys, declared_keys(arguments).unwrap_or_default())
@@ -336,6 +453,14 @@ impl Command {
         match self.handler {
             Handler::Key(_, at, _) => vec![arguments[at]],
             Handler::Keys(each) => arguments.iter().copied().step_by(each.step).collect(),
+            Handler::Across(across) => {
+                let touches = (across.touches)(arguments).into_iter();
+                let named = touches.filter_map(|touch| match touch.names {
+                    Names::Exactly(name) => Some(name),
+                    _ => None,
+                });
+                named.collect()
+            }
             Handler::Script(_) => {
                 let declared = declared_keys(arguments).unwrap_or_default();
                 Vec::from_iter(declared.first().copied())
@@ -362,17 +487,27 @@ impl Command {
                 arguments,
                 rest,
                 now,
+                database,
             })?;
             Ok((key, operation))
         };
-        match self.handler {
-            Handler::Key(_, at, parse) => {
-                let (key, operation) = plan_one(parse, arguments, at)?;
-                add(key, operation);
-                Ok(1)
+        let (key, operation) = match self.handler {
+            Handler::Key(_, at, parse) => plan_one(parse, arguments, at)?,
+            Handler::Across(Across {
+                positions: [first, ..],
+                parse,
+                ..
+            }) => plan_one(parse, arguments, first as usize - 1)?,
+            Handler::AllKeys(.., run) => {
+                let words = Vec::from_iter(arguments.iter().map(|word| word.to_vec()));
+                let operation = procedure(Vec::new(), move |keys, _| {
+                    let words = Vec::from_iter(words.iter().map(Vec::as_slice));
+                    keys.survey(database, &|survey| run(survey, &words))
+                });
+                (KeyBytes::from_slice(NO_KEY), operation?)
             }
             Handler::Keys(each) if !arguments.len().is_multiple_of(each.step) => {
-                Err(Reply::wrong_arity(name))
+                return Err(Reply::wrong_arity(name));
             }
             Handler::Keys(EachKey { step, parse, .. }) => {
                 let planned = arguments
@@ -381,10 +516,12 @@ impl Command {
                 for (key, operation) in planned.collect::<Result<Vec<_>, _>>()? {
                     add(key, operation);
                 }
-                Ok(arguments.len() / step)
+                return Ok(arguments.len() / step);
             }
-            _ => Ok(0),
-        }
+            _ => return Ok(0),
+        };
+        add(key, operation);
+        Ok(1)
     }
 
     /// Takes the replies to the command's `count` operations, and returns the command's reply.
@@ -400,7 +537,15 @@ impl Command {
     /// Runs the command if it needs nothing but its client. Blocks if the command is slow.
     pub fn run(&self, client: &mut Client, arguments: &[&[u8]]) -> Option<Outcome> {
         Some(match self.handler {
-            Handler::AllKeys(.., run) => run(client, arguments),
+            Handler::AllKeys(.., run) => {
+                let mut survey = Survey {
+                    service: &client.service,
+                    database: client.database,
+                    memory: client.memory.sibling(),
+                    transaction: None,
+                };
+                run(&mut survey, arguments)
+            }
             Handler::Server(server) => {
                 Context::of(client).and_then(|context| (server.run)(&context, arguments))
             }

@@ -7,14 +7,18 @@ use std::collections::VecDeque;
 
 use super::definition::Handler::AllKeys;
 use super::definition::{Access, Command, command};
+use super::operation::Operation;
+use super::operation::procedure::{Keys, Survey};
 use super::rights::{ADMIN, Requirement};
 use crate::auth::{Names, Right};
 use crate::base::parallel::parallel_map_for_client;
 use crate::base::refusal::StoreError;
+use crate::node::redis_errors::Refusal;
 use crate::protocol::databases::Database;
+use crate::protocol::placement::KeyBytes;
 use crate::protocol::request::Terms;
 use crate::protocol::scan::pages::Priority;
-use crate::redis::state::client::Client;
+use crate::protocol::transactions::MAX_WRITTEN_KEYS;
 use crate::redis::wire::arguments::is_flush_mode;
 use crate::redis::wire::reply::{OK, Outcome, Reply, SYNTAX_ERROR};
 use crate::store::access::Walk;
@@ -66,30 +70,60 @@ impl Flush<'_> {
     }
 }
 
-fn flush_database(client: &Client, arguments: &[&[u8]]) -> Outcome {
-    flush(&client.service.store, Some(client.database), arguments)
+fn flush_database(survey: &mut Survey<'_>, arguments: &[&[u8]]) -> Outcome {
+    flush(survey, Some(survey.database), arguments)
 }
 
-fn flush_all(client: &Client, arguments: &[&[u8]]) -> Outcome {
-    flush(&client.service.store, None, arguments)
+fn flush_all(survey: &mut Survey<'_>, arguments: &[&[u8]]) -> Outcome {
+    flush(survey, None, arguments)
 }
 
 /// Empties one database, or all. The keys are gone when the reply arrives, even with `ASYNC`.
-fn flush(store: &Store, database: Option<Database>, arguments: &[&[u8]]) -> Outcome {
+fn flush(survey: &mut Survey<'_>, database: Option<Database>, arguments: &[&[u8]]) -> Outcome {
     if !is_flush_mode(arguments) {
         return Err(SYNTAX_ERROR);
     }
-    let prefix = database.unwrap_or_default().prefix();
+    let (store, prefix) = (&survey.service.store, database.unwrap_or_default().prefix());
     // The deletions make the members look busy, so a walk that yields would mostly wait for itself.
     let walk = store.walk(&prefix, Priority::Normal)?;
-    // The lock is held while keys are listed, but only the threads of this flush take it.
-    let flush = Mutex::new(Flush {
+    let flush = Flush {
         walk,
         database,
         listed: VecDeque::new(),
         has_begun: false,
         failure: None,
-    });
+    };
+    match &mut survey.transaction {
+        Some(keys) => delete_within(*keys, flush),
+        None => delete_at_once(store, flush),
+    }
+}
+
+/// Adds the deletions to a script or a transaction.
+fn delete_within(keys: &mut dyn Keys, mut flush: Flush<'_>) -> Outcome {
+    let mut listed = Vec::from_iter(keys.changes().into_iter().map(|change| change.key));
+    listed.retain(|key| flush.database.is_none() || Database::of(key) == flush.database);
+    while let Some(batch) = flush.next_batch() {
+        listed.extend(batch.into_iter().map(KeyBytes::from));
+        if listed.len() > MAX_WRITTEN_KEYS {
+            let message =
+                format!("a script or a transaction can flush at most {MAX_WRITTEN_KEYS} keys");
+            return Err(Reply::refused(Refusal::OverLimit, message));
+        }
+    }
+    if let Some(failure) = flush.failure {
+        return Err(failure.into());
+    }
+    keys.expect(listed.clone());
+    for key in listed {
+        keys.apply(&key, &Operation::Delete)?;
+    }
+    Ok(OK)
+}
+
+fn delete_at_once(store: &Store, flush: Flush<'_>) -> Outcome {
+    // The lock is held while keys are listed, but only the threads of this flush take it.
+    let flush = Mutex::new(flush);
     let next_batch = || flush.lock().next_batch();
     let ended = parallel_map_for_client(&[(); PARALLEL], PARALLEL, |()| {
         while let Some(batch) = next_batch() {

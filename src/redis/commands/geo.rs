@@ -7,7 +7,7 @@ mod search;
 use self::grid::Place;
 use self::notation::{coordinates, distance, parse_place, parse_unit};
 use super::collections::{Describe, look_up_each, owned};
-use super::definition::{Call, Command, reads, writes};
+use super::definition::{Access, Call, Command, KeyUse, STORES_ONE, across, reads, writes};
 use super::operation::{Operation, Parsed};
 use super::sorted_sets;
 use crate::protocol::collections::Kind::SortedSet;
@@ -16,10 +16,17 @@ use crate::redis::wire::reply::{Reply, SYNTAX_ERROR};
 
 const SEARCH: &str = "key,FROMMEMBER member|FROMLONLAT longitude latitude,BYRADIUS radius|BYBOX width height,\
     M|KM|FT|MI,[ASC|DESC],[COUNT count [ANY]],[WITHCOORD],[WITHDIST],[WITHHASH]";
+const SEARCH_AND_STORE: &str = "destination,source,FROMMEMBER member|FROMLONLAT longitude latitude,\
+    BYRADIUS radius|BYBOX width height,M|KM|FT|MI,[ASC|DESC],[COUNT count [ANY]],[STOREDIST]";
 const AROUND_PLACE: &str = "key,longitude,latitude,radius,M|KM|FT|MI,\
     [ASC|DESC],[COUNT count [ANY]],[WITHCOORD],[WITHDIST],[WITHHASH]";
 const AROUND_MEMBER: &str =
     "key,member,radius,M|KM|FT|MI,[ASC|DESC],[COUNT count [ANY]],[WITHCOORD],[WITHDIST],[WITHHASH]";
+
+const MAY_STORE_AROUND_PLACE: KeyUse =
+    (Access::Write, [1, 1, 1], |words| search::touches(words, 5));
+const MAY_STORE_AROUND_MEMBER: KeyUse =
+    (Access::Write, [1, 1, 1], |words| search::touches(words, 4));
 
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[Command] = &[
@@ -27,10 +34,11 @@ pub(super) const COMMANDS: &[Command] = &[
     reads("geopos", -2, "key,[member ...]", |call| look_up_each(SortedSet, call, POSITION)),
     reads("geohash", -2, "key,[member ...]", |call| look_up_each(SortedSet, call, GEOHASH)),
     reads("geodist", -4, "key,member,member,[M|KM|FT|MI]", measure),
-    reads("geosearch", -7, SEARCH, |call| search::search(call.name, call.rest)),
-    reads("georadius", -6, AROUND_PLACE, search::around_place),
+    reads("geosearch", -7, SEARCH, |call| search::search(call.rest)),
+    across("geosearchstore", -8, SEARCH_AND_STORE, STORES_ONE, search::search_and_store),
+    across("georadius", -6, AROUND_PLACE, MAY_STORE_AROUND_PLACE, search::around_place),
     reads("georadius_ro", -6, AROUND_PLACE, search::around_place),
-    reads("georadiusbymember", -5, AROUND_MEMBER, search::around_member),
+    across("georadiusbymember", -5, AROUND_MEMBER, MAY_STORE_AROUND_MEMBER, search::around_member),
     reads("georadiusbymember_ro", -5, AROUND_MEMBER, search::around_member),
 ];
 

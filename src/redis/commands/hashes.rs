@@ -22,7 +22,7 @@ pub(super) const COMMANDS: &[Command] = &[
     writes("hsetnx", 4, "key,field,value", set_if_absent),
     writes("hincrby", 4, "key,field,amount", increment),
     writes("hincrbyfloat", 4, "key,field,amount", increment_by_float),
-    writes("hdel", -3, "key,field,[field ...]", |call| remove(Hash, call)),
+    writes("hdel", -3, "key,field,[field ...]", |call| remove(Hash, call.rest)),
     writes("hgetdel", -5, "key,FIELDS count,field,[field ...]", get_and_delete),
     reads("hexists", 3, "key,field", |call| look_up(Hash, call, EXISTS)),
     reads("hstrlen", 3, "key,field", |call| look_up(Hash, call, VALUE_LENGTH)),

@@ -1,5 +1,6 @@
 //! `KeyState`: a key's value and expiry while commands read and change them.
 
+use std::borrow::Cow;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -62,9 +63,7 @@ pub(crate) struct KeyState {
     pub expiry: Expiry,
     /// True if the entry must be written back.
     pub is_changed: bool,
-    /// True if an operation has run that could have changed the entry.
-    pub has_writer: bool,
-    /// The bytes that the operations have copied or added.
+    /// The bytes that the last operation has copied or added, and its lookups.
     pub computed_bytes: usize,
     pub hits: u64,
     pub misses: u64,
@@ -83,7 +82,6 @@ impl KeyState {
             version: entry.version,
             value: entry.value.map(Form::of),
             is_changed: false,
-            has_writer: false,
             computed_bytes: 0,
             hits: 0,
             misses: 0,
@@ -189,17 +187,24 @@ impl KeyState {
         })
     }
 
-    /// Reads the collection. A key without a value has an empty collection of every kind.
-    pub fn query(&self, kind: Kind, read: impl FnOnce(&Collection<'_>) -> Outcome) -> Outcome {
+    /// Returns the collection, which the caller must [check](Collection::check) after reading it. A key without a value
+    /// has an empty collection of every kind.
+    pub fn collection(&self, kind: Kind) -> Result<Cow<'_, Collection<'static>>, Reply> {
         match &self.value {
-            None => read(&Collection::empty(kind)),
+            None => Ok(Cow::Owned(Collection::empty(kind))),
             Some(Form::Collection(collection)) if collection.kind() == kind => {
-                let outcome = read(collection);
-                collection.check()?;
-                outcome
+                Ok(Cow::Borrowed(collection))
             }
             Some(_) => Err(self.wrong_type()),
         }
+    }
+
+    /// Reads the collection.
+    pub fn query(&self, kind: Kind, read: impl FnOnce(&Collection<'_>) -> Outcome) -> Outcome {
+        let collection = self.collection(kind)?;
+        let outcome = read(&collection);
+        collection.check()?;
+        outcome
     }
 
     /// Changes the collection, unless it would become too large. `change` may add `growth` bytes, and one number.
@@ -287,6 +292,16 @@ impl KeyState {
         self.value = Some(Form::Stored(Value::of(&[], bytes)));
         self.computed_bytes += bytes.len();
         self.is_changed = true;
+    }
+
+    /// Takes over the value and the expiry of another key.
+    pub fn assign(&mut self, other: &KeyState) {
+        if other.exists() {
+            (self.value, self.expiry) = (other.value.clone(), other.expiry);
+            self.is_changed = true;
+        } else {
+            self.delete();
+        }
     }
 
     /// Deletes the value, and returns whether there was one.

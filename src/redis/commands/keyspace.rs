@@ -1,12 +1,13 @@
 //! The commands that read all keys of the cluster. None of them is a snapshot: a key that is written or deleted
-//! meanwhile may or may not be included.
+//! meanwhile may or may not be included. In a script or a transaction, they also see the changes that it has made.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::slice;
 
 use super::definition::Handler::AllKeys;
 use super::definition::{Access, Command, command};
 use super::key_state::KeyState;
+use super::operation::procedure::Survey;
 use super::rights::{Requirement, matching};
 use crate::auth::Names;
 use crate::base::budget::{Reservation, Use};
@@ -14,7 +15,6 @@ use crate::diststore::{BusTopic, ListedKey};
 use crate::protocol::databases::{DATABASES, Database};
 use crate::protocol::placement::{Key, KeyBytes};
 use crate::protocol::scan::pages::Priority;
-use crate::redis::state::client::Client;
 use crate::redis::state::cursors;
 use crate::redis::state::service::Service;
 use crate::redis::wire::arguments::{cursor, integer, is};
@@ -54,14 +54,44 @@ const SORTED_PAGE: usize = 1_000;
 const PAGE_BYTES: usize = 4 * 1024 * 1024;
 const KEY_BYTES: usize = 256;
 
+/// The keys that a script or a transaction has changed, with their types. The members list them as they were before.
+struct Changed(BTreeMap<KeyBytes, Option<&'static str>>);
+
+impl Changed {
+    fn of(survey: &Survey<'_>) -> Changed {
+        Changed(
+            survey
+                .changes()
+                .into_iter()
+                .map(|it| (it.key, it.type_name))
+                .collect(),
+        )
+    }
+
+    fn remove_from(&self, mut keys: Vec<Vec<u8>>) -> Vec<Vec<u8>> {
+        keys.retain(|key| !self.0.contains_key(&key[..]));
+        keys
+    }
+
+    /// Returns those that have a value now, which must be of the `wanted` type if one is given.
+    fn with_value(&self, wanted: Option<&str>) -> Vec<Vec<u8>> {
+        let is_wanted = |name: &str| wanted.is_none_or(|wanted| name == wanted);
+        let keys = self
+            .0
+            .iter()
+            .filter(|(_, name)| name.is_some_and(is_wanted));
+        keys.map(|(key, _)| key.to_vec()).collect()
+    }
+}
+
 /// Waits for the memory to list up to this many keys at a time.
-fn reserve_page(client: &Client, keys: usize) -> Result<Reservation, Reply> {
-    let mut memory = client.memory.sibling();
+fn reserve_page(survey: &Survey<'_>, keys: usize) -> Result<Reservation, Reply> {
+    let mut memory = survey.memory.sibling();
     memory.cover(keys.saturating_mul(KEY_BYTES).min(PAGE_BYTES), Use::Buffer)?;
     Ok(memory)
 }
 
-fn scan(client: &Client, arguments: &[&[u8]]) -> Outcome {
+fn scan(survey: &mut Survey<'_>, arguments: &[&[u8]]) -> Outcome {
     let cursor = cursor(arguments[0])?;
     let (mut pattern, mut count, mut wanted_type): (&[u8], _, _) = (b"*", None, None);
     for option in arguments[1..].chunks(2) {
@@ -80,16 +110,24 @@ fn scan(client: &Client, arguments: &[&[u8]]) -> Outcome {
             _ => return Err(SYNTAX_ERROR),
         }
     }
-    let _page = reserve_page(client, count.unwrap_or(0))?;
+    let _page = reserve_page(survey, count.unwrap_or(0))?;
     let (mut keys, mut next) = (Vec::new(), 0);
-    if let Some(prefix) = client.database.stored(glob::prefix(pattern)) {
-        (keys, next) = scan_page(&client.service, &prefix, cursor, count)?;
+    if let Some(prefix) = survey.database.stored(glob::prefix(pattern)) {
+        (keys, next) = scan_page(survey.service, &prefix, cursor, count)?;
     }
-    keys = select(client.database, &mut Matcher::new(pattern), keys)?;
+    let (mut matcher, changed) = (Matcher::new(pattern), Changed::of(survey));
+    keys = select(survey.database, &mut matcher, changed.remove_from(keys))?;
     if let Some(wanted) = wanted_type {
-        keys = of_type(client, &keys, wanted)?;
+        keys = of_type(survey, &keys, wanted)?;
     }
-    let names = keys.iter().map(|key| name_of(client, key));
+    if next == 0 {
+        keys.extend(select(
+            survey.database,
+            &mut matcher,
+            changed.with_value(wanted_type),
+        )?);
+    }
+    let names = keys.iter().map(|key| name_of(survey, key));
     Ok(Reply::Array(vec![
         Reply::string(&next.to_string()),
         Reply::Array(names.collect()),
@@ -97,10 +135,10 @@ fn scan(client: &Client, arguments: &[&[u8]]) -> Outcome {
 }
 
 /// Returns the stored keys that have this type. Only its value tells the type of a key.
-fn of_type(client: &Client, keys: &[Vec<u8>], wanted: &str) -> Result<Vec<Vec<u8>>, Reply> {
+fn of_type(survey: &Survey<'_>, keys: &[Vec<u8>], wanted: &str) -> Result<Vec<Vec<u8>>, Reply> {
     let (store, mut memory, mut matching) = (
-        &client.service.store,
-        reserve_page(client, usize::MAX)?,
+        &survey.service.store,
+        reserve_page(survey, usize::MAX)?,
         Vec::new(),
     );
     let keys = Vec::from_iter(keys.iter().map(|key| KeyBytes::from_slice(key)));
@@ -186,22 +224,25 @@ fn select(
     Ok(selected)
 }
 
-fn name_of(client: &Client, key: &[u8]) -> Reply {
-    Reply::Bytes(client.database.name(key).into())
+fn name_of(survey: &Survey<'_>, key: &[u8]) -> Reply {
+    Reply::Bytes(survey.database.name(key).into())
 }
 
-fn keys(client: &Client, arguments: &[&[u8]]) -> Outcome {
+fn keys(survey: &mut Survey<'_>, arguments: &[&[u8]]) -> Outcome {
     let (pattern, mut names, mut bytes) = (glob::checked(arguments[0])?, Vec::new(), 0);
-    let Some(prefix) = client.database.stored(glob::prefix(pattern)) else {
+    let Some(prefix) = survey.database.stored(glob::prefix(pattern)) else {
         return Ok(Reply::Array(names));
     };
-    let mut memory = reserve_page(client, usize::MAX)?;
-    let mut walk = client.service.store.walk(&prefix, Priority::Low)?;
-    let mut matcher = Matcher::new(pattern);
+    let mut memory = reserve_page(survey, usize::MAX)?;
+    let mut walk = survey.service.store.walk(&prefix, Priority::Low)?;
+    let (mut matcher, changed) = (Matcher::new(pattern), Changed::of(survey));
+    for key in select(survey.database, &mut matcher, changed.with_value(None))? {
+        names.push(name_of(survey, &key));
+    }
     while let Some(part) = walk.next_part()? {
-        let keys = part.into_iter().map(|listed| listed.key);
-        for key in select(client.database, &mut matcher, keys)? {
-            let name = name_of(client, &key);
+        let keys = part.into_iter().map(|listed| listed.key).collect();
+        for key in select(survey.database, &mut matcher, changed.remove_from(keys))? {
+            let name = name_of(survey, &key);
             bytes += name.stored_bytes() + size_of::<Reply>();
             names.push(name);
         }
@@ -215,15 +256,21 @@ fn keys(client: &Client, arguments: &[&[u8]]) -> Outcome {
 }
 
 /// Runs `RANDOMKEY`, which picks among the keys that follow a random point.
-fn random_key(client: &Client, _: &[&[u8]]) -> Outcome {
-    let (prefix, random) = (client.database.prefix(), random_bits());
+fn random_key(survey: &mut Survey<'_>, _: &[&[u8]]) -> Outcome {
+    let (prefix, random) = (survey.database.prefix(), random_bits());
+    let changed = Changed::of(survey);
     for mut cursor in [cursors::at(random as u32), 0] {
         loop {
             let keys;
-            (keys, cursor) = scan_page(&client.service, &prefix, cursor, None)?;
-            let keys = select(client.database, &mut Matcher::new(b"*"), keys)?;
+            (keys, cursor) = scan_page(survey.service, &prefix, cursor, None)?;
+            let mut keys = select(
+                survey.database,
+                &mut Matcher::new(b"*"),
+                changed.remove_from(keys),
+            )?;
+            keys.extend(changed.with_value(None));
             if !keys.is_empty() {
-                return Ok(name_of(client, &keys[(random >> 32) as usize % keys.len()]));
+                return Ok(name_of(survey, &keys[(random >> 32) as usize % keys.len()]));
             }
             if cursor == 0 {
                 break;
@@ -233,10 +280,11 @@ fn random_key(client: &Client, _: &[&[u8]]) -> Outcome {
     Ok(Reply::Nil)
 }
 
-fn size(client: &Client, _: &[&[u8]]) -> Outcome {
-    Ok(Reply::Integer(
-        count(&client.service.store)?[client.database.number()].keys,
-    ))
+fn size(survey: &mut Survey<'_>, _: &[&[u8]]) -> Outcome {
+    let stored = count(&survey.service.store)?[survey.database.number()].keys;
+    let changes = survey.changes().into_iter();
+    let added = changes.map(|it| i64::from(it.type_name.is_some()) - i64::from(it.had_value));
+    Ok(Reply::Integer((stored + added.sum::<i64>()).max(0)))
 }
 
 /// Counts the keys of each database.

@@ -1,9 +1,10 @@
 //! The commands on lists.
 
 use super::collections::End::{self, Back, Front};
-use super::collections::{OTHER_KEY, between, length, owned, pop_count, pop_from_first};
-use super::definition::{Call, Command, reads, writes, writes_counted};
+use super::collections::{between, length, owned, pop_count, pop_from_first};
+use super::definition::{Call, Command, MOVES, WRITES_COUNTED, across, reads, writes};
 use super::meter::Meter;
+use super::operation::procedure::procedure;
 use super::operation::{Operation, Parsed};
 use crate::protocol::collections::Kind::List;
 use crate::protocol::collections::{Collection, Damaged, Item};
@@ -15,13 +16,15 @@ const ENDS: [&str; 2] = ["left", "right"];
 
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[Command] = &[
-    writes("lpush", -3, PUSH, |call| push(call, Front, IfMissing::Create)),
-    writes("rpush", -3, PUSH, |call| push(call, Back, IfMissing::Create)),
-    writes("lpushx", -3, PUSH, |call| push(call, Front, IfMissing::Skip)),
-    writes("rpushx", -3, PUSH, |call| push(call, Back, IfMissing::Skip)),
+    writes("lpush", -3, PUSH, |call| push(call.rest, Front, IfMissing::Create)),
+    writes("rpush", -3, PUSH, |call| push(call.rest, Back, IfMissing::Create)),
+    writes("lpushx", -3, PUSH, |call| push(call.rest, Front, IfMissing::Skip)),
+    writes("rpushx", -3, PUSH, |call| push(call.rest, Back, IfMissing::Skip)),
     writes("lpop", -2, "key,[count]", |call| pop(call, Front)),
     writes("rpop", -2, "key,[count]", |call| pop(call, Back)),
-    writes_counted("lmpop", -4, "1,key,LEFT|RIGHT,[COUNT count]", |call| pop_from_first(List, call, ENDS, element)),
+    across("lmpop", -4, "numkeys,key,[key ...],LEFT|RIGHT,[COUNT count]", WRITES_COUNTED, |call| {
+        pop_from_first(List, call, ENDS, element)
+    }),
     reads("llen", 2, "key", |_| length(List)),
     reads("lindex", 3, "key,index", get),
     reads("lrange", 4, "key,start,stop", range),
@@ -30,9 +33,9 @@ pub(super) const COMMANDS: &[Command] = &[
     writes("linsert", 5, "key,BEFORE|AFTER,pivot,element", insert),
     writes("lrem", 4, "key,count,element", remove),
     writes("ltrim", 4, "key,start,stop", trim),
-    writes("rpoplpush", 3, "key,key", |call| rotate(call, Back, Front)),
-    writes("lmove", 5, "key,key,LEFT|RIGHT,LEFT|RIGHT", |call| {
-        rotate(call, End::parse(call.rest[1], ENDS)?, End::parse(call.rest[2], ENDS)?)
+    across("rpoplpush", 3, "source,destination", MOVES, |call| move_element(call, Back, Front)),
+    across("lmove", 5, "source,destination,LEFT|RIGHT,LEFT|RIGHT", MOVES, |call| {
+        move_element(call, End::parse(call.rest[1], ENDS)?, End::parse(call.rest[2], ENDS)?)
     }),
 ];
 
@@ -50,9 +53,9 @@ fn push_at(end: End, list: &mut Collection<'_>, element: &[u8]) -> Result<(), Da
     list.insert(if end == Front { 0 } else { list.len() }, element)
 }
 
-fn push(call: &Call<'_>, end: End, if_missing: IfMissing) -> Parsed {
-    let elements = owned(call.rest);
-    Operation::addition(List, call.rest, move |list, _| {
+fn push(words: &[&[u8]], end: End, if_missing: IfMissing) -> Parsed {
+    let elements = owned(words);
+    Operation::addition(List, words, move |list, _| {
         if if_missing == IfMissing::Create || !list.is_empty() {
             for element in &elements {
                 push_at(end, list, element)?;
@@ -66,7 +69,10 @@ fn pop(call: &Call<'_>, end: End) -> Parsed {
     if call.rest.len() > 1 {
         return Err(Reply::wrong_arity(call.name));
     }
-    let count = pop_count(call)?;
+    pop_elements(end, pop_count(call)?)
+}
+
+fn pop_elements(end: End, count: Option<usize>) -> Parsed {
     Operation::removal(List, move |list, meter| match count {
         None => Ok(end
             .pop(list, meter, 1, element)?
@@ -77,11 +83,25 @@ fn pop(call: &Call<'_>, end: End) -> Parsed {
     })
 }
 
-/// Parses a move whose source is also its destination.
-fn rotate(call: &Call<'_>, from: End, to: End) -> Parsed {
-    if call.arguments[0] != call.arguments[1] {
-        return Err(OTHER_KEY);
+fn move_element(call: &Call<'_>, from: End, to: End) -> Parsed {
+    if call.arguments[0] == call.arguments[1] {
+        return rotate(from, to);
     }
+    let (pair, pop) = (
+        call.stored_each(&call.arguments[..2])?,
+        pop_elements(from, None)?,
+    );
+    procedure(pair.clone(), move |keys, _| {
+        let moved = keys.apply(&pair[0], &pop)?;
+        if let Reply::Bytes(element) = &moved {
+            keys.apply(&pair[1], &push(&[element], to, IfMissing::Create)?)?;
+        }
+        Ok(moved)
+    })
+}
+
+/// Moves an element within its list, which keeps its expiry even if it has no other element.
+fn rotate(from: End, to: End) -> Parsed {
     Operation::addition(List, &[], move |list, meter| {
         let Some(Reply::Bytes(moved)) = from.pop(list, meter, 1, element)?.pop() else {
             return Ok(Reply::Nil);

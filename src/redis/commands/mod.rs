@@ -4,14 +4,16 @@
 //! |---|---|
 //! | `table` | Finds a command by its name. |
 //! | `strings`, `hashes`, `sets`, `sorted_sets`, `lists` | Hold the commands of each type. |
+//! | `algebra`, `lcs` | Hold the commands that combine sets or sorted sets, and that compare strings. |
 //! | `bitmaps`, `hyperloglog`, `geo` | Hold the commands that give strings and sorted sets another meaning. |
 //! | `keys`, `expiry`, `object`, `sort`, `keyspace`, `flush` | Hold the commands on keys of several types. |
 //! | `clients`, `diagnostics` | Hold the commands that show what the clients do. |
 //! | `connection`, `server`, `info`, `role`, `sentinel`, `scripts`, `pubsub` | Hold the other commands. |
 //! | `collections` | Holds what the four types of collection share. |
 //! | `definition`, `rights` | Say what a command must declare. |
-//! | `operation`, `key_state`, `meter` | Say what a command can do to a key, and what that may cost. |
+//! | `operation`, `procedure`, `key_state`, `meter` | Say what a command can do to keys, and what that may cost. |
 
+pub(super) mod algebra;
 pub(super) mod bitmaps;
 pub(super) mod clients;
 pub(super) mod collections;
@@ -27,6 +29,7 @@ pub(super) mod info;
 pub(super) mod key_state;
 pub(super) mod keys;
 pub(super) mod keyspace;
+pub(super) mod lcs;
 pub(super) mod lists;
 pub(super) mod meter;
 pub(super) mod object;

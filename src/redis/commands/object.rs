@@ -4,6 +4,7 @@ use super::collections::sorted_integers;
 use super::definition::Handler::{AllKeys, Connection, Key};
 use super::definition::{Access, Command, command};
 use super::key_state::KeyState;
+use super::operation::procedure::Survey;
 use super::operation::{Operation, Parsed};
 use super::rights::Requirement;
 use crate::auth::Names;
@@ -86,10 +87,10 @@ fn encoding_of(collection: &Collection<'_>) -> &'static str {
 }
 
 /// Asks all members, because each replica serves reads by itself, and because reading the key would end its idle time.
-fn idle_time(client: &Client, arguments: &[&[u8]]) -> Outcome {
+fn idle_time(survey: &mut Survey<'_>, arguments: &[&[u8]]) -> Outcome {
     let (store, key) = (
-        &client.service.store,
-        stored_key(client.database, arguments[1])?,
+        &survey.service.store,
+        stored_key(survey.database, arguments[1])?,
     );
     if key.len() > MAX_KEY {
         return Ok(Reply::Nil);

@@ -3,8 +3,11 @@
 //! Most commands are a closure, which they pass to one of the constructors. The other variants are what the store can
 //! do by itself, so a new command adds no variant.
 
+pub(crate) mod procedure;
+
 use std::sync::Arc;
 
+use self::procedure::Procedure;
 use super::key_state::{Expiry, KeyState};
 use super::meter::Meter;
 use crate::protocol::collections::{Collection, Kind, MAX_ITEM_OVERHEAD};
@@ -35,6 +38,8 @@ pub(crate) enum Operation {
     Addition(Kind, usize, Arc<dyn Edit>),
     /// Takes items out of a collection. It is ordered as a deletion, because it may release a semaphore.
     Removal(Kind, Arc<dyn Edit>),
+    /// Uses other keys too, so only a `Workspace` can apply it.
+    Across(Arc<Procedure>),
 }
 
 /// An operation, or the error reply for invalid arguments.
@@ -163,7 +168,8 @@ impl Operation {
             | Self::Increment(_)
             | Self::Touch(_)
             | Self::Update(..)
-            | Self::Addition(..) => Effect::Write,
+            | Self::Addition(..)
+            | Self::Across(_) => Effect::Write,
         }
     }
 
@@ -182,7 +188,7 @@ impl Operation {
             }
             Self::Delete | Self::Deletion(_) | Self::Removal(..) => OnExpiry::SetsNone,
             Self::Put(put) => OnExpiry::of_put(put.expiry),
-            Self::Increment(_) | Self::Addition(..) => OnExpiry::Inherits,
+            Self::Increment(_) | Self::Addition(..) | Self::Across(_) => OnExpiry::Inherits,
             Self::Touch(_) => OnExpiry::Ensures,
             Self::Update(_, on_expiry, _) => *on_expiry,
         }
@@ -192,7 +198,7 @@ impl Operation {
     pub fn written_length(&self, state: &KeyState) -> usize {
         let length = match self {
             Self::Get | Self::GetOrNil | Self::Version | Self::Read(_) | Self::Query(..) => 0,
-            Self::Delete | Self::Deletion(_) => 0,
+            Self::Delete | Self::Deletion(_) | Self::Across(_) => 0,
             Self::Addition(_, more, _) => state.max_value.min(state.len() + more),
             Self::Removal(..) => state.len(),
             Self::Put(put) => put.value.len(),
@@ -222,7 +228,6 @@ impl Operation {
         let (Ok(reply) | Err(reply)) = self.try_apply(store, state, &mut meter);
         state.computed_bytes += meter.spent;
         paid.inspect_err(|_| (state.hits, state.misses) = lookups)?;
-        state.has_writer |= !self.only_reads();
         Ok(reply)
     }
 
@@ -290,6 +295,7 @@ impl Operation {
                 state.computed_bytes += EDIT_BYTES;
                 state.edit(*kind, 0, |collection| edit(collection, meter))?
             }
+            Self::Across(_) => unreachable!("a procedure needs all its keys"),
         })
     }
 }

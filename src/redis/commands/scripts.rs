@@ -22,8 +22,8 @@ use crate::redis::wire::arguments::{is, is_flush_mode, stored_key};
 use crate::redis::wire::reply::{OK, Outcome, Reply, flag};
 use crate::redis::workers::Effort;
 
-const EVAL: &str = "script,numkeys,[key],[argument ...]";
-const EVALSHA: &str = "sha1,numkeys,[key],[argument ...]";
+const EVAL: &str = "script,numkeys,[key ...],[argument ...]";
+const EVALSHA: &str = "sha1,numkeys,[key ...],[argument ...]";
 
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[Command] = &[
@@ -56,7 +56,7 @@ impl Eval {
         cached.is_none_or(|cached| mentions(&cached.script.source))
     }
 
-    /// Returns the call that the arguments describe, with the stored key that it will probably touch. Only with
+    /// Returns the call that the arguments describe, with the stored form of its first key. Only with
     /// unlimited effort does it ask the other members for the script.
     pub fn prepare(
         self,
@@ -70,6 +70,12 @@ impl Eval {
             Some(first) => stored_key(database, first)?,
             None => KeyBytes::from_slice(NO_KEY),
         };
+        // A script may declare a name that is no valid key, as long as it does not use it.
+        let other_keys = keys
+            .iter()
+            .skip(1)
+            .filter_map(|name| stored_key(database, name).ok());
+        let other_keys = other_keys.filter(|other| *other != key).collect();
         let cached = if self.by_sha {
             find(service, arguments[0], effort).ok_or(NO_SCRIPT)?
         } else {
@@ -78,6 +84,7 @@ impl Eval {
         let copy = |words: &[&[u8]]| words.iter().map(|word| word.to_vec()).collect();
         let invocation = Invocation {
             keys: copy(keys),
+            other_keys,
             values: copy(&arguments[2 + keys.len()..]),
             is_read_only: self.is_read_only || cached.script.is_read_only,
             cached,

@@ -9,8 +9,9 @@ use super::collections::{
     Describe, between, length, look_up, look_up_each, pair, pick, pop_count, pop_from_first,
     remove, scan,
 };
-use super::definition::{Call, Command, reads, writes, writes_counted};
+use super::definition::{Call, Command, STORES_ONE, WRITES_COUNTED, across, reads, writes};
 use super::meter::Meter;
+use super::operation::procedure::{procedure, store_items};
 use super::operation::{Operation, Parsed};
 use crate::protocol::collections::Kind::SortedSet;
 use crate::protocol::collections::{Collection, Item};
@@ -19,6 +20,8 @@ use crate::redis::wire::float::{double_text, parse_double, parse_score};
 use crate::redis::wire::reply::{NOT_A_FLOAT, Outcome, Reply, SYNTAX_ERROR, count};
 
 const RANGE: &str = "key,start,stop,[BYSCORE|BYLEX],[REV],[LIMIT offset count],[WITHSCORES]";
+const RANGE_STORE: &str =
+    "destination,source,start,stop,[BYSCORE|BYLEX],[REV],[LIMIT offset count]";
 const BY_SCORE: &str = "key,start,stop,[WITHSCORES],[LIMIT offset count]";
 const BY_NAME: &str = "key,start,stop,[LIMIT offset count]";
 
@@ -31,7 +34,7 @@ pub(super) const COMMANDS: &[Command] = &[
     reads("zcard", 2, "key", |_| length(SortedSet)),
     reads("zcount", 4, "key,min,max", |call| count_range(call, Score)),
     reads("zlexcount", 4, "key,min,max", |call| count_range(call, Name)),
-    writes("zrem", -3, "key,member,[member ...]", |call| remove(SortedSet, call)),
+    writes("zrem", -3, "key,member,[member ...]", |call| remove(SortedSet, call.rest)),
     writes("zremrangebyscore", 4, "key,min,max", |call| remove_range(call, Score)),
     writes("zremrangebyrank", 4, "key,start,stop", |call| remove_range(call, Rank)),
     writes("zremrangebylex", 4, "key,min,max", |call| remove_range(call, Name)),
@@ -41,11 +44,12 @@ pub(super) const COMMANDS: &[Command] = &[
     reads("zrevrangebyscore", -4, BY_SCORE, |call| range(call, Some(Score), Some(Back))),
     reads("zrangebylex", -4, BY_NAME, |call| range(call, Some(Name), Some(Front))),
     reads("zrevrangebylex", -4, BY_NAME, |call| range(call, Some(Name), Some(Back))),
+    across("zrangestore", -5, RANGE_STORE, STORES_ONE, store_range),
     reads("zrank", -3, "key,member,[WITHSCORE]", |call| rank(call, Front)),
     reads("zrevrank", -3, "key,member,[WITHSCORE]", |call| rank(call, Back)),
     writes("zpopmin", -2, "key,[count]", |call| pop(call, Front)),
     writes("zpopmax", -2, "key,[count]", |call| pop(call, Back)),
-    writes_counted("zmpop", -4, "1,key,MIN|MAX,[COUNT count]", |call| {
+    across("zmpop", -4, "numkeys,key,[key ...],MIN|MAX,[COUNT count]", WRITES_COUNTED, |call| {
         pop_from_first(SortedSet, call, ["min", "max"], member_and_score)
     }),
     reads("zrandmember", -2, "key,[count [WITHSCORES]]", |call| pick(SortedSet, call)),
@@ -261,8 +265,8 @@ enum Selection {
 
 impl Selection {
     /// Parses the first two arguments, of which the first is nearer to the end `from`.
-    fn parse(call: &Call<'_>, by: By, from: End) -> Result<Selection, Reply> {
-        let (start, stop) = (call.rest[0], call.rest[1]);
+    fn parse(words: &[&[u8]], by: By, from: End) -> Result<Selection, Reply> {
+        let (start, stop) = (words[0], words[1]);
         Ok(match (by, from) {
             (Rank, _) => Selection::Ranks(from, integer(start)?, integer(stop)?),
             (_, Front) => Selection::Between(Bound::parse(by, start)?, Bound::parse(by, stop)?),
@@ -285,14 +289,14 @@ impl Selection {
 }
 
 fn count_range(call: &Call<'_>, by: By) -> Parsed {
-    let selection = Selection::parse(call, by, Front)?;
+    let selection = Selection::parse(call.rest, by, Front)?;
     Operation::query(SortedSet, move |set, _| {
         Ok(count(selection.positions(set).len()))
     })
 }
 
 fn remove_range(call: &Call<'_>, by: By) -> Parsed {
-    let selection = Selection::parse(call, by, Front)?;
+    let selection = Selection::parse(call.rest, by, Front)?;
     Operation::removal(SortedSet, move |set, _| {
         let positions = selection.positions(set);
         set.remove_at(positions.clone())?;
@@ -300,47 +304,92 @@ fn remove_range(call: &Call<'_>, by: By) -> Parsed {
     })
 }
 
-/// Parses `ZRANGE`, or one of its deprecated forms. Those fix `by` and `from`, and have no options for them.
-fn range(call: &Call<'_>, mut by: Option<By>, mut from: Option<End>) -> Parsed {
-    let (mut options, mut with_scores, mut limit) = (call.rest[2..].iter(), false, [0, -1]);
-    while let Some(option) = options.next() {
-        match (option.to_ascii_lowercase().as_slice(), options.as_slice()) {
-            (b"withscores", _) => with_scores = true,
-            (b"limit", [offset, count, rest @ ..]) => {
-                limit = [integer(offset)?, integer(count)?];
-                options = rest.iter();
+/// The members that `ZRANGE` selects.
+struct MemberRange {
+    selection: Selection,
+    from: End,
+    offset: usize,
+    count: usize,
+    with_scores: bool,
+}
+
+impl MemberRange {
+    /// Parses the words from the start of the range on. The deprecated forms of `ZRANGE` fix `by` and `from`, and have
+    /// no options for them.
+    fn parse(
+        call: &Call<'_>,
+        words: &[&[u8]],
+        mut by: Option<By>,
+        mut from: Option<End>,
+    ) -> Result<MemberRange, Reply> {
+        let may_have_scores = call.name != "zrangestore";
+        let (mut options, mut with_scores, mut limit) = (words[2..].iter(), false, [0, -1]);
+        while let Some(option) = options.next() {
+            match (option.to_ascii_lowercase().as_slice(), options.as_slice()) {
+                (b"withscores", _) if may_have_scores => with_scores = true,
+                (b"limit", [offset, count, rest @ ..]) => {
+                    limit = [integer(offset)?, integer(count)?];
+                    options = rest.iter();
+                }
+                (b"rev", _) if from.is_none() => from = Some(Back),
+                (b"byscore", _) if by.is_none() => by = Some(Score),
+                (b"bylex", _) if by.is_none() => by = Some(Name),
+                _ => return Err(SYNTAX_ERROR),
             }
-            (b"rev", _) if from.is_none() => from = Some(Back),
-            (b"byscore", _) if by.is_none() => by = Some(Score),
-            (b"bylex", _) if by.is_none() => by = Some(Name),
-            _ => return Err(SYNTAX_ERROR),
         }
+        let (by, from) = (by.unwrap_or(Rank), from.unwrap_or(Front));
+        match (by, limit) {
+            (Rank, [_, -1]) => limit = [0, -1],
+            (Rank, _) => {
+                return Err(Reply::error(
+                    "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX",
+                ));
+            }
+            (Name, _) if with_scores => {
+                return Err(Reply::error(
+                    "ERR syntax error, WITHSCORES not supported in combination with BYLEX",
+                ));
+            }
+            _ => (),
+        }
+        let selection = Selection::parse(words, by, from)?;
+        // A negative offset skips all members, and a negative count takes all.
+        let [offset, count] = limit.map(|number| usize::try_from(number).unwrap_or(usize::MAX));
+        Ok(MemberRange {
+            selection,
+            from,
+            offset,
+            count,
+            with_scores,
+        })
     }
-    let (by, from) = (by.unwrap_or(Rank), from.unwrap_or(Front));
-    match (by, limit) {
-        (Rank, [_, -1]) => limit = [0, -1],
-        (Rank, _) => {
-            return Err(Reply::error(
-                "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX",
-            ));
-        }
-        (Name, _) if with_scores => {
-            return Err(Reply::error(
-                "ERR syntax error, WITHSCORES not supported in combination with BYLEX",
-            ));
-        }
-        _ => (),
+
+    fn members<'a>(&self, set: &'a Collection<'_>) -> impl ExactSizeIterator<Item = Item<'a>> {
+        let positions = self
+            .from
+            .part(self.selection.positions(set), self.offset, self.count);
+        self.from.walk(positions).map(|position| set.get(position))
     }
-    let selection = Selection::parse(call, by, from)?;
-    // A negative offset skips all members, and a negative count takes all.
-    let [offset, count] = limit.map(|number| usize::try_from(number).unwrap_or(usize::MAX));
+}
+
+fn range(call: &Call<'_>, by: Option<By>, from: Option<End>) -> Parsed {
+    let range = MemberRange::parse(call, call.rest, by, from)?;
     Operation::query(SortedSet, move |set, meter| {
-        let positions = from.part(selection.positions(set), offset, count);
-        let members = from.walk(positions).map(|position| set.get(position));
-        if with_scores {
-            meter.collect(members, scored).map(Reply::Pairs)
+        if range.with_scores {
+            meter.collect(range.members(set), scored).map(Reply::Pairs)
         } else {
-            meter.names(members).map(Reply::Array)
+            meter.names(range.members(set)).map(Reply::Array)
         }
+    })
+}
+
+fn store_range(call: &Call<'_>) -> Parsed {
+    let range = MemberRange::parse(call, &call.rest[1..], None, None)?;
+    let pair = call.stored_each(&call.arguments[..2])?;
+    procedure(pair.clone(), move |keys, meter| {
+        keys.read(&pair[1])?.query(SortedSet, |set| {
+            let members = meter.collect(range.members(set), |_, member| Ok(member))?;
+            store_items(keys, meter, &pair[0], SortedSet, &members)
+        })
     })
 }

@@ -2,9 +2,12 @@
 
 use std::ops::Range;
 
-use super::definition::{Access, Call, Command, EachKey, Handler, command, reads, writes};
+use super::definition::{
+    Access, Call, Command, EachKey, Handler, KeyUse, Touch, across, command, reads, writes,
+};
 use super::expiry::{ExpiryOption, TimeForm, expiry_of, expiry_option};
 use super::key_state::{Expiry, KeyState};
+use super::operation::procedure::procedure;
 use super::operation::{Growth, OnExpiry, Operation, Parsed, Put};
 use crate::redis::wire::arguments::{integer, is};
 use crate::redis::wire::float::Float;
@@ -43,7 +46,15 @@ pub(super) const COMMANDS: &[Command] = &[
     command("mset", -3, "key,value,[key value ...]", Handler::Keys(EachKey {
         access: Access::Write, step: 2, parse: set, combine: |_| OK,
     })),
+    across("msetnx", -3, "key,value,[key value ...]", WRITES_PAIRS, set_all_if_absent),
 ];
+
+const WRITES_PAIRS: KeyUse = (Access::Write, [1, -1, 2], |words| {
+    Touch::each(
+        Access::Write,
+        &Vec::from_iter(words.iter().copied().step_by(2)),
+    )
+});
 
 #[derive(PartialEq, Eq)]
 enum SetIf {
@@ -153,6 +164,36 @@ fn set_if_absent(call: &Call<'_>) -> Parsed {
         only_if_absent: true,
         reply: flag,
     }))
+}
+
+fn set_all_if_absent(call: &Call<'_>) -> Parsed {
+    let (pairs, []) = call.arguments.as_chunks() else {
+        return Err(Reply::wrong_arity(call.name));
+    };
+    let mut puts = Vec::with_capacity(pairs.len());
+    for [name, value] in pairs {
+        let put = Put {
+            value: Value::of(&[], value),
+            expiry: Expiry::Never,
+            only_if_absent: false,
+            reply: flag,
+        };
+        puts.push((call.stored(name)?, Operation::Put(put)));
+    }
+    procedure(
+        puts.iter().map(|(key, _)| key.clone()).collect(),
+        move |keys, _| {
+            for (key, _) in &puts {
+                if keys.read(key)?.exists() {
+                    return Ok(flag(false));
+                }
+            }
+            for (key, put) in &puts {
+                keys.apply(key, put)?;
+            }
+            Ok(flag(true))
+        },
+    )
 }
 
 fn set_expiring(call: &Call<'_>, form: TimeForm) -> Parsed {

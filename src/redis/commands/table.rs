@@ -6,8 +6,8 @@ use super::connection::{self, SERVER_NAME};
 use super::definition::{ANY, Access, Command, Context, Handler, ServerCommand, command};
 use super::rights::NO_RIGHT;
 use super::{
-    bitmaps, diagnostics, expiry, flush, geo, hashes, hyperloglog, info, keys, keyspace, lists,
-    object, pubsub, role, scripts, sentinel, server, sets, sort, sorted_sets, strings,
+    algebra, bitmaps, diagnostics, expiry, flush, geo, hashes, hyperloglog, info, keys, keyspace,
+    lcs, lists, object, pubsub, role, scripts, sentinel, server, sets, sort, sorted_sets, strings,
 };
 use crate::node::redis_errors::Refusal;
 use crate::redis::sentinel::Port;
@@ -33,6 +33,9 @@ static GROUPS: &[(&str, &[Command])] = &[
     ("set", sets::COMMANDS),
     ("sorted-set", sorted_sets::COMMANDS),
     ("list", lists::COMMANDS),
+    ("set", algebra::OF_SETS),
+    ("sorted-set", algebra::OF_SORTED_SETS),
+    ("string", lcs::COMMANDS),
     ("bitmap", bitmaps::COMMANDS),
     ("hyperloglog", hyperloglog::COMMANDS),
     ("geo", geo::COMMANDS),
@@ -52,7 +55,7 @@ static GROUPS: &[(&str, &[Command])] = &[
 ];
 
 /// The commands of Redis that this server lacks, each group with the reason.
-const UNSUPPORTED: [(&str, &str); 7] = [
+const UNSUPPORTED: [(&str, &str); 6] = [
     (
         "blocking commands are not supported",
         "blmove blmpop blpop brpop brpoplpush bzmpop bzpopmax bzpopmin",
@@ -67,20 +70,14 @@ const UNSUPPORTED: [(&str, &str); 7] = [
     ),
     ("functions are not supported; use EVAL", "fcall fcall_ro"),
     (
-        "commands that need several keys at one instant are not supported",
-        "bitop copy geosearchstore lcs move msetex msetnx rename renamenx sdiff sdiffstore sinter sintercard \
-         sinterstore smove sunion sunionstore swapdb zdiff zdiffstore zinter zintercard zinterstore zrangestore \
-         zunion zunionstore",
-    ),
-    (
         "cluster support disabled: cluster mode is not supported or needed, because every node answers for \
          every key",
         "asking cluster",
     ),
     (
         "this command is not supported",
-        "acl bgrewriteaof bgsave debug dump failover lastsave migrate module psync replicaof restore save \
-         shutdown slaveof sync waitaof",
+        "acl bgrewriteaof bgsave debug dump failover lastsave migrate module msetex psync replicaof restore save \
+         shutdown slaveof swapdb sync waitaof",
     ),
 ];
 
@@ -149,6 +146,7 @@ fn summary(command: &Command) -> Reply {
     let (first, last, step) = match command.handler {
         Handler::Key(_, at, _) => (1 + at as i64, 1 + at as i64, 1),
         Handler::Keys(each) => (1, -1, each.step as i64),
+        Handler::Across(across) => across.positions.map(i64::from).into(),
         _ => (0, 0, 0),
     };
     let flag = command.access().map(|access| match access {

@@ -1,7 +1,7 @@
 //! `Session`: answers the requests of one connection, in order.
 //!
 //! Consecutive commands on keys are collected in a [`Pipeline`], and run as one batch. Any other command first waits
-//! for that batch. A `GET` or a short read of a collection needs no batch if this node can answer at once.
+//! for that batch. A `GET`, an `MGET` or a short read of a collection needs no batch if this node can answer at once.
 //!
 //! `intake` takes each request from the input, `dispatch` decides what becomes of it, and this file runs the batches.
 
@@ -38,7 +38,7 @@ const UNKNOWN: &str = "other";
 /// The commands that wait for the replies of a batch.
 enum Purpose {
     Pipeline(Pipeline),
-    Watch(KeyBytes),
+    Watch(Vec<KeyBytes>),
     /// A transaction with this many tasks.
     Exec(Exec, usize),
 }
@@ -128,7 +128,7 @@ impl Session {
         if !self.is_busy() && self.pipeline.is_empty() && !self.transaction.is_queueing() {
             self.command_bytes = 0;
         }
-        self.command_bytes + self.output.memory()
+        self.command_bytes + self.transaction.watched_bytes() + self.output.memory()
     }
 
     /// Updates what `CLIENT LIST` shows about this connection.
@@ -168,7 +168,7 @@ impl Session {
         let count = match purpose {
             Purpose::Pipeline(_) if !has_room => return None,
             Purpose::Pipeline(pipeline) => pipeline.next_count(),
-            Purpose::Watch(_) => 1,
+            Purpose::Watch(keys) => keys.len(),
             Purpose::Exec(_, count) => *count,
         };
         self.began.get_or_insert_with(Instant::now);
@@ -177,7 +177,9 @@ impl Session {
             match batch.poll_memory() {
                 Poll::Ready(Ok(())) => (),
                 // The replies that are waiting may be all that is in the way.
-                Poll::Ready(Err(shortage)) if self.output.is_empty() => batch.refuse(shortage),
+                Poll::Ready(Err(shortage)) if self.output.is_empty() => {
+                    batch.refuse(&self.client.service, shortage)
+                }
                 _ => break,
             }
             need = batch.advance(&self.client.service, effort, count);
@@ -289,9 +291,9 @@ impl Session {
                     self.running = Some(Box::new((batch, Purpose::Pipeline(pipeline))));
                 }
             }
-            Purpose::Watch(key) => {
+            Purpose::Watch(keys) => {
                 self.began = None;
-                let reply = self.transaction.end_watch(key, replies().swap_remove(0));
+                let reply = self.transaction.end_watch(keys, replies());
                 self.answer("watch", &reply);
             }
             Purpose::Exec(mut exec, _) => {

@@ -7,6 +7,8 @@
 //! * A **read**, which answers the key's next operations as far as they only read.
 //! * An **update**, in which the `updater` applies the key's tasks between a read and a conditional write.
 //!
+//! A stage that runs together has a single lane, all of whose steps are updates.
+//!
 //! A key whose step lacks memory is parked. Once no other key can proceed, the batch hands out the replies that it has,
 //! and waits for the memory of its first unanswered task.
 
@@ -16,17 +18,17 @@ use std::ops::Range;
 use std::task::{Poll, ready};
 use std::{iter, mem};
 
-use super::evaluation::{Evaluation, Interrupt, UNDECLARED_KEY};
+use super::evaluation::Evaluation;
 use super::lanes::{self, Lane};
 use super::memory::{BatchMemory, INCLUDED, JobMemory, Shortfall};
 use super::need::{Answer, MAX_SILENCE, Need, StoreCall};
-use super::order::{self, Stages};
+use super::order::{Commands, Stage, Stages};
 use super::outbox::Outbox;
-use super::task::{Job, KeyTask, Progress, Task};
+use super::task::{Interrupt, Job, KeyTask, Progress, Scope, Task};
+use super::workspace::{Source, Workspace};
 use super::writes::{Direct, is_cluster_fault};
 use crate::base::budget::{Shortage, Use};
 use crate::base::refusal::{RefusalKind, StoreError};
-use crate::node::redis_errors::Refusal;
 use crate::protocol::placement::KeyBytes;
 use crate::protocol::request::{Executed, WriteRequest};
 use crate::redis::commands::key_state::KeyState;
@@ -47,29 +49,23 @@ const KEYS_PER_NEED: usize = 128;
 /// A job may always have this many tasks.
 const MIN_JOB: usize = 1024;
 
-/// A script whose key depends on the time may have to move twice. One that moves more often would never arrive.
-const MAX_MOVES: u32 = 3;
-
 const NOT_EXECUTED: Reply =
     Reply::error("TRYAGAIN the command was not executed, because an earlier command has failed");
-const OUT_OF_ORDER: Reply = Reply::refusal(
-    Refusal::SeveralKeys,
-    "TRYAGAIN the script was not run, because it uses a key other than KEYS[1] that this pipeline uses too",
-);
 const PANICKED: Reply =
     Reply::error("OUTCOMEUNKNOWN a command for this key has panicked; see the node's log");
 
 pub(crate) struct Batch {
-    tasks: Vec<KeyTask>,
+    commands: Commands,
     /// The positions of the tasks of the present stage.
     stage: Range<usize>,
-    later_stages: <Stages as IntoIterator>::IntoIter,
+    is_together: bool,
+    has_one_lane: bool,
+    /// The stages after the present one, in reverse order.
+    later_stages: Stages,
     /// True once a lane has been given up. The later stages are then given up too.
     has_failed: bool,
     /// The lanes that wait for their next step to be planned.
     lanes: Vec<Lane>,
-    /// The lanes that wait for the other lanes of their stage, because they [may name](order::may_name_key) those keys.
-    deferred: Vec<Lane>,
     /// The lanes that have yet to take their planned step.
     writing: Vec<(Lane, Direct)>,
     reading: Vec<Lane>,
@@ -78,8 +74,8 @@ pub(crate) struct Batch {
     asking: Vec<Lane>,
     /// The lanes that lack memory, by the positions of their next tasks.
     parked: BTreeMap<usize, Lane>,
-    /// The lanes whose next tasks publish. They wait for all earlier tasks, so that the messages keep their order.
-    publishing: BTreeMap<usize, Lane>,
+    /// The lanes that wait for all earlier tasks, because their next tasks publish or use keys that they did not name.
+    held_back: BTreeMap<usize, Lane>,
     replies: Vec<Option<Reply>>,
     /// The number of replies that have been taken.
     taken: usize,
@@ -92,27 +88,32 @@ pub(crate) struct Batch {
 }
 
 impl Batch {
-    /// Creates a batch. `commands` yields the number of tasks of each command.
+    /// Creates a batch. `counts` yields the number of tasks of each command.
     pub fn new(
         client: &Client,
         tasks: Vec<KeyTask>,
-        commands: impl Iterator<Item = usize>,
+        counts: impl ExactSizeIterator<Item = usize>,
     ) -> Batch {
-        let stages = order::stages(client.service.settings.pipelines, &tasks, commands);
+        let (commands, service) = (Commands::new(tasks, counts), &client.service);
+        let mut later_stages = commands.stages(service.settings.pipelines, |tasks| {
+            can_transact(service, tasks)
+        });
+        later_stages.reverse();
         Batch {
-            replies: vec![None; tasks.len()],
-            tasks,
+            replies: vec![None; commands.tasks.len()],
+            commands,
             stage: 0..0,
-            later_stages: stages.into_iter(),
+            is_together: false,
+            has_one_lane: false,
+            later_stages,
             has_failed: false,
             lanes: Vec::new(),
-            deferred: Vec::new(),
             writing: Vec::new(),
             reading: Vec::new(),
             updating: Vec::new(),
             asking: Vec::new(),
             parked: BTreeMap::new(),
-            publishing: BTreeMap::new(),
+            held_back: BTreeMap::new(),
             started: Instant::now(),
             work: 0,
             taken: 0,
@@ -146,8 +147,8 @@ impl Batch {
                 return Some(Need::Store(StoreCall::Read {
                     keys: keys.collect(),
                     // `WATCH` has a batch of its own.
-                    purpose: match self.tasks[..] {
-                        [(_, Task::Plain(Operation::Version))] => Purpose::Transaction,
+                    purpose: match self.commands.tasks[0] {
+                        (_, Task::Plain(Operation::Version)) => Purpose::Transaction,
                         _ => Purpose::Value,
                     },
                     deadline: Instant::now() + OPERATION_TIMEOUT,
@@ -156,7 +157,7 @@ impl Batch {
             }
             if let Some(lane) = self
                 .updating
-                .pop_if(|lane| *self.tasks[lane.next()].0 == *NO_KEY)
+                .pop_if(|lane| *self.commands.tasks[lane.next()].0 == *NO_KEY)
             {
                 let is_slow = !self.run_without_key(service, lane, effort);
                 if is_slow || (effort == Effort::Brief && began.elapsed() > BRIEF_RUN.time) {
@@ -172,41 +173,57 @@ impl Batch {
                 self.end_step();
             } else if began > self.started + MAX_SILENCE && self.has_replies(urgent) {
                 return None;
-            } else if let Some(lane) = self.publishing.remove(&self.answered) {
+            } else if let Some(mut lane) = self.held_back.remove(&self.answered) {
+                let overtaking =
+                    (self.answered..self.stage.end).filter(|index| self.replies[*index].is_some());
+                lane.overtaken = Some(
+                    overtaking
+                        .map(|index| self.commands.tasks[index].0.clone())
+                        .collect(),
+                );
                 self.lanes.push(lane);
-            } else if self.resume_deferred() {
-                self.give_up_after_failure();
             } else if !self.parked.is_empty() {
                 return Some(Need::Memory);
             } else {
-                let length = self.later_stages.next()?;
-                self.begin_stage(length);
+                let stage = self.later_stages.pop()?;
+                self.begin_stage(stage);
             }
         }
     }
 
-    fn begin_stage(&mut self, length: usize) {
-        self.stage = self.stage.end..self.stage.end + length;
-        lanes::divide(&self.tasks, self.stage.clone(), &mut self.lanes);
-        self.deferred = lanes::defer(&self.tasks, self.stage.clone(), &mut self.lanes);
-        self.give_up_after_failure();
-    }
-
-    /// Resumes the deferred tasks that precede all waiting tasks, and returns true if there are any. A parked lane may
-    /// need the memory of the replies that wait behind them.
-    fn resume_deferred(&mut self) -> bool {
-        let firsts = [self.parked.keys().next(), self.publishing.keys().next()];
-        let first_waiting = firsts.into_iter().flatten().min().unwrap_or(&usize::MAX);
-        lanes::resume(&mut self.deferred, *first_waiting, &mut self.lanes);
-        !self.lanes.is_empty()
-    }
-
-    fn give_up_after_failure(&mut self) {
+    fn begin_stage(&mut self, stage: Stage) {
+        self.stage = self.stage.end..self.stage.end + stage.len();
+        self.is_together = matches!(stage, Stage::Together(_));
+        if self.is_together {
+            self.lanes.push(Lane::new(self.stage.clone().collect()));
+        } else {
+            lanes::divide(&self.commands.tasks, self.stage.clone(), &mut self.lanes);
+        }
+        self.has_one_lane = self.lanes.len() == 1;
         if self.has_failed {
             for mut lane in mem::take(&mut self.lanes) {
                 self.fail(&mut lane, 0, &NOT_EXECUTED);
             }
         }
+    }
+
+    /// Replaces the rest of a lane that cannot run together by smaller stages.
+    fn take_apart(&mut self, service: &Service, mut lane: Lane) {
+        if !self.is_together {
+            lane.max_job = 1;
+            return self.keep_unfinished(lane);
+        }
+        let rest = lane.next()..self.stage.end;
+        self.stage.end = rest.start;
+        if self.commands.command_at(rest.start) == rest {
+            return self.later_stages.push(Stage::ByKey(rest.len()));
+        }
+        let stages = self
+            .commands
+            .apart(rest, service.settings.pipelines, |tasks| {
+                can_transact(service, tasks)
+            });
+        self.later_stages.extend(stages.into_iter().rev());
     }
 
     /// Returns true if the batch is too much work for an event loop, unless it can only wait for memory. A worker would
@@ -230,8 +247,13 @@ impl Batch {
     }
 
     /// Fails the tasks for which [`poll_memory`](Batch::poll_memory) has got no memory.
-    pub fn refuse(&mut self, shortage: Shortage) {
+    pub fn refuse(&mut self, service: &Service, shortage: Shortage) {
         match shortage {
+            Shortage::TooLarge(_) if self.is_together => {
+                let (first, lane) = self.parked.pop_first().expect("a lane is parked");
+                self.memory.forget_shortfall(first);
+                self.take_apart(service, lane);
+            }
             Shortage::TooLarge(_) => self.refuse_first(shortage.into()),
             Shortage::TimedOut => self.fail_waiting(&shortage.into()),
         }
@@ -243,9 +265,9 @@ impl Batch {
         self.keep_unfinished(lane);
     }
 
-    /// Gives up the lanes that wait to publish or for memory, because each further attempt could time out too.
+    /// Gives up the lanes that are held back or wait for memory, because each further attempt could time out too.
     fn fail_waiting(&mut self, error: &Reply) {
-        for mut lane in mem::take(&mut self.publishing).into_values() {
+        for mut lane in mem::take(&mut self.held_back).into_values() {
             self.fail(&mut lane, 0, error);
         }
         for mut lane in mem::take(&mut self.parked).into_values() {
@@ -306,6 +328,7 @@ impl Batch {
             Answer::Updated(progress) => {
                 for (lane, progress) in asking.zip(progress) {
                     self.finish_update(
+                        service,
                         lane,
                         progress.unwrap_or(Progress::Failed(usize::MAX, PANICKED)),
                     );
@@ -343,15 +366,15 @@ impl Batch {
     }
 
     fn key(&self, lane: &Lane) -> &KeyBytes {
-        &self.tasks[lane.next()].0
+        &self.commands.tasks[lane.next()].0
     }
 
     fn next_operation(&self, lane: &Lane) -> Option<&Operation> {
-        self.tasks[*lane.waiting().first()?].1.operation()
+        self.commands.tasks[*lane.waiting().first()?].1.operation()
     }
 
     fn reads_next(&self, lane: &Lane) -> bool {
-        self.next_operation(lane).is_some_and(Operation::only_reads)
+        !self.is_together && self.next_operation(lane).is_some_and(Operation::only_reads)
     }
 
     /// Decides the step of each lane, and returns the direct writes.
@@ -380,11 +403,14 @@ impl Batch {
     }
 
     fn plan_direct_write(&self, store: &Store, lane: &Lane) -> Option<(WriteRequest, Direct)> {
+        if self.is_together {
+            return None;
+        }
         let indexes = lane.waiting().iter().take(lane.max_direct);
         Direct::plan(
             store,
             self.key(lane),
-            indexes.map(|index| &self.tasks[*index].1),
+            indexes.map(|index| &self.commands.tasks[*index].1),
         )
     }
 
@@ -430,7 +456,9 @@ impl Batch {
             }
             result => {
                 let indexes = lane.waiting()[..direct.count].iter();
-                for reply in direct.replies(indexes.map(|index| &self.tasks[*index].1), result) {
+                for reply in
+                    direct.replies(indexes.map(|index| &self.commands.tasks[*index].1), result)
+                {
                     self.answer(&mut lane, reply);
                 }
             }
@@ -444,44 +472,82 @@ impl Batch {
         while jobs.len() < KEYS_PER_NEED
             && let Some(lane) = self
                 .updating
-                .pop_if(|lane| *self.tasks[lane.next()].0 != *NO_KEY)
+                .pop_if(|lane| *self.commands.tasks[lane.next()].0 != *NO_KEY)
         {
-            let key = self.key(&lane).clone();
-            // A script that has moved goes alone.
-            let of_key = lane
-                .waiting()
-                .iter()
+            let in_line = lane.waiting().iter().zip(self.answered..);
+            let in_line = in_line
                 .take(lane.max_job)
-                .map(|index| &self.tasks[*index])
-                .take_while(|(other, _)| *other == key);
-            let tasks: Vec<Task> = of_key.map(|(_, task)| task.clone()).collect();
+                .take_while(|(index, next)| *index == next)
+                .count();
             let memory = JobMemory::new(&self.memory.step);
-            let in_line = lane.waiting().iter().take(tasks.len()).zip(self.answered..);
-            let publishers = in_line.take_while(|(index, next)| *index == next).count();
-            jobs.push(Job {
-                key,
-                tasks,
-                publishers,
+            jobs.push(Job::new(
+                self.next_tasks(&lane),
+                in_line,
+                self.overtaken(&lane),
                 memory,
-            });
+            ));
             self.asking.push(lane);
         }
         jobs
+    }
+
+    fn overtaken(&self, lane: &Lane) -> Option<Vec<KeyBytes>> {
+        self.has_one_lane
+            .then(Vec::new)
+            .or_else(|| lane.overtaken.clone())
+    }
+
+    /// Returns the tasks for a lane's next job. In a stage that runs together, each command is one task.
+    fn next_tasks(&self, lane: &Lane) -> Vec<KeyTask> {
+        let all = &self.commands.tasks;
+        if !self.is_together {
+            // A script that has moved goes alone.
+            let tasks = lane
+                .waiting()
+                .iter()
+                .take(lane.max_job)
+                .map(|index| &all[*index]);
+            return tasks
+                .take_while(|(key, _)| key == self.key(lane))
+                .cloned()
+                .collect();
+        }
+        let (mut tasks, mut next) = (Vec::new(), lane.next());
+        while next < self.stage.end && tasks.len() < lane.max_job {
+            let command = self.commands.command_at(next);
+            next = command.end;
+            tasks.push(match &all[command] {
+                [only] => only.clone(),
+                several => (
+                    several[0].0.clone(),
+                    Task::Transaction(several.into(), Scope::Command),
+                ),
+            });
+        }
+        tasks
     }
 
     /// Runs a script or a transaction that names no key. Returns false if it needs more effort.
     fn run_without_key(&mut self, service: &Service, lane: Lane, effort: Effort) -> bool {
         self.memory.begin_step();
         let (task, memory) = (
-            &self.tasks[lane.next()].1,
+            &self.commands.tasks[lane.next()],
             JobMemory::new(&self.memory.step),
         );
-        let mut evaluation = Evaluation::new(service, NO_KEY, None, effort);
-        evaluation.may_publish = lane.next() == self.answered;
+        let mut evaluation = Evaluation::new(
+            service,
+            Workspace::new(&service.store, Source::Nowhere),
+            effort,
+        );
+        evaluation.set_in_line(
+            &task.0,
+            lane.next() == self.answered,
+            self.overtaken(&lane).as_deref(),
+        );
         let progress = match evaluation.apply_patiently(task, &memory) {
             Ok(mut reply) => {
                 let mut outbox = Outbox::default();
-                outbox.add(task, &mut reply);
+                outbox.add(&task.1, &mut reply);
                 outbox.send(&service.store.bus, None);
                 Some(Progress::Answered(vec![reply]))
             }
@@ -491,7 +557,7 @@ impl Batch {
             self.updating.push(lane);
             return false;
         };
-        self.finish_update(lane, progress);
+        self.finish_update(service, lane, progress);
         self.end_step();
         true
     }
@@ -510,7 +576,7 @@ impl Batch {
         effort: Effort,
     ) {
         while let Some(index) = lane.waiting().first()
-            && let Some(operation) = self.tasks[*index].1.operation()
+            && let Some(operation) = self.commands.tasks[*index].1.operation()
             && operation.only_reads()
         {
             let (step, mut paid) = (&self.memory.step, 0);
@@ -543,15 +609,17 @@ impl Batch {
         self.keep_unfinished(lane);
     }
 
-    fn finish_update(&mut self, mut lane: Lane, progress: Progress) {
+    fn finish_update(&mut self, service: &Service, mut lane: Lane, progress: Progress) {
         match progress {
             Progress::Answered(replies) => {
-                lane.max_job = MIN_JOB.max(2 * replies.len());
+                (lane.max_job, lane.overtaken) = (MIN_JOB.max(2 * replies.len()), None);
                 for reply in replies {
-                    self.answer(&mut lane, reply);
+                    self.answer_command(&mut lane, reply);
                 }
             }
+            Progress::Refused => return self.take_apart(service, lane),
             Progress::Failed(count, error) => {
+                let count = self.count_tasks(&lane, count);
                 self.fail(&mut lane, count, &error);
                 // As with reads, each further attempt could take until its timeout.
                 for mut other in mem::take(&mut self.updating) {
@@ -561,30 +629,37 @@ impl Batch {
             }
             Progress::NeedsMemory(shortfall) => return self.park(lane, shortfall),
             Progress::TooEarly => {
-                self.publishing.insert(lane.next(), lane);
+                self.held_back.insert(lane.next(), lane);
                 return;
             }
-            Progress::Moved(_) if lane.moves == MAX_MOVES => self.answer(&mut lane, UNDECLARED_KEY),
-            Progress::Moved(key) if !self.is_next_for(&key, lane.next()) => {
-                self.answer(&mut lane, OUT_OF_ORDER)
-            }
-            Progress::Moved(key) => {
-                self.tasks[lane.next()].0 = key;
-                lane.moves += 1;
-            }
+            Progress::Moved(key) => self.commands.tasks[lane.next()].0 = key,
         }
         self.keep_unfinished(lane);
     }
 
-    /// Returns true if the task at `index` can move to `key` without overtaking another task or being overtaken.
-    fn is_next_for(&self, key: &KeyBytes, index: usize) -> bool {
-        let mut of_key = (self.taken..self.stage.end).filter(|other| self.tasks[*other].0 == *key);
-        of_key.all(|other| other < index && self.replies[other].is_some())
+    /// Returns the number of tasks behind the first `count` tasks of a lane's job.
+    fn count_tasks(&self, lane: &Lane, count: usize) -> usize {
+        if !self.is_together {
+            return count;
+        }
+        let commands = 0..count.min(lane.waiting().len());
+        commands.fold(lane.next(), |next, _| self.commands.command_at(next).end) - lane.next()
+    }
+
+    /// Takes the reply to one task of a job, which may stand for all tasks of a command.
+    fn answer_command(&mut self, lane: &mut Lane, reply: Reply) {
+        match (self.count_tasks(lane, 1), reply) {
+            (1, reply) => self.answer(lane, reply),
+            (_, Reply::Array(replies)) => replies
+                .into_iter()
+                .for_each(|reply| self.answer(lane, reply)),
+            (count, error) => (0..count).for_each(|_| self.answer(lane, error.clone())),
+        }
     }
 
     fn answer(&mut self, lane: &mut Lane, reply: Reply) {
         let index = lane.indexes[lane.done];
-        let bytes = reply.stored_bytes() + self.tasks[index].1.published_bytes();
+        let bytes = reply.stored_bytes() + self.commands.tasks[index].1.published_bytes();
         self.memory.add_reply(index, bytes);
         if !matches!(reply, Reply::Stored(..)) {
             self.work = self.work.saturating_add(bytes);
@@ -594,7 +669,6 @@ impl Batch {
             self.answered += 1;
         }
         lane.done += 1;
-        lane.moves = 0;
     }
 
     /// Answers up to `count` tasks with an error, and gives up the rest of the lane. A later task could be overtaken by
@@ -612,4 +686,10 @@ impl Batch {
             );
         }
     }
+}
+
+fn can_transact(service: &Service, tasks: &[KeyTask]) -> bool {
+    service
+        .store
+        .can_transact(tasks.iter().map(|(key, _)| &key[..]))
 }

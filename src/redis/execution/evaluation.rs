@@ -1,16 +1,18 @@
-//! `Evaluation`: applies tasks to the state of one key, within the effort that the thread can afford.
+//! `Evaluation`: applies tasks to a workspace, within the effort that the thread can afford.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use super::memory::{INCLUDED, JobMemory, Shortfall};
-use super::script_host::{Halt, Receivers, ScriptHost, Trace};
-use super::task::{Progress, Scope, Task};
+use super::memory::{INCLUDED, JobMemory};
+use super::operator::{Allowance, Operator};
+use super::script_host::{Receivers, ScriptHost, Trace};
+use super::task::{Interrupt, KeyTask, Scope, Task};
+use super::workspace::{Reach, Workspace};
 use crate::diststore::BusTopic;
 use crate::node::redis_errors::Refusal;
 use crate::protocol::placement::KeyBytes;
-use crate::redis::commands::key_state::KeyState;
+use crate::redis::commands::operation::Operation;
 use crate::redis::pubsub::broadcast;
 use crate::redis::scripts::interpreters::{BRIEF_RUN, LONG_RUN};
 use crate::redis::scripts::invocation::{Effects, Invocation};
@@ -18,7 +20,6 @@ use crate::redis::scripts::lua::{Arguments, Limits, Stopped};
 use crate::redis::state::service::Service;
 use crate::redis::wire::reply::{MAX_WORKING_BYTES, Reply, TOO_MUCH_DATA};
 use crate::redis::workers::Effort;
-use crate::store::Entry;
 use crate::sys::Instant;
 
 /// How often a script is run again with better counts of receivers. Its channels could depend on those counts.
@@ -27,53 +28,13 @@ const MAX_RECOUNTS: usize = 2;
 /// The most brief runs of a script before it waits for a long run.
 const MAX_BRIEF_RUNS: usize = 4;
 
-/// The most bytes that a transaction may copy for one key. A change after a `GET` copies the whole value.
+/// The most bytes that a transaction may copy. A change after a `GET` copies the whole value.
 const MAX_COPIED: usize = 3 << 30;
 
 const TOO_MUCH_WORK: Reply = Reply::refusal(
     Refusal::OverLimit,
     "ERR the transaction changes a large value too often; send fewer commands at a time",
 );
-const SECOND_KEY: Reply = Reply::refusal(
-    Refusal::SeveralKeys,
-    "CROSSSLOT a script can touch only one key, so it has changed nothing",
-);
-pub(crate) const UNDECLARED_KEY: Reply = Reply::refusal(
-    Refusal::SeveralKeys,
-    "CROSSSLOT this script can touch only KEYS[1], so it has changed nothing",
-);
-
-/// Why a task has no reply yet. It has left the state as it was.
-pub(crate) enum Interrupt {
-    /// It needs a worker or a further attempt.
-    Slow,
-    /// It is a script that wants this other key.
-    Moved(KeyBytes),
-    NeedsMemory(Shortfall),
-    /// It publishes, and must wait for the earlier tasks of its connection.
-    TooEarly,
-    /// It publishes, and the cluster is unavailable.
-    Failed(Reply),
-}
-
-impl Interrupt {
-    /// Returns the progress of a job whose first task was interrupted, or None if the task just needs more time.
-    pub fn progress(self) -> Option<Progress> {
-        match self {
-            Interrupt::Slow => None,
-            Interrupt::Moved(key) => Some(Progress::Moved(key)),
-            Interrupt::NeedsMemory(shortfall) => Some(Progress::NeedsMemory(shortfall)),
-            Interrupt::TooEarly => Some(Progress::TooEarly),
-            Interrupt::Failed(error) => Some(Progress::Failed(1, error)),
-        }
-    }
-}
-
-impl From<Shortfall> for Interrupt {
-    fn from(wanted: Shortfall) -> Interrupt {
-        Interrupt::NeedsMemory(wanted)
-    }
-}
 
 /// The attempts at a task, in their order. Its scripts start again in the next one if they have reached a limit.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -91,14 +52,13 @@ struct Run<'a> {
     limits: Limits,
 }
 
-pub(crate) struct Evaluation<'a> {
-    pub state: KeyState,
+pub(super) struct Evaluation<'a> {
+    pub workspace: Workspace<'a>,
     /// How long the scripts have run so far.
     pub script_time: Duration,
     /// Whether the next task may publish.
     pub may_publish: bool,
     service: &'a Service,
-    key: &'a [u8],
     effort: Effort,
     receivers: Receivers,
     /// Set once receivers could not be counted. Each further attempt could take until its timeout.
@@ -106,17 +66,10 @@ pub(crate) struct Evaluation<'a> {
 }
 
 impl<'a> Evaluation<'a> {
-    pub fn new(
-        service: &'a Service,
-        key: &'a [u8],
-        entry: Option<Entry>,
-        effort: Effort,
-    ) -> Evaluation<'a> {
-        let state = KeyState::new(entry, service.store.date(), service.store.max_value());
+    pub fn new(service: &'a Service, workspace: Workspace<'a>, effort: Effort) -> Evaluation<'a> {
         Evaluation {
-            state,
+            workspace,
             service,
-            key,
             effort,
             receivers: Receivers::new(),
             script_time: Duration::ZERO,
@@ -125,13 +78,32 @@ impl<'a> Evaluation<'a> {
         }
     }
 
+    /// Says whether the task with the first key `key`, which comes next, is [in line](super::task::Job::in_line), and
+    /// what has [overtaken](super::task::Job::overtaken) it.
+    pub fn set_in_line(
+        &mut self,
+        key: &KeyBytes,
+        is_in_line: bool,
+        overtaken: Option<&[KeyBytes]>,
+    ) {
+        self.may_publish = is_in_line;
+        self.workspace.reach = match overtaken {
+            Some(keys) if is_in_line => Reach::AllBut(keys.into()),
+            _ => Reach::Only(key.clone()),
+        };
+    }
+
     /// Applies a task, and gives its scripts a brief run.
-    pub fn apply(&mut self, task: &Task, memory: &JobMemory) -> Result<Reply, Interrupt> {
+    pub fn apply(&mut self, task: &KeyTask, memory: &JobMemory) -> Result<Reply, Interrupt> {
         self.apply_and_pay(task, memory, Attempt::Brief)
     }
 
     /// Applies a task, and gives its scripts a long run if they need one and the thread can afford it.
-    pub fn apply_patiently(&mut self, task: &Task, memory: &JobMemory) -> Result<Reply, Interrupt> {
+    pub fn apply_patiently(
+        &mut self,
+        task: &KeyTask,
+        memory: &JobMemory,
+    ) -> Result<Reply, Interrupt> {
         // While runaway scripts load the host, a short script can run out of time because its thread was not running.
         // It then gets more attempts before it queues up behind them.
         let long_run = self.limits(Attempt::Long).memory;
@@ -174,7 +146,7 @@ impl<'a> Evaluation<'a> {
     /// Applies a task, unless there is no memory for its run or its reply.
     fn apply_and_pay(
         &mut self,
-        task: &Task,
+        task: &KeyTask,
         memory: &JobMemory,
         attempt: Attempt,
     ) -> Result<Reply, Interrupt> {
@@ -184,85 +156,97 @@ impl<'a> Evaluation<'a> {
             Attempt::Brief => 0,
             Attempt::Long | Attempt::WithLoan => limits.memory,
         };
-        memory.cover_value(self.state.len())?;
-        // A copy of the state would keep an operation from changing the value in place. It pays in advance instead.
-        let mut before = None;
-        match task {
-            Task::Plain(_) => memory.cover(self.state.len())?,
-            _ => before = Some(self.state.clone()),
-        }
-        memory.cover(charged)?;
-        memory.keep(charged);
-        let result = self.apply_within(
-            task,
-            &mut Run {
-                memory,
-                attempt,
-                limits,
-            },
-        );
-        memory.free(charged);
-        let reply = result?;
-        let bytes = reply.stored_bytes() + task.published_bytes();
-        if bytes > INCLUDED {
-            if let Some(before) = before {
-                memory.cover(bytes).inspect_err(|_| self.state = before)?;
+        let mut run = Run {
+            memory,
+            attempt,
+            limits,
+        };
+        // A savepoint would keep an operation from changing the value in place. It pays for its reply in advance.
+        if let (key, Task::Plain(operation)) = task
+            && !matches!(operation, Operation::Across(_))
+        {
+            let position = self.workspace.open(key)?;
+            self.workspace.pay_for(position, 0, memory)?;
+            memory.cover(self.workspace.state(position).len())?;
+            let reply = self.apply_within(task, &mut run)?;
+            if reply.stored_bytes() > INCLUDED {
+                memory.keep(reply.stored_bytes());
             }
-            memory.keep(bytes);
+            return Ok(reply);
         }
-        Ok(reply)
+        memory.cover_values(charged)?;
+        self.workspace.save();
+        let result = self.apply_within(task, &mut run);
+        memory.free(charged);
+        let result = result.and_then(|reply| {
+            let bytes = reply.stored_bytes() + task.1.published_bytes();
+            if bytes > INCLUDED {
+                memory.cover_values(bytes)?;
+            }
+            Ok(reply)
+        });
+        self.workspace.keep_if(result.is_ok());
+        result
     }
 
-    fn apply_within(&mut self, task: &Task, run: &mut Run<'_>) -> Result<Reply, Interrupt> {
+    fn apply_within(
+        &mut self,
+        (key, task): &KeyTask,
+        run: &mut Run<'_>,
+    ) -> Result<Reply, Interrupt> {
         match task {
             Task::Plain(operation) => {
-                let length = operation.written_length(&self.state);
-                run.memory.cover_value(length)?;
-                let bytes = self.state.computed_bytes + length;
-                let pay = |more: usize| {
-                    if self.effort == Effort::Brief && bytes + more > BRIEF_RUN.memory {
-                        return Err(Interrupt::Slow);
-                    }
-                    Ok(run.memory.cover(more)?)
+                let allowance = Allowance {
+                    memory: run.memory,
+                    effort: self.effort,
+                    in_script: None,
                 };
-                pay(0)?;
-                let reply = operation.apply(&self.service.store, &mut self.state, pay)?;
-                if let Reply::Bytes(copied) = &reply {
-                    self.state.computed_bytes += copied.len();
-                }
-                Ok(reply)
+                Operator::new(self.service, &mut self.workspace, allowance).run(key, operation)
             }
-            Task::Script(invocation) => self.run_script(invocation, run),
+            Task::Script(invocation) => self.run_script(key, invocation, run),
+            Task::Publish(_) if !self.may_publish => Err(Interrupt::TooEarly),
             Task::Publish(_) if self.effort == Effort::Brief => Err(Interrupt::Slow),
             Task::Publish(_) => Ok(Reply::Nil),
-            Task::Transaction(_, Scope::Watching(version)) if !self.state.has_version(*version) => {
-                Ok(Reply::NilArray)
-            }
             Task::Transaction(tasks, scope) => {
-                self.may_publish |= *scope == Scope::Part;
-                let before = self.state.clone();
-                let result = self.transact(tasks, run);
-                if !matches!(result, Ok(Reply::Array(_))) {
-                    self.state = before;
+                for (key, version) in task.watched() {
+                    let position = self.workspace.open(key)?;
+                    self.workspace.pay_for(position, 0, run.memory)?;
+                    if !self.workspace.state(position).has_version(*version) {
+                        return Ok(Reply::NilArray);
+                    }
                 }
+                self.may_publish |= matches!(scope, Scope::Part);
+                self.workspace.save();
+                let result = self.transact(tasks, scope, run);
+                self.workspace
+                    .keep_if(matches!(result, Ok(Reply::Array(_))));
                 result
             }
         }
     }
 
-    fn transact(&mut self, tasks: &[Task], run: &mut Run<'_>) -> Result<Reply, Interrupt> {
+    fn transact(
+        &mut self,
+        tasks: &[KeyTask],
+        scope: &Scope,
+        run: &mut Run<'_>,
+    ) -> Result<Reply, Interrupt> {
         let (mut replies, mut bytes) = (Vec::with_capacity(tasks.len()), 0);
+        let before = self.workspace.tally.computed_bytes;
         for task in tasks {
-            let reply = match self.apply_within(task, run) {
-                Err(Interrupt::Moved(_)) => return Ok(UNDECLARED_KEY),
-                result => result?,
-            };
-            // The replies can keep every intermediate value in memory.
-            bytes += reply.stored_bytes() + task.published_bytes();
-            if bytes.min(self.state.computed_bytes) > MAX_WORKING_BYTES {
+            let reply = self.apply_within(task, run)?;
+            if reply.is_error() && matches!(scope, Scope::Command) {
+                return Ok(reply);
+            }
+            // The replies can keep every intermediate value in memory, and the value of every key.
+            bytes += reply.stored_bytes() + task.1.published_bytes();
+            let computed = self.workspace.tally.computed_bytes - before;
+            if bytes > MAX_WORKING_BYTES
+                && (computed > MAX_WORKING_BYTES || self.workspace.is_for_several_keys())
+            {
                 return Ok(TOO_MUCH_DATA);
             }
-            if self.state.computed_bytes > MAX_COPIED {
+            if computed > MAX_COPIED {
                 return Ok(TOO_MUCH_WORK);
             }
             run.memory.cover(bytes)?;
@@ -271,9 +255,10 @@ impl<'a> Evaluation<'a> {
         Ok(Reply::Array(replies))
     }
 
-    /// Runs a script without changing the state. Returns its result and what it has done.
+    /// Runs a script after a savepoint, which the caller must end. Returns its result and what else it has done.
     fn try_script(
-        &self,
+        &mut self,
+        key: &[u8],
         invocation: &Invocation,
         Run { memory, limits, .. }: &mut Run<'_>,
     ) -> (Result<Reply, Stopped>, Trace) {
@@ -283,20 +268,24 @@ impl<'a> Evaluation<'a> {
             seed: invocation.seed,
             resp: invocation.resp,
         };
-        let receivers = (self.effort == Effort::Unlimited).then_some(&self.receivers);
+        let allowance = Allowance {
+            memory,
+            effort: self.effort,
+            in_script: Some(limits.memory),
+        };
+        let receivers = self.may_publish.then_some(&self.receivers);
+        self.workspace.save();
         let mut host = ScriptHost::new(
             self.service,
-            invocation,
-            self.key,
-            self.state.clone(),
-            limits.memory,
+            (key, invocation),
+            &mut self.workspace,
+            allowance,
             receivers,
-            memory,
         );
         let result = self.service.interpreters.with(|interpreter| {
             let began = Instant::now();
             let result = interpreter.run(&invocation.cached.script, &arguments, *limits, &mut host);
-            let time = began.elapsed();
+            let time = began.elapsed().saturating_sub(host.trace.waiting_time);
             limits.time = limits.time.saturating_sub(time);
             invocation.nanos.fetch_add(time.as_nanos() as u64, Relaxed);
             result
@@ -306,9 +295,6 @@ impl<'a> Evaluation<'a> {
 
     /// Counts the receivers of the channels for which a script has assumed none. Returns true if it was wrong.
     fn count_receivers(&mut self, effects: &Effects) -> Result<bool, Interrupt> {
-        if !effects.publications.is_empty() && !self.may_publish {
-            return Err(Interrupt::TooEarly);
-        }
         let names = effects.publications.iter().map(|message| &message.name);
         let unknown: BTreeSet<Vec<u8>> = names
             .filter(|name| !self.receivers.contains_key(*name))
@@ -359,40 +345,41 @@ impl<'a> Evaluation<'a> {
 
     fn run_script(
         &mut self,
+        key: &[u8],
         invocation: &Invocation,
         run: &mut Run<'_>,
     ) -> Result<Reply, Interrupt> {
         *invocation.effects.lock() = Effects::default();
         let (cached, limits) = (&invocation.cached, run.limits);
-        let (mut result, mut trace) = self.try_script(invocation, run);
+        let computed_bytes = self.workspace.tally.computed_bytes;
+        let (mut result, mut trace) = self.try_script(key, invocation, run);
         for _ in 0..MAX_RECOUNTS {
-            if result.is_err() || !self.count_receivers(&trace.effects)? {
+            if result.is_err()
+                || !self
+                    .count_receivers(&trace.effects)
+                    .inspect_err(|_| self.workspace.undo())?
+            {
                 break;
             }
+            self.workspace.undo();
             run.limits = limits;
-            (result, trace) = self.try_script(invocation, run);
+            (result, trace) = self.try_script(key, invocation, run);
         }
+        // As in Redis, a script that ends with an error keeps what it has done until then.
+        self.workspace.keep_if(result.is_ok());
         self.script_time += limits.time - run.limits.time;
         let has_failed = result.as_ref().is_ok_and(Reply::is_error);
         self.report_refusals(invocation, &trace.refused, has_failed);
-        match (result, trace.halt) {
-            // As in Redis, a script that ends with an error keeps what it has done until then.
+        match (result, trace.interrupt) {
             (Ok(reply), _) => {
                 cached.has_run.store(true, Relaxed);
                 // The script's intermediate values have been freed, but its reply and its messages remain.
-                trace.state.computed_bytes =
-                    self.state.computed_bytes + reply.stored_bytes() + trace.effects.bytes;
-                self.state = trace.state;
+                self.workspace.tally.computed_bytes =
+                    computed_bytes + reply.stored_bytes() + trace.effects.bytes;
                 *invocation.effects.lock() = trace.effects;
                 Ok(reply)
             }
-            (_, Some(Halt::NeedsMemory(wanted))) => Err(wanted.into()),
-            (_, Some(Halt::Publishes)) if !self.may_publish => Err(Interrupt::TooEarly),
-            (_, Some(Halt::SecondKey)) => Ok(SECOND_KEY),
-            (_, Some(Halt::OtherKey(key))) => {
-                cached.has_strayed.store(true, Relaxed);
-                Err(Interrupt::Moved(key))
-            }
+            (_, Some(interrupt)) if !matches!(interrupt, Interrupt::Slow) => Err(interrupt),
             _ if run.attempt == Attempt::Brief => Err(Interrupt::Slow),
             (Err(Stopped::Time), _) => Ok(Reply::refused(
                 Refusal::OverLimit,

@@ -1,7 +1,7 @@
-//! `Exec`: turns the commands of a transaction into one task for each key, and their replies into the reply to `EXEC`.
+//! `Exec`: turns the commands of a transaction into one task, and its reply into the reply to `EXEC`.
 //!
-//! A transaction on one key publishes its messages with its write. A transaction on several keys publishes them after
-//! all its tasks. The commands about the server and the connection also run then.
+//! That task publishes its messages with its writes. With `--redis-transactions per-key` there is a task for each key
+//! instead, and the messages go out after all of them. The commands about the server and the connection also run then.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,9 +18,11 @@ use crate::redis::commands::pubsub::publication;
 use crate::redis::pubsub::announcement::Announcement;
 use crate::redis::scripts::invocation::NO_KEY;
 use crate::redis::state::client::Client;
+use crate::redis::state::service::Transactions;
 use crate::redis::wire::excerpt;
 use crate::redis::wire::reply::{OK, Outcome, Reply, WRONG_TYPE};
 use crate::redis::workers::Effort;
+use crate::store::store::Store;
 
 const NOT_PUBLISHED: Reply =
     Reply::error("ERR the message was not published, because a part of the transaction has failed");
@@ -69,11 +71,11 @@ pub(crate) struct Exec {
 }
 
 impl Exec {
-    /// Returns one task for each part. `watched` is the watched key with its version. Blocks if a command publishes.
+    /// Returns one task for each part. `watched` has keys with their versions. Blocks if a command publishes.
     pub fn begin(
         client: &Client,
         queue: Vec<Queued>,
-        watched: Option<(KeyBytes, i64)>,
+        watched: Vec<(KeyBytes, i64)>,
         effort: Effort,
     ) -> Result<(Exec, Vec<KeyTask>), Reply> {
         let (mut tasks, mut messages, mut script_publishes) = (Vec::new(), Vec::new(), false);
@@ -103,7 +105,13 @@ impl Exec {
             };
             plans.push((queued, plan));
         }
-        let (part_of, tasks) = by_key(tasks, watched);
+        let is_per_key = client.service.settings.transactions == Transactions::PerKey;
+        let (part_of, tasks) =
+            if is_per_key && watched.is_empty() && is_divisible(&client.service.store, &tasks) {
+                by_key(tasks)
+            } else {
+                as_a_whole(tasks, watched)
+            };
         let mut announcement = None;
         if tasks.len() > 1 && (script_publishes || !messages.is_empty()) {
             // The channels of a script are not known before it runs.
@@ -210,32 +218,62 @@ impl Exec {
     }
 }
 
-/// Combines the tasks of each key into one part. Returns the number of each task's part, and the parts in order.
-fn by_key(
+/// Returns the first key that one of `tasks` names.
+fn first_key(tasks: &[KeyTask]) -> Option<&KeyBytes> {
+    tasks
+        .iter()
+        .map(|(key, _)| key)
+        .find(|key| ***key != *NO_KEY)
+}
+
+/// Returns true if the tasks are on several keys, and none of them needs two of those at one instant. Without
+/// transactions, a script that names several keys still works if it uses only the first.
+fn is_divisible(store: &Store, tasks: &[KeyTask]) -> bool {
+    let is_other = |key: &KeyBytes| **key != *NO_KEY && Some(key) != first_key(tasks);
+    let is_on_one_key = |(key, task): &KeyTask| match task {
+        Task::Plain(operation) => !matches!(operation, Operation::Across(_)),
+        _ => !task.names_other_keys(key) || !store.can_transact([].into_iter()),
+    };
+    tasks.iter().any(|(key, _)| is_other(key)) && tasks.iter().all(is_on_one_key)
+}
+
+/// Combines all tasks into one part. Returns the number of each task's part, and the parts.
+fn as_a_whole(
     tasks: Vec<KeyTask>,
-    watched: Option<(KeyBytes, i64)>,
+    watched: Vec<(KeyBytes, i64)>,
 ) -> (Vec<Option<usize>>, Vec<KeyTask>) {
-    let (watched_key, version) = watched.unzip();
-    // A task without a key joins the first key, so that it shares the fate of a transaction on one key.
-    let mut keys = watched_key.iter().chain(tasks.iter().map(|(key, _)| key));
-    let first_key = keys.find(|key| ***key != *NO_KEY).cloned();
-    let mut parts = BTreeMap::from_iter(watched_key.map(|key| (key, Vec::new())));
-    let mut part_of = vec![None; tasks.len()];
-    for (position, (key, task)) in tasks.into_iter().enumerate() {
-        let key = match &first_key {
-            Some(first) if *key == *NO_KEY => first.clone(),
-            _ => key,
-        };
-        parts.entry(key).or_default().push((position, task));
+    if tasks.is_empty() && watched.is_empty() {
+        return (Vec::new(), Vec::new());
     }
-    let mut parts = Vec::from_iter(parts);
-    let mut scope = version.map_or(Scope::Whole, Scope::Watching);
-    if parts.len() > 1 {
-        scope = Scope::Part;
-        for (_, tasks) in &mut parts {
-            tasks.retain(|(_, task)| !matches!(task, Task::Publish(_)));
+    let key = first_key(&tasks).or(watched.first().map(|(key, _)| key));
+    let (key, part_of) = (
+        key.map_or_else(|| NO_KEY.into(), KeyBytes::clone),
+        vec![Some(0); tasks.len()],
+    );
+    (
+        part_of,
+        vec![(
+            key,
+            Task::Transaction(tasks.into(), Scope::Whole(watched.into())),
+        )],
+    )
+}
+
+/// Works like [`as_a_whole`], but makes a part of the tasks of each key. The parts are in order.
+fn by_key(tasks: Vec<KeyTask>) -> (Vec<Option<usize>>, Vec<KeyTask>) {
+    let first_key = first_key(&tasks).cloned().unwrap_or_default();
+    let (mut parts, mut part_of) = (BTreeMap::<_, Vec<_>>::new(), vec![None; tasks.len()]);
+    for (position, (key, task)) in tasks.into_iter().enumerate() {
+        if !matches!(task, Task::Publish(_)) {
+            let key = if *key == *NO_KEY {
+                first_key.clone()
+            } else {
+                key
+            };
+            parts.entry(key).or_default().push((position, task));
         }
     }
+    let mut parts = Vec::from_iter(parts);
     parts.sort_by_cached_key(|(_, tasks)| position_of_part(tasks));
     let mut combined = Vec::with_capacity(parts.len());
     for (key, mut tasks) in parts {
@@ -254,8 +292,14 @@ fn by_key(
                         | Operation::Delete,
                     ),
                 ),
-            ] if scope == Scope::Part => tasks.swap_remove(0).1,
-            _ => Task::Transaction(tasks.into_iter().map(|(_, task)| task).collect(), scope),
+            ] => tasks.swap_remove(0).1,
+            _ => Task::Transaction(
+                tasks
+                    .into_iter()
+                    .map(|(_, task)| (key.clone(), task))
+                    .collect(),
+                Scope::Part,
+            ),
         };
         combined.push((key, task));
     }

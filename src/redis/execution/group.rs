@@ -1,41 +1,45 @@
-//! `Group`: the jobs that wait for one key. They share one read and one conditional write in each *round*.
+//! `Group`: the jobs that wait for the same keys. They share their reads and writes in each *round*.
 //!
-//! If the tasks change the key, they count only if it still has the entry that was read, and are tried again if it does
-//! not. If they change nothing, they count as having happened at the read. That is not true of a *late* job, which has
-//! joined after the read began, so such a job then waits for the next round.
+//! A round on one key is a read and a conditional write. A round on several keys is a transaction of the store. Either
+//! way, the tasks count only if the keys are still as they were read, and are tried again if they are not.
 //!
-//! The messages of a round are [announced](Announcement) before its write, and go out before its jobs are answered.
+//! If the tasks of one key change nothing, they count as having happened at the read. That is not true of a *late* job,
+//! which has joined after the read began, so such a job then waits for the next round.
+//!
+//! The messages of a round are [announced](Announcement) before its writes, and go out before its jobs are answered.
 
 use std::collections::VecDeque;
 use std::mem;
 use std::time::Duration;
 
-use super::evaluation::{Evaluation, Interrupt};
-use super::memory::JobMemory;
+use smallvec::SmallVec;
+
+use super::evaluation::Evaluation;
 use super::need::StoreCall;
 use super::outbox::Outbox;
-use super::task::{Progress, Scope, Task};
-use super::writes::{client_write, is_cluster_fault};
+use super::task::{Interrupt, Job, KeyTask, Progress, Scope, Task};
+use super::workspace::{Reader, Source, Tally, Workspace};
+use super::writes::is_cluster_fault;
 use crate::base::collector::Slot;
-use crate::base::refusal::StoreError;
+use crate::base::refusal::{RefusalKind, StoreError};
 use crate::protocol::collections::Kind;
 use crate::protocol::placement::KeyBytes;
-use crate::protocol::request::{Condition, Executed, Terms, WriteRequest};
-use crate::redis::commands::key_state::KeyState;
+use crate::protocol::request::WriteRequest;
 use crate::redis::commands::operation::{Effect, OnExpiry, Operation};
 use crate::redis::pubsub::announcement::Announcement;
 use crate::redis::state::service::Service;
 use crate::redis::wire::reply::Reply;
 use crate::redis::workers::Effort;
 use crate::store::Entry;
-use crate::store::access::{OPERATION_TIMEOUT, Purpose, Turn};
+use crate::store::access::{OPERATION_TIMEOUT, Outcome, Purpose, Seen, Transaction, Turn};
 use crate::sys::Instant;
 
 /// A round begins no further job, script or transaction once its scripts have run for this long.
 const ROUND_TIME: Duration = Duration::from_millis(10);
 
-/// A round begins no further task once it has computed this many bytes.
+/// A round begins no further task once it has computed this many bytes, or has read this many keys.
 const BYTES_PER_ROUND: usize = 64 * 1024 * 1024;
+const KEYS_PER_ROUND: usize = 8 * 1024;
 
 /// The jobs fail once this many rounds in a row are lost and their time is up. That takes a primary without turns.
 const MAX_LOSSES: u32 = 16;
@@ -48,9 +52,7 @@ const CONTENDED: Reply =
 
 /// A job that waits for its round.
 pub(crate) struct Waiting {
-    pub tasks: Vec<Task>,
-    pub publishers: usize,
-    pub memory: JobMemory,
+    pub job: Job,
     pub since: Instant,
     pub progress: Slot<Progress>,
 }
@@ -58,44 +60,59 @@ pub(crate) struct Waiting {
 /// What a round needs after its tasks have been applied.
 pub(crate) enum Applied {
     Done,
-    Write(Box<WriteRequest>),
+    /// The keys that were only read, and the writes. A round on one key has just one write.
+    Commit(Vec<Seen>, Vec<WriteRequest>),
     /// The round must start again on a worker.
-    TooSlow,
+    Restart,
 }
 
-/// The result of a round, which counts only if the round's write succeeds.
-struct Tentative {
+/// What the tasks of a round have come to.
+#[derive(Default)]
+struct Evaluated {
     /// The progress of the first jobs.
     progress: Vec<Progress>,
-    state: KeyState,
+    /// A key of the first task that has published.
+    publisher: Option<KeyBytes>,
+}
+
+/// The result of a round, which counts only if the round commits.
+struct Tentative {
+    progress: Vec<Progress>,
+    tally: Tally,
     announcement: Option<Announcement>,
-    /// The kind and the length of the value, if it is a collection.
-    collection: Option<(Kind, usize)>,
+    collections: SmallVec<[(KeyBytes, Kind, usize); 1]>,
+    is_on_several_keys: bool,
     began: Instant,
 }
 
 pub(crate) struct Group {
+    /// The key under which the updater knows the group.
     pub key: KeyBytes,
+    /// The further keys whose jobs join the group.
+    pub claimed: Vec<KeyBytes>,
     pub jobs: VecDeque<Waiting>,
     /// How many of the last jobs are late.
     pub late_jobs: usize,
     /// The number of rounds in a row that have been lost against other writers.
     pub losses: u32,
-    /// The turn of the present round, if it needs one.
+    /// The turn of the present round, if it is on one key and needs one.
     pub turn: Option<Turn>,
-    /// The version that the present round has read.
+    /// The version that the present round has read, if it is on one key.
     pub read_version: i64,
     /// How long the last write took to compute.
     pub computing_time: Duration,
     tentative: Option<Tentative>,
     /// This many rounds take only one task. A refused write does not say which of its tasks is to blame.
     single_rounds: usize,
+    /// True once a task has wanted a key that it had not named.
+    has_strayed: bool,
 }
 
 impl Group {
     pub fn new(key: KeyBytes) -> Group {
         Group {
             key,
+            claimed: Vec::new(),
             jobs: VecDeque::new(),
             late_jobs: 0,
             losses: 0,
@@ -104,132 +121,197 @@ impl Group {
             computing_time: Duration::ZERO,
             tentative: None,
             single_rounds: 0,
+            has_strayed: false,
         }
     }
 
-    /// Returns the read with which a round begins. The jobs pay for the value when they are applied.
-    pub fn read(&self) -> StoreCall {
+    /// Returns true if the next round must be a transaction of the store.
+    pub fn needs_several_keys(&self) -> bool {
+        self.has_strayed || !self.jobs().all(|job| job.is_only_on(&self.key))
+    }
+
+    /// Returns the keys that the tasks of the next round name.
+    pub fn keys(&self) -> impl Iterator<Item = &KeyBytes> {
+        let count = if self.single_rounds > 0 {
+            1
+        } else {
+            usize::MAX
+        };
+        self.jobs().take(count).flat_map(Job::keys)
+    }
+
+    /// Returns the time until which the next round may read.
+    pub fn deadline(&self) -> Instant {
         let deadlines = self.jobs.iter().map(|job| job.since + OPERATION_TIMEOUT);
+        deadlines.fold(Instant::now() + MIN_READ_TIME, Instant::max)
+    }
+
+    /// Returns the read with which a round on one key begins. The jobs pay for the value when they are applied.
+    pub fn read(&self) -> StoreCall {
         StoreCall::Read {
             keys: vec![self.key.clone()],
-            purpose: if self.is_watched() {
-                Purpose::Transaction
-            } else {
-                Purpose::Value
-            },
-            deadline: deadlines.fold(Instant::now() + MIN_READ_TIME, Instant::max),
+            purpose: self.purpose(),
+            deadline: self.deadline(),
             memory: None,
         }
     }
 
     /// Applies as many tasks as fit into a round to the entry that has been read. Blocks only with unlimited effort.
-    pub fn apply(&mut self, service: &Service, entry: Option<Entry>, effort: Effort) -> Applied {
-        let exact = entry
-            .as_ref()
-            .map_or(Condition::NoEntry, |it| Condition::Version(it.version));
-        let (had_value, began) = (
-            entry.as_ref().is_some_and(|it| !it.is_tombstone()),
-            Instant::now(),
-        );
-        let mut evaluation = Evaluation::new(service, &self.key, entry, effort);
-        self.read_version = evaluation.state.version;
+    pub fn apply_to_one_key(
+        &mut self,
+        service: &Service,
+        entry: Option<Entry>,
+        effort: Effort,
+    ) -> Applied {
+        let workspace = Workspace::of_one_key(&service.store, &self.key, entry);
+        self.read_version = workspace.state(0).version;
         let early_jobs = self.jobs.len() - mem::take(&mut self.late_jobs);
         // The condition does not notice that the value has expired since the read.
-        let jobs = if evaluation.state.has_expired() {
+        let jobs = if workspace.state(0).has_expired() {
             early_jobs
         } else {
-            self.jobs.len()
+            self.jobs()
+                .take_while(|job| job.is_only_on(&self.key))
+                .count()
         };
-        let Some(mut progress) = self.evaluate(&mut evaluation, jobs, effort) else {
-            return Applied::TooSlow;
+        match self.apply(service, workspace, jobs, effort) {
+            Applied::Commit(_, writes) if writes.is_empty() => {
+                let tentative = self.tentative.as_mut().expect("the round has been applied");
+                tentative.progress.truncate(early_jobs);
+                self.finish(service, Ok(Outcome::Committed));
+                Applied::Done
+            }
+            Applied::Commit(seen, mut writes) => {
+                writes[0].id = self.turn.map_or(writes[0].id, |turn| turn.write);
+                Applied::Commit(seen, writes)
+            }
+            other => other,
+        }
+    }
+
+    /// Applies as many tasks as fit into a round, and reads their keys for `transaction`. Blocks.
+    pub fn apply_to_several_keys(
+        &mut self,
+        service: &Service,
+        transaction: &Transaction<'_>,
+    ) -> Applied {
+        let reader = Reader {
+            transaction,
+            purpose: self.purpose(),
+            deadline: self.deadline(),
+            expected: self.keys().cloned().collect(),
+            added: 0,
         };
-        let mut state = evaluation.state;
-        let (messages, mut announcement) = (self.outbox(&mut progress).messages, None);
-        // Even a write that has changed nothing is made, so that its messages have a place among the key's messages.
-        if state.has_writer && !messages.is_empty() {
-            match Announcement::open(&service.store, Some(&self.key), &messages) {
+        let workspace = Workspace::new(&service.store, Source::Cluster(reader));
+        self.apply(service, workspace, self.jobs.len(), Effort::Unlimited)
+    }
+
+    fn apply<'a>(
+        &mut self,
+        service: &'a Service,
+        workspace: Workspace<'a>,
+        jobs: usize,
+        effort: Effort,
+    ) -> Applied {
+        let (mut evaluation, began) = (Evaluation::new(service, workspace, effort), Instant::now());
+        let Evaluated {
+            mut progress,
+            publisher,
+        } = match self.evaluate(&mut evaluation, jobs, effort) {
+            Ok(evaluated) => evaluated,
+            Err(interrupt) => {
+                self.has_strayed |= matches!(interrupt, Interrupt::OtherKey);
+                return Applied::Restart;
+            }
+        };
+        let (mut workspace, mut announcement) = (evaluation.workspace, None);
+        if let Some(key) = publisher
+            && workspace.tally.has_writer
+        {
+            match Announcement::open(
+                &service.store,
+                Some(&key),
+                &self.outbox(&mut progress).messages,
+            ) {
                 Ok(opened) => announcement = Some(opened),
                 Err(error) => {
                     self.fail(&error);
                     return Applied::Done;
                 }
             }
+            // Even a write that has changed nothing is made, so that its messages have a place among the key's.
+            workspace.mark_changed(&key);
         }
-        if !state.is_changed && announcement.is_none() {
-            progress.truncate(early_jobs);
-            self.commit(service, progress, &state, None);
-            return Applied::Done;
-        }
-        // To most tasks one tombstone is like another, and like no entry. But a watch and an announcement must notice
-        // if the key has been created and deleted again.
-        let condition = if had_value || self.is_watched() || announcement.is_some() {
-            exact
-        } else {
-            Condition::Version(0)
-        };
-        // An expiry that the value keeps is written as a date. If the value expires before the write, the new value
-        // is then expired too, and the tasks count as having happened before that.
-        let terms = Terms {
-            condition: Some(condition),
-            ..Terms::default()
-        };
-        let collection = state.kind().map(|kind| (kind, state.len()));
-        let value = state.take_value(&self.key);
+        let (tally, is_on_several_keys) = (workspace.tally, workspace.is_for_several_keys());
+        let changes = workspace.into_changes(self.is_watched() || announcement.is_some());
         self.computing_time = began.elapsed();
-        let mut write = client_write(&service.store, &self.key, value, terms, state.expiry);
-        write.id = self.turn.map_or(write.id, |turn| turn.write);
         self.tentative = Some(Tentative {
             progress,
-            state,
+            tally,
             announcement,
-            collection,
+            collections: changes.collections,
+            is_on_several_keys,
             began,
         });
-        Applied::Write(Box::new(write))
+        Applied::Commit(changes.seen, changes.writes)
     }
 
-    /// Ends a round with the result of its write. Blocks if the round publishes, which takes unlimited effort.
-    pub fn finish(&mut self, service: &Service, result: Result<Executed, StoreError>) {
-        let Tentative {
-            progress,
-            state,
-            announcement,
-            collection,
-            began,
-        } = self.tentative.take().expect("the round has a write");
-        if result
-            .as_ref()
-            .is_ok_and(|executed| !executed.outcome.is_unmet)
-        {
-            if let Some((kind, length)) = collection {
+    /// Ends a round with the result of its commit. Blocks if the round publishes, which takes unlimited effort.
+    pub fn finish(&mut self, service: &Service, result: Result<Outcome, StoreError>) {
+        let mut round = self.tentative.take().expect("the round has been applied");
+        if result == Ok(Outcome::Committed) {
+            for (key, kind, length) in &round.collections {
                 service
                     .slow_keys
-                    .record(&self.key, kind, length, began.elapsed());
+                    .record(key, *kind, *length, round.began.elapsed());
             }
-            return self.commit(service, progress, &state, announcement);
+            service
+                .statistics
+                .record_reads(round.tally.hits, round.tally.misses);
+            self.outbox(&mut round.progress)
+                .send(&service.store.bus, round.announcement);
+            return self.report(round.progress);
         }
-        if let Some(announcement) = announcement
+        if let Some(announcement) = round.announcement.take()
             && !result
                 .as_ref()
                 .is_err_and(StoreError::may_have_taken_effect)
         {
             announcement.withdraw();
         }
-        let Err(error) = result else {
-            return self.lose();
-        };
+        match result {
+            Ok(_) => self.lose(),
+            Err(error) => self.on_refused(round, error),
+        }
+    }
+
+    fn on_refused(&mut self, round: Tentative, error: StoreError) {
         let (tasks, is_fault) = (
-            progress.iter().flat_map(replies_of).count(),
+            round.progress.iter().flat_map(replies_of).count(),
             is_cluster_fault(&error),
         );
+        if round.is_on_several_keys && !is_fault {
+            // Even a job that was interrupted may have added the keys for which the round is refused.
+            if self.jobs.len() > 1 && self.single_rounds == 0 {
+                self.single_rounds = round.progress.len().max(1);
+                return;
+            }
+            // Further attempts at the whole job could take quadratic time.
+            let own = &self.jobs[0].job.tasks;
+            if own.len() > 1 || may_work_by_key(&own[0], &error) {
+                return self.report(vec![Progress::Refused]);
+            }
+        }
         // The writes to a collection fail together, because a round for each of them would take quadratic time.
-        let fail_together = is_fault || (collection.is_some() && self.only_writes(&progress));
-        if tasks > 1 && !fail_together {
+        if tasks > 1
+            && !is_fault
+            && (round.collections.is_empty() || !self.only_writes(&round.progress))
+        {
             self.single_rounds = tasks;
             return;
         }
         let error = Reply::from(error);
-        let failed = progress.into_iter().map(|progress| match progress {
+        let failed = round.progress.into_iter().map(|progress| match progress {
             Progress::Answered(replies) if is_fault => {
                 Progress::Failed(replies.len(), error.clone())
             }
@@ -242,29 +324,39 @@ impl Group {
     /// Ends all jobs with an error. None of their tasks has taken effect.
     pub fn fail(&mut self, error: &Reply) {
         let failed = self
-            .jobs
-            .iter()
+            .jobs()
             .map(|job| Progress::Failed(job.tasks.len(), error.clone()));
         self.report(failed.collect());
     }
 
+    fn jobs(&self) -> impl Iterator<Item = &Job> {
+        self.jobs.iter().map(|waiting| &waiting.job)
+    }
+
     /// Returns true if all answered tasks are plain writes, so that none of them reads or makes room.
     fn only_writes(&self, progress: &[Progress]) -> bool {
-        let jobs = self.jobs.iter().zip(progress);
+        let jobs = self.jobs().zip(progress);
         let mut tasks = jobs.flat_map(|(job, progress)| &job.tasks[..replies_of(progress).len()]);
-        tasks.all(|task| task.operation().map(Operation::effect) == Some(Effect::Write))
+        tasks.all(|(_, task)| task.operation().map(Operation::effect) == Some(Effect::Write))
     }
 
     fn is_watched(&self) -> bool {
-        let mut first_tasks = self.jobs.iter().map(|job| &job.tasks[0]);
-        first_tasks.any(|task| matches!(task, Task::Transaction(_, Scope::Watching(_))))
+        self.jobs().any(|job| !job.tasks[0].1.watched().is_empty())
+    }
+
+    fn purpose(&self) -> Purpose {
+        if self.is_watched() {
+            Purpose::Transaction
+        } else {
+            Purpose::Value
+        }
     }
 
     fn outbox<'a>(&'a self, progress: &'a mut [Progress]) -> Outbox<'a> {
         let mut outbox = Outbox::default();
-        for (job, progress) in self.jobs.iter().zip(progress) {
+        for (job, progress) in self.jobs().zip(progress) {
             if let Progress::Answered(replies) = progress {
-                for (task, reply) in job.tasks.iter().zip(replies) {
+                for ((_, task), reply) in job.tasks.iter().zip(replies) {
                     outbox.add(task, reply);
                 }
             }
@@ -272,59 +364,91 @@ impl Group {
         outbox
     }
 
-    /// Returns the progress of up to this many jobs, or None if that takes more effort.
+    /// Applies up to this many jobs. Fails if the round needs more effort or more keys.
     fn evaluate(
         &self,
         evaluation: &mut Evaluation<'_>,
         jobs: usize,
         effort: Effort,
-    ) -> Option<Vec<Progress>> {
-        let mut progress = Vec::with_capacity(self.jobs.len());
-        for job in self.jobs.iter().take(jobs) {
-            let (mut replies, mut interrupt) = (Vec::with_capacity(job.tasks.len()), None);
-            let before = (job.tasks.len() > 1).then(|| evaluation.state.clone());
-            job.memory.begin_run();
-            for task in &job.tasks {
-                evaluation.may_publish = replies.len() < job.publishers;
-                // A long run comes first in its round, so that a runaway script holds up no task that is complete.
-                let result = if progress.is_empty() && replies.is_empty() {
-                    evaluation.apply_patiently(task, &job.memory)
-                } else {
-                    // Time does not separate the operations of a job, because they may be joined (see `writes`).
-                    let may_pause = replies.is_empty() || task.operation().is_none();
-                    let is_full =
-                        evaluation.state.computed_bytes > BYTES_PER_ROUND || self.single_rounds > 0;
-                    if is_full || (may_pause && evaluation.script_time > ROUND_TIME) {
-                        break;
-                    }
-                    evaluation.apply(task, &job.memory)
-                };
-                match result {
-                    Ok(reply) => replies.push(reply),
-                    Err(reason) => {
-                        interrupt = Some(reason);
-                        break;
-                    }
-                }
+    ) -> Result<Evaluated, Interrupt> {
+        let mut round = Evaluated::default();
+        round.progress.reserve(jobs);
+        for job in self.jobs().take(jobs) {
+            let has_several = job.tasks.len() > 1;
+            if has_several {
+                evaluation.workspace.save();
+            }
+            let (replies, interrupt) = self.evaluate_job(evaluation, job, &mut round);
+            // A wait for memory does not separate joined operations, unless they may never fit together.
+            let waits_as_a_whole = matches!(interrupt, Some(Interrupt::NeedsMemory(wanted))
+                if wanted.0 <= evaluation.claim() / 2 && are_joined(job.tasks.split_at(replies.len())));
+            if has_several {
+                evaluation.workspace.keep_if(!waits_as_a_whole);
             }
             match interrupt {
-                Some(Interrupt::Slow) if effort == Effort::Brief => return None,
-                // A wait for memory does not separate joined operations, unless they may never fit together.
-                Some(Interrupt::NeedsMemory(wanted))
-                    if wanted.0 <= evaluation.claim() / 2
-                        && are_joined(job.tasks.split_at(replies.len())) =>
-                {
-                    evaluation.state = before.expect("joined tasks are several");
-                    progress.push(Progress::NeedsMemory(wanted));
+                Some(Interrupt::OtherKey) => return Err(Interrupt::OtherKey),
+                Some(Interrupt::Slow) if effort == Effort::Brief => return Err(Interrupt::Slow),
+                _ if !replies.is_empty() && !waits_as_a_whole => {
+                    round.progress.push(Progress::Answered(replies))
                 }
-                _ if !replies.is_empty() => progress.push(Progress::Answered(replies)),
                 _ => match interrupt.and_then(Interrupt::progress) {
-                    Some(interrupted) => progress.push(interrupted),
+                    Some(interrupted) => round.progress.push(interrupted),
                     None => break,
                 },
             }
         }
-        Some(progress)
+        Ok(round)
+    }
+
+    /// Returns the replies to the first tasks of a job, and what has interrupted the next task, if anything.
+    fn evaluate_job(
+        &self,
+        evaluation: &mut Evaluation<'_>,
+        job: &Job,
+        round: &mut Evaluated,
+    ) -> (Vec<Reply>, Option<Interrupt>) {
+        let mut replies = Vec::with_capacity(job.tasks.len());
+        evaluation.workspace.begin_job(&job.memory);
+        for task @ (key, own) in &job.tasks {
+            let is_first = round.progress.is_empty() && replies.is_empty();
+            // Time does not separate the operations of a job, because they may be joined (see `writes`).
+            let may_pause = replies.is_empty() || own.operation().is_none();
+            let is_full = evaluation.workspace.tally.computed_bytes > BYTES_PER_ROUND
+                || (evaluation.workspace.len() > KEYS_PER_ROUND
+                    && !are_adjacent(&job.tasks, replies.len()))
+                || self.single_rounds > 0;
+            if !is_first && (is_full || (may_pause && evaluation.script_time > ROUND_TIME)) {
+                break;
+            }
+            evaluation.set_in_line(key, replies.len() < job.in_line, job.overtaken.as_deref());
+            // An announcement puts the messages of only one key in order. A task on several keys is promised no order.
+            let has_other_publisher = round
+                .publisher
+                .as_ref()
+                .is_some_and(|other| other != key && !own.names_other_keys(key));
+            evaluation.may_publish &= !has_other_publisher;
+            // A long run comes first in its round, so that a runaway script holds up no task that is complete.
+            let result = if is_first {
+                evaluation.apply_patiently(task, &job.memory)
+            } else {
+                evaluation.apply(task, &job.memory)
+            };
+            match result {
+                Ok(reply) => replies.push(reply),
+                Err(Interrupt::TooEarly) if has_other_publisher => break,
+                Err(interrupt) => return (replies, Some(interrupt)),
+            }
+            let used = evaluation.workspace.take_last_used().unwrap_or(key);
+            if round.publisher.is_none() && own.operation().is_none() {
+                let (mut outbox, reply) = (
+                    Outbox::default(),
+                    replies.last_mut().expect("the task has a reply"),
+                );
+                outbox.add(own, reply);
+                round.publisher = (!outbox.messages.is_empty()).then(|| used.clone());
+            }
+        }
+        (replies, None)
     }
 
     fn lose(&mut self) {
@@ -341,19 +465,6 @@ impl Group {
         }
     }
 
-    fn commit(
-        &mut self,
-        service: &Service,
-        mut progress: Vec<Progress>,
-        state: &KeyState,
-        announcement: Option<Announcement>,
-    ) {
-        service.statistics.record_reads(state.hits, state.misses);
-        self.outbox(&mut progress)
-            .send(&service.store.bus, announcement);
-        self.report(progress);
-    }
-
     /// Returns the first jobs to their connections.
     fn report(&mut self, progress: Vec<Progress>) {
         self.losses = 0;
@@ -364,13 +475,28 @@ impl Group {
     }
 }
 
+/// Returns true for a command such as `MSET` that the store may accept one key at a time, as earlier releases ran it.
+fn may_work_by_key((_, task): &KeyTask, error: &StoreError) -> bool {
+    let Task::Transaction(tasks, Scope::Command) = task else {
+        return false;
+    };
+    match error.kind() {
+        RefusalKind::OverLimit | RefusalKind::Unsupported => true,
+        RefusalKind::OutOfSpace => matches!(tasks[0].1, Task::Plain(Operation::Delete)),
+        _ => false,
+    }
+}
+
+/// Returns true if the task at `position` has the same key as the task before it.
+fn are_adjacent(tasks: &[KeyTask], position: usize) -> bool {
+    position > 0 && tasks[position - 1].0 == tasks[position].0
+}
+
 /// Returns true if a later task may inherit an expiry that an earlier task sets.
-fn are_joined((earlier, later): (&[Task], &[Task])) -> bool {
-    let has = |tasks: &[Task], test: fn(OnExpiry) -> bool| {
-        tasks
-            .iter()
-            .filter_map(Task::operation)
-            .any(|operation| test(operation.on_expiry()))
+fn are_joined((earlier, later): (&[KeyTask], &[KeyTask])) -> bool {
+    let has = |tasks: &[KeyTask], test: fn(OnExpiry) -> bool| {
+        let mut operations = tasks.iter().filter_map(|(_, task)| task.operation());
+        operations.any(|operation| test(operation.on_expiry()))
     };
     has(earlier, OnExpiry::may_set) && has(later, |it| it == OnExpiry::Inherits)
 }
@@ -378,9 +504,6 @@ fn are_joined((earlier, later): (&[Task], &[Task])) -> bool {
 fn replies_of(progress: &Progress) -> &[Reply] {
     match progress {
         Progress::Answered(replies) => replies,
-        Progress::Failed(..)
-        | Progress::Moved(_)
-        | Progress::TooEarly
-        | Progress::NeedsMemory(_) => &[],
+        _ => &[],
     }
 }

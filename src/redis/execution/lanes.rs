@@ -1,4 +1,4 @@
-//! Divides the tasks of a stage into lanes, and holds back the lanes that must follow others.
+//! Divides the tasks of a stage into lanes.
 
 use std::hash::BuildHasher;
 use std::ops::Range;
@@ -6,10 +6,10 @@ use std::ops::Range;
 use foldhash::fast::FixedState;
 use smallvec::SmallVec;
 
-use super::order;
 use super::task::KeyTask;
+use crate::protocol::placement::KeyBytes;
 
-/// The tasks of one key in one stage.
+/// The tasks of one key in one stage, or all tasks of a stage that runs together.
 pub(super) struct Lane {
     /// The positions of the tasks in the batch.
     pub indexes: SmallVec<[usize; 2]>,
@@ -19,18 +19,18 @@ pub(super) struct Lane {
     pub max_direct: usize,
     /// The most tasks in the next job. If each round answers only a few, offering all would take quadratic time.
     pub max_job: usize,
-    /// How often the next task, which is then a script, has moved to another key.
-    pub moves: u32,
+    /// What has [overtaken](super::task::Job::overtaken) the next task, once the lane has been held back.
+    pub overtaken: Option<Vec<KeyBytes>>,
 }
 
 impl Lane {
-    fn new(indexes: SmallVec<[usize; 2]>) -> Lane {
+    pub fn new(indexes: SmallVec<[usize; 2]>) -> Lane {
         Lane {
             indexes,
             done: 0,
             max_direct: usize::MAX,
             max_job: usize::MAX,
-            moves: 0,
+            overtaken: None,
         }
     }
 
@@ -60,35 +60,4 @@ pub(super) fn divide(tasks: &[KeyTask], stage: Range<usize>, lanes: &mut Vec<Lan
             .for_each(|(_, _, index)| indexes.push(*index));
         lanes.push(Lane::new(indexes));
     }
-}
-
-/// Removes and returns the lanes that may name an earlier key of their stage, and the lanes that follow all such names.
-pub(super) fn defer(
-    tasks: &[KeyTask],
-    mut stage: Range<usize>,
-    lanes: &mut Vec<Lane>,
-) -> Vec<Lane> {
-    let names_key = |index: &usize| order::may_name_key(&tasks[*index].1);
-    let Some(last_name) = stage.rfind(names_key) else {
-        return Vec::new();
-    };
-    let is_record = |lane: &Lane| lane.next() < last_name && !lane.indexes.iter().any(names_key);
-    let records = lanes.iter().filter(|lane| is_record(lane));
-    let Some(first_record) = records.map(Lane::next).min() else {
-        return Vec::new();
-    };
-    let follows = |lane: &mut Lane| !is_record(lane) && lane.indexes.last() > Some(&first_record);
-    lanes.extract_if(.., follows).collect()
-}
-
-/// Moves the deferred tasks whose positions are below `end` to `lanes`.
-pub(super) fn resume(deferred: &mut Vec<Lane>, end: usize, lanes: &mut Vec<Lane>) {
-    for lane in deferred.iter_mut() {
-        let count = lane.waiting().partition_point(|index| *index < end);
-        if count > 0 {
-            lanes.push(Lane::new(SmallVec::from_slice(&lane.waiting()[..count])));
-            lane.done += count;
-        }
-    }
-    deferred.retain(|lane| !lane.waiting().is_empty());
 }

@@ -12,7 +12,6 @@ use std::task::{Poll, ready};
 
 use crate::base::budget::{Reservation, Shortage, UNIT, Use};
 use crate::redis::wire::reply::MAX_WORKING_BYTES;
-use crate::store::work_memory::WRITE_COPIES;
 use crate::sys::Mutex;
 
 /// The memory that was reserved for a command includes this many bytes for its value.
@@ -73,6 +72,10 @@ impl BatchMemory {
             self.replies[task] = bytes;
             self.reply_bytes += bytes;
         }
+    }
+
+    pub fn forget_shortfall(&mut self, task: usize) {
+        self.shortfalls.remove(&task);
     }
 
     pub fn remove_replies(&mut self, tasks: &Range<usize>) {
@@ -200,9 +203,7 @@ impl StepMemory {
 pub(crate) struct JobMemory {
     step: Arc<StepMemory>,
     paid: Cell<usize>,
-    /// The length of the longest value in this run.
-    longest: Cell<usize>,
-    /// The bytes of the replies and scripts in this run.
+    /// The bytes of the values, replies and scripts in this run.
     kept: Cell<usize>,
 }
 
@@ -211,20 +212,24 @@ impl JobMemory {
         JobMemory {
             step: step.clone(),
             paid: Cell::new(0),
-            longest: Cell::new(0),
             kept: Cell::new(0),
         }
     }
 
     pub fn begin_run(&self) {
-        self.longest.set(0);
         self.kept.set(0);
     }
 
-    /// Pays for computing and writing a value of this length.
-    pub fn cover_value(&self, length: usize) -> Result<(), Shortfall> {
-        self.longest.set(self.longest.get().max(length));
-        self.cover(0)
+    /// Pays for further bytes of values, which stay until the job ends.
+    pub fn cover_values(&self, bytes: usize) -> Result<(), Shortfall> {
+        self.cover(bytes)?;
+        self.keep(bytes);
+        Ok(())
+    }
+
+    /// Returns an empty reservation of the job's connection.
+    pub fn sibling(&self) -> Reservation {
+        self.step.0.lock().reservation.sibling()
     }
 
     /// Records covered bytes that stay until the job ends, or until they are [freed](JobMemory::free).
@@ -238,7 +243,7 @@ impl JobMemory {
 
     /// Pays for bytes that are needed only for the moment.
     pub fn cover(&self, bytes: usize) -> Result<(), Shortfall> {
-        let needed = WRITE_COPIES * self.longest.get() + self.kept.get() + bytes;
+        let needed = self.kept.get() + bytes;
         if needed > self.paid.get() + INCLUDED {
             let taken = self.step.take(needed - self.paid.get(), Use::Step);
             taken.map_err(|_| Shortfall(needed))?;

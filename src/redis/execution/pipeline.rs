@@ -66,8 +66,6 @@ pub(crate) struct Pipeline {
     excerpts: Excerpts,
     tasks: Vec<KeyTask>,
     pub publications: Vec<Arc<BusMessage>>,
-    /// True if it holds a script whose key is uncertain, so that a later command could overtake the script.
-    is_closed: bool,
     /// The collections that the tasks change, and how many tasks change one of them again.
     edited: BTreeSet<KeyBytes>,
     repeated_edits: usize,
@@ -98,8 +96,7 @@ impl Pipeline {
     /// `bytes` is the memory of the commands.
     pub fn is_full(&self, bytes: usize, client: &Client) -> bool {
         let may_grow = || self.is_bulk_edit() && bytes < max_ahead(client.memory.budget().claim());
-        self.is_closed
-            || (self.tasks.len() + self.publications.len() >= MAX_PIPELINE && !may_grow())
+        self.tasks.len() + self.publications.len() >= MAX_PIPELINE && !may_grow()
     }
 
     /// Begins or continues the wait of a bulk edit for more commands. Returns false if the pipeline should run now.
@@ -149,10 +146,6 @@ impl Pipeline {
                         }
                         prepared => prepared?,
                     };
-                self.is_closed = invocation.keys.len() > 1 || !invocation.cached.is_predictable();
-                if self.is_closed && !self.is_empty() {
-                    return Ok(Handled::AfterPipeline);
-                }
                 script = Some(invocation.clone());
                 self.tasks.push((key, Task::Script(invocation)));
             }

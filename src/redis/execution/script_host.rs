@@ -1,16 +1,19 @@
-//! `ScriptHost`: runs the commands that a script calls, on the state of one key.
+//! `ScriptHost`: runs the commands that a script calls, on the keys of its round.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use smallvec::SmallVec;
 
-use super::memory::{JobMemory, Shortfall};
+use super::operator::{Allowance, Operator};
+use super::task::Interrupt;
+use super::workspace::Workspace;
 use crate::auth::Principal;
 use crate::node::redis_errors::Refusal;
 use crate::protocol::databases::Database;
-use crate::protocol::placement::KeyBytes;
-use crate::redis::commands::definition::{Access, Caller, Command, Context, Handler};
-use crate::redis::commands::key_state::KeyState;
+use crate::redis::commands::definition::{Caller, Command, Context, Handler};
+use crate::redis::commands::operation::Operation;
 use crate::redis::commands::pubsub::{self, MESSAGE_OVERHEAD};
 use crate::redis::commands::table;
 use crate::redis::pubsub::names::Kind;
@@ -18,6 +21,7 @@ use crate::redis::scripts::invocation::{Effects, Invocation};
 use crate::redis::scripts::lua::Host;
 use crate::redis::state::service::Service;
 use crate::redis::wire::reply::{OK, Reply, quoted};
+use crate::redis::workers::Effort;
 
 /// The most lines that one script logs, and the most of its refusals that are reported.
 const MAX_LINES: usize = 16;
@@ -25,23 +29,10 @@ const MAX_LINES: usize = 16;
 /// The numbers of receivers, by the names of the channels.
 pub(crate) type Receivers = BTreeMap<Vec<u8>, i64>;
 
-/// Why the host has stopped a script.
-pub(crate) enum Halt {
-    /// It needs a worker.
-    Slow,
-    /// It needs a worker, because it publishes.
-    Publishes,
-    /// The first key that it touches is not the key of the state.
-    OtherKey(KeyBytes),
-    SecondKey,
-    Memory,
-    NeedsMemory(Shortfall),
-}
-
 /// Why a command has no ordinary reply. A script can catch only an error.
 enum Failure {
     Error(Reply),
-    Halt(Halt),
+    Interrupt(Interrupt),
 }
 
 impl From<Reply> for Failure {
@@ -50,42 +41,47 @@ impl From<Reply> for Failure {
     }
 }
 
-impl From<Shortfall> for Failure {
-    fn from(wanted: Shortfall) -> Failure {
-        Failure::Halt(Halt::NeedsMemory(wanted))
+impl From<Interrupt> for Failure {
+    fn from(interrupt: Interrupt) -> Failure {
+        Failure::Interrupt(interrupt)
     }
 }
 
-/// What one run of a script has done.
-pub(crate) struct Trace {
-    pub state: KeyState,
+/// What one run of a script has done, apart from changing keys.
+#[derive(Default)]
+pub(super) struct Trace {
     pub effects: Effects,
-    pub halt: Option<Halt>,
+    pub interrupt: Option<Interrupt>,
     /// The commands that were refused, with their errors.
     pub refused: Vec<(String, Reply)>,
+    pub waiting_time: Duration,
 }
 
-pub(crate) struct ScriptHost<'a> {
+pub(super) struct ScriptHost<'w, 'a> {
     pub trace: Trace,
-    service: &'a Service,
-    key: &'a [u8],
-    /// The most bytes of one value, and of all messages.
-    max_bytes: usize,
-    is_read_only: bool,
-    principal: &'a Principal,
+    service: &'w Service,
+    /// The stored key that the script is expected to use.
+    key: &'w [u8],
+    invocation: &'w Invocation,
+    workspace: &'w mut Workspace<'a>,
+    allowance: Allowance<'w>,
     database: Database,
-    has_touched_key: bool,
     /// What `TIME` returns during this run. It is not the time of the round, because sliding windows use it as a
     /// member that must be unique.
     micros: Option<i64>,
-    /// None if this thread must not block, and so cannot count receivers.
-    receivers: Option<&'a Receivers>,
-    memory: &'a JobMemory,
+    /// None if the script may not publish yet.
+    receivers: Option<&'w Receivers>,
+    /// How long the last command has waited for other nodes.
+    waited: Duration,
 }
 
-impl Host for ScriptHost<'_> {
+impl Host for ScriptHost<'_, '_> {
     fn call(&mut self, words: &[&[u8]]) -> Option<Reply> {
-        match self.execute(words) {
+        let before = self.workspace.waiting_time;
+        let result = self.execute(words);
+        self.waited = self.workspace.waiting_time - before;
+        self.trace.waiting_time += self.waited;
+        match result {
             Ok(reply) | Err(Failure::Error(reply)) => {
                 if matches!(reply, Reply::Error(_, Some(_))) && self.trace.refused.len() < MAX_LINES
                 {
@@ -95,16 +91,20 @@ impl Host for ScriptHost<'_> {
                 }
                 Some(reply)
             }
-            Err(Failure::Halt(halt)) => {
-                self.trace.halt = Some(halt);
+            Err(Failure::Interrupt(interrupt)) => {
+                self.trace.interrupt = Some(interrupt);
                 None
             }
         }
     }
 
+    fn waiting_time(&self) -> Duration {
+        self.waited
+    }
+
     fn may_call(&self, words: &[&[u8]]) -> Option<bool> {
         let (command, arguments) = (table::resolve(words)?, &words[1..]);
-        let Principal::Client(user) = self.principal else {
+        let Principal::Client(user) = &self.invocation.principal else {
             return Some(true);
         };
         Some(
@@ -122,38 +122,33 @@ impl Host for ScriptHost<'_> {
     }
 }
 
-impl<'a> ScriptHost<'a> {
+impl<'w, 'a> ScriptHost<'w, 'a> {
     pub fn new(
-        service: &'a Service,
-        invocation: &'a Invocation,
-        key: &'a [u8],
-        state: KeyState,
-        max_bytes: usize,
-        receivers: Option<&'a Receivers>,
-        memory: &'a JobMemory,
-    ) -> ScriptHost<'a> {
+        service: &'w Service,
+        (key, invocation): (&'w [u8], &'w Invocation),
+        workspace: &'w mut Workspace<'a>,
+        allowance: Allowance<'w>,
+        receivers: Option<&'w Receivers>,
+    ) -> ScriptHost<'w, 'a> {
         ScriptHost {
-            trace: Trace {
-                state,
-                effects: Effects::default(),
-                halt: None,
-                refused: Vec::new(),
-            },
+            trace: Trace::default(),
             service,
             key,
-            max_bytes,
-            is_read_only: invocation.is_read_only,
-            principal: &invocation.principal,
+            invocation,
+            workspace,
+            allowance,
             database: invocation.database,
-            has_touched_key: false,
             micros: None,
             receivers,
-            memory,
+            waited: Duration::ZERO,
         }
     }
 
-    fn may_block(&self) -> bool {
-        self.receivers.is_some()
+    fn require_worker(&self) -> Result<(), Interrupt> {
+        match self.allowance.effort {
+            Effort::Brief => Err(Interrupt::Slow),
+            Effort::Unlimited => Ok(()),
+        }
     }
 
     fn execute(&mut self, words: &[&[u8]]) -> Result<Reply, Failure> {
@@ -170,31 +165,31 @@ impl<'a> ScriptHost<'a> {
                 Reply::error("ERR Wrong number of args calling command from script").into(),
             );
         }
-        if self.is_read_only
-            && (command.access() == Some(Access::Write)
-                || matches!(command.handler, Handler::Publish(_)))
+        if self.invocation.is_read_only
+            && (command.may_write(arguments) || matches!(command.handler, Handler::Publish(_)))
         {
             return Err(
                 Reply::error("ERR Write commands are not allowed from read-only scripts.").into(),
             );
         }
-        if let Principal::Client(user) = self.principal
+        if let Principal::Client(user) = &self.invocation.principal
             && let Some(right) = command.missing_right(user, self.database, arguments)
         {
             return Err(Reply::from(user.deny(command.name, right)).into());
         }
         match command.handler {
-            Handler::Key(..) | Handler::Keys(_) => self.apply(command, arguments),
-            Handler::AllKeys(..) => Err(Failure::Halt(Halt::SecondKey)),
+            Handler::Key(..) | Handler::Keys(_) | Handler::Across(_) | Handler::AllKeys(..) => {
+                self.apply(command, arguments)
+            }
             Handler::Publish(kind) => self.publish(kind, arguments),
             Handler::Server(server) if server.also_for.contains(&Caller::Script) => {
-                if command.is_slow() && !self.may_block() {
-                    return Err(Failure::Halt(Halt::Slow));
+                if command.is_slow() {
+                    self.require_worker()?;
                 }
                 command.check(arguments)?;
                 let context = Context {
                     service: self.service,
-                    principal: self.principal,
+                    principal: &self.invocation.principal,
                     caller: Caller::Script,
                     micros: *self
                         .micros
@@ -215,47 +210,40 @@ impl<'a> ScriptHost<'a> {
         let count = command.plan(
             arguments,
             self.database,
-            self.trace.state.now,
+            self.workspace.now,
             |key, operation| operations.push((key, operation)),
         )?;
+        let has_strayed = operations.iter().any(|(key, operation)| {
+            **key != *self.key || matches!(operation, Operation::Across(_))
+        });
+        if has_strayed {
+            self.invocation.cached.has_strayed.store(true, Relaxed);
+        }
+        if count > 1 {
+            self.workspace
+                .expect(operations.iter().map(|(key, _)| key.clone()));
+        }
+        let mut operator = Operator::new(self.service, self.workspace, self.allowance);
         let mut replies: SmallVec<[Reply; 1]> = SmallVec::new();
         for (key, operation) in operations {
-            if *key != *self.key {
-                let halt = if self.has_touched_key {
-                    Halt::SecondKey
-                } else {
-                    Halt::OtherKey(key)
-                };
-                return Err(Failure::Halt(halt));
-            }
-            let length = operation.written_length(&self.trace.state);
-            // All scripts of a round share the work of rewriting a collection. On a worker, a brief run is enough.
-            let is_shared_work = self.trace.state.kind().is_some() && self.may_block();
-            if length > self.max_bytes && !is_shared_work {
-                return Err(Failure::Halt(Halt::Memory));
-            }
-            self.memory.cover_value(length)?;
-            self.has_touched_key = true;
-            let pay = |bytes: usize| {
-                if bytes > self.max_bytes {
-                    return Err(Failure::Halt(Halt::Memory));
-                }
-                Ok(self.memory.cover(bytes)?)
-            };
-            replies.push(operation.apply(&self.service.store, &mut self.trace.state, pay)?);
+            replies.push(operator.run(&key, &operation)?);
         }
         Ok(command.combine(&mut replies.into_iter(), count))
     }
 
     /// Holds a message back, and returns the number of receivers of its channel, or 0 if that is not known yet.
     fn publish(&mut self, kind: Kind, arguments: &[&[u8]]) -> Result<Reply, Failure> {
-        let receivers = self.receivers.ok_or(Failure::Halt(Halt::Publishes))?;
+        let receivers = self.receivers.ok_or(Interrupt::TooEarly)?;
+        self.require_worker()?;
         let message = pubsub::publication(self.service, kind, arguments)?;
         self.trace.effects.bytes += message.name.len() + message.body.len() + MESSAGE_OVERHEAD;
-        if self.trace.effects.bytes > self.max_bytes {
-            return Err(Failure::Halt(Halt::Memory));
+        if Some(self.trace.effects.bytes) > self.allowance.in_script {
+            return Err(Interrupt::Slow.into());
         }
-        self.memory.cover(self.trace.effects.bytes)?;
+        self.allowance
+            .memory
+            .cover(self.trace.effects.bytes)
+            .map_err(Interrupt::from)?;
         let count = receivers.get(&message.name).copied();
         self.trace.effects.publications.push(message);
         Ok(Reply::Integer(count.unwrap_or(0)))

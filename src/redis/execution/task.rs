@@ -1,12 +1,13 @@
-//! `Task`: something that happens to one key at one instant. It is an operation, a script or a transaction.
+//! `Task`: something that happens at one instant. It is an operation, a script or a transaction.
 
 use std::sync::Arc;
 
 use super::memory::{JobMemory, Shortfall};
 use crate::diststore::BusMessage;
+use crate::node::redis_errors::Refusal;
 use crate::protocol::placement::KeyBytes;
 use crate::redis::commands::operation::Operation;
-use crate::redis::scripts::invocation::Invocation;
+use crate::redis::scripts::invocation::{Invocation, NO_KEY};
 use crate::redis::wire::reply::Reply;
 
 #[derive(Clone)]
@@ -16,19 +17,20 @@ pub(crate) enum Task {
     /// A message in a transaction. Its reply is filled in when it is sent.
     Publish(Arc<BusMessage>),
     /// Applies all tasks as one.
-    Transaction(Arc<[Task]>, Scope),
+    Transaction(Arc<[KeyTask]>, Scope),
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone)]
 pub(crate) enum Scope {
-    Whole,
-    /// A whole transaction that runs only if the key still has this version.
-    Watching(i64),
-    /// One key's part of a transaction on several keys. Its messages wait for the other parts.
+    /// A whole transaction. It runs only if the watched keys still have these versions.
+    Whole(Arc<[(KeyBytes, i64)]>),
+    /// One key's part of a `per-key` transaction. Its messages wait for the other parts.
     Part,
+    /// The operations of one command, such as `MSET`. If one of them fails, so do all.
+    Command,
 }
 
-/// A task together with its stored key.
+/// A task together with its first stored key, which is [`NO_KEY`] if it names none.
 pub(crate) type KeyTask = (KeyBytes, Task);
 
 impl Task {
@@ -44,18 +46,152 @@ impl Task {
         match self {
             Task::Plain(_) | Task::Publish(_) => 0,
             Task::Script(invocation) => invocation.effects.lock().bytes,
-            Task::Transaction(tasks, _) => tasks.iter().map(Task::published_bytes).sum(),
+            Task::Transaction(tasks, _) => {
+                tasks.iter().map(|(_, task)| task.published_bytes()).sum()
+            }
+        }
+    }
+
+    /// Returns true unless the task can be expected to use only its first key, which is `key`.
+    pub fn may_use_other_keys(&self, key: &[u8]) -> bool {
+        match self {
+            Task::Plain(operation) => matches!(operation, Operation::Across(_)),
+            Task::Publish(_) => false,
+            Task::Script(invocation) => {
+                !invocation.other_keys.is_empty() || !invocation.cached.is_predictable()
+            }
+            Task::Transaction(tasks, _) => {
+                self.names_other_keys(key)
+                    || tasks.iter().any(|(own, task)| task.may_use_other_keys(own))
+            }
+        }
+    }
+
+    pub fn names_other_keys(&self, key: &[u8]) -> bool {
+        let mut has_other = false;
+        self.visit_keys(key, &mut |other| has_other |= other != key);
+        has_other
+    }
+
+    /// Visits the stored keys that the task names, beginning with its first key, `key`. A key may occur repeatedly.
+    pub fn visit_keys(&self, key: &[u8], visit: &mut impl FnMut(&[u8])) {
+        if key != NO_KEY {
+            visit(key);
+        }
+        match self {
+            Task::Plain(Operation::Across(procedure)) => {
+                procedure.keys.iter().for_each(|key| visit(key))
+            }
+            Task::Plain(_) | Task::Publish(_) => (),
+            Task::Script(invocation) => invocation.other_keys.iter().for_each(|key| visit(key)),
+            Task::Transaction(tasks, _) => {
+                self.watched().iter().for_each(|(key, _)| visit(key));
+                tasks
+                    .iter()
+                    .for_each(|(key, task)| task.visit_keys(key, visit));
+            }
+        }
+    }
+
+    pub fn watched(&self) -> &[(KeyBytes, i64)] {
+        match self {
+            Task::Transaction(_, Scope::Whole(watched)) => watched,
+            _ => &[],
         }
     }
 }
 
-/// Consecutive tasks of one connection for one key.
+/// Consecutive tasks of one connection.
 pub(crate) struct Job {
-    pub key: KeyBytes,
-    pub tasks: Vec<Task>,
-    /// How many of the first tasks may publish, because no earlier task of the connection is still to run.
-    pub publishers: usize,
+    pub tasks: Vec<KeyTask>,
+    /// The keys that the tasks name in addition to the key of the first task.
+    pub other_keys: Vec<KeyBytes>,
+    /// How many of the first tasks have no earlier task of the connection still to run. Only those may publish.
+    pub in_line: usize,
+    /// The keys of the connection's later tasks that have already run, or None while such tasks may be running. Only if
+    /// they are known may a task that is in line use more than its first key.
+    pub overtaken: Option<Vec<KeyBytes>>,
     pub memory: JobMemory,
+}
+
+impl Job {
+    pub fn new(
+        tasks: Vec<KeyTask>,
+        in_line: usize,
+        overtaken: Option<Vec<KeyBytes>>,
+        memory: JobMemory,
+    ) -> Job {
+        let (first, mut other_keys) = (&tasks[0].0, Vec::new());
+        for (key, task) in &tasks {
+            task.visit_keys(key, &mut |key| {
+                if *key != **first {
+                    other_keys.push(key.into());
+                }
+            });
+        }
+        Job {
+            tasks,
+            other_keys,
+            in_line,
+            overtaken,
+            memory,
+        }
+    }
+
+    pub fn key(&self) -> &KeyBytes {
+        &self.tasks[0].0
+    }
+
+    pub fn is_only_on(&self, key: &KeyBytes) -> bool {
+        self.other_keys.is_empty() && self.key() == key
+    }
+
+    pub fn keys(&self) -> impl DoubleEndedIterator<Item = &KeyBytes> {
+        std::iter::once(self.key()).chain(&self.other_keys)
+    }
+}
+
+/// A script that has done this once never runs beside other tasks again.
+const OUT_OF_ORDER: Reply = Reply::refusal(
+    Refusal::SeveralKeys,
+    "TRYAGAIN the script was not run, because it uses a key outside KEYS that this pipeline uses later",
+);
+
+/// Why a task has no reply yet. It has left the keys as they were.
+pub(crate) enum Interrupt {
+    /// It needs a worker or a further attempt.
+    Slow,
+    /// It has named no key, and wants this one.
+    Moved(KeyBytes),
+    /// It needs a round on several keys.
+    OtherKey,
+    NeedsMemory(Shortfall),
+    /// It must wait for the earlier tasks of its connection.
+    TooEarly,
+    /// It wants a key that it has not named, and that a later task of its connection has already used.
+    TooLate,
+    /// The cluster is unavailable.
+    Failed(Reply),
+}
+
+impl Interrupt {
+    /// Returns the progress of a job whose first task was interrupted, or None if the task just needs another round.
+    pub fn progress(self) -> Option<Progress> {
+        match self {
+            Interrupt::Slow | Interrupt::OtherKey => None,
+            Interrupt::Moved(key) => Some(Progress::Moved(key)),
+            Interrupt::NeedsMemory(shortfall) => Some(Progress::NeedsMemory(shortfall)),
+            Interrupt::TooEarly => Some(Progress::TooEarly),
+            Interrupt::TooLate => Some(Progress::Answered(vec![OUT_OF_ORDER])),
+            Interrupt::Failed(error) => Some(Progress::Failed(1, error)),
+        }
+    }
+}
+
+impl From<Shortfall> for Interrupt {
+    fn from(wanted: Shortfall) -> Interrupt {
+        Interrupt::NeedsMemory(wanted)
+    }
 }
 
 /// What has become of a job.
@@ -64,10 +200,12 @@ pub(crate) enum Progress {
     Answered(Vec<Reply>),
     /// This many tasks have failed with this error because of the cluster's state.
     Failed(usize, Reply),
-    /// Its first task is a script that wants this other key.
+    /// Its first task has named no key, and wants this one.
     Moved(KeyBytes),
-    /// Its first task publishes, and must wait for the earlier tasks of its connection.
+    /// Its first task must wait for the earlier tasks of its connection.
     TooEarly,
     /// Its first task lacks memory.
     NeedsMemory(Shortfall),
+    /// The store has refused to write its keys together, but may accept them in smaller parts.
+    Refused,
 }

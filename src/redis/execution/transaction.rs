@@ -1,7 +1,9 @@
-//! `Transaction`: the watched key and the queued commands of a connection.
+//! `Transaction`: the watched keys and the queued commands of a connection.
 //!
-//! The store can change one key atomically, so a transaction may touch only one key, including the key that it
-//! watches. If the operator agrees, a transaction without `WATCH` may touch more, and is then atomic for each of them.
+//! By default a transaction may touch any keys. The other values of `--redis-transactions` confine it to one key,
+//! always or if it uses `WATCH`.
+
+use std::collections::BTreeMap;
 
 use super::exec::{Exec, Queued};
 use super::need::SLICE_BYTES;
@@ -19,18 +21,18 @@ use crate::redis::workers::Effort;
 
 const SEVERAL_KEYS: Reply = Reply::refusal(
     Refusal::Transaction,
-    "CROSSSLOT a transaction can touch only one key; start the nodes with --redis-transactions per-key to make it \
-     atomic only for each key, or send the commands without MULTI, as pipeline(transaction=False) does in redis-py",
+    "CROSSSLOT a transaction can touch only one key with --redis-transactions single-key; start the nodes without \
+     that option",
 );
 const UNWATCHED_KEY: Reply = Reply::refusal(
     Refusal::SeveralKeys,
-    "CROSSSLOT a transaction with WATCH can watch and touch only one key, even with --redis-transactions per-key; \
-     send the other commands without MULTI, as pipeline(transaction=False) does in redis-py",
+    "CROSSSLOT a transaction with WATCH can watch and touch only one key with this value of --redis-transactions; \
+     start the nodes without that option",
 );
 const ALL_KEYS: Reply = Reply::refusal(
     Refusal::SeveralKeys,
-    "CROSSSLOT a transaction cannot include a command on all keys; send it without MULTI, as \
-     pipeline(transaction=False) does in redis-py",
+    "CROSSSLOT a transaction cannot include a command on all keys with this value of --redis-transactions; start \
+     the nodes without that option",
 );
 
 const NOT_QUEUED: &str = "EXECABORT Transaction discarded because of previous errors.";
@@ -42,10 +44,11 @@ const OVERHEAD: usize = 64;
 /// The state of a connection's transaction. The default is the state without one.
 #[derive(Default)]
 pub(crate) struct Transaction {
-    /// The first stored key that the transaction watches or touches.
+    /// The stored key of a transaction that is confined to one key.
     key: Option<KeyBytes>,
-    /// The version that the key had when it was watched.
-    watched: Option<i64>,
+    /// The version that each stored key had when it was watched.
+    watched: BTreeMap<KeyBytes, i64>,
+    watched_bytes: usize,
     /// True if a `WATCH` has failed. A client that pipelines its commands sends the transaction anyway.
     is_unguarded: bool,
     /// The database that the queued commands leave selected.
@@ -125,31 +128,56 @@ impl Transaction {
 
     /// Returns true if a `WATCH` has failed, and the client has no reason to send `UNWATCH` once it knows.
     pub fn is_only_failed_watch(&self) -> bool {
-        self.is_unguarded && self.watched.is_none() && !self.has_begun()
+        self.is_unguarded && self.watched.is_empty() && !self.has_begun()
     }
 
-    /// Begins `WATCH`. Returns the stored key whose version is needed, unless it is being watched already.
+    /// Begins `WATCH`. Returns the stored keys whose versions are needed. All watched keys may take up to `max_bytes`.
     pub fn begin_watch(
         &mut self,
-        database: Database,
-        keys: &[&[u8]],
-    ) -> Result<Option<KeyBytes>, Reply> {
-        let key = self
-            .only_key(database, keys, UNWATCHED_KEY)
-            .inspect_err(|_| self.is_unguarded = true)?;
-        Ok(if self.watched.is_none() { key } else { None })
+        client: &Client,
+        names: &[&[u8]],
+        max_bytes: usize,
+    ) -> Result<Vec<KeyBytes>, Reply> {
+        self.new_keys(client, names, max_bytes)
+            .inspect_err(|_| self.is_unguarded = true)
     }
 
-    /// Returns the reply to `WATCH`, given the reply to `Operation::Version`. A tombstone's version counts too, so
+    fn new_keys(
+        &mut self,
+        client: &Client,
+        names: &[&[u8]],
+        max_bytes: usize,
+    ) -> Result<Vec<KeyBytes>, Reply> {
+        if client.service.settings.transactions != Transactions::Atomic {
+            self.key = self.only_key(client.database, names, UNWATCHED_KEY)?;
+        }
+        let keys = names.iter().map(|name| stored_key(client.database, name));
+        let mut keys: Vec<KeyBytes> = keys.collect::<Result<_, _>>()?;
+        keys.retain(|key| !self.watched.contains_key(key));
+        self.watched_bytes += keys.iter().map(|key| key.len() + OVERHEAD).sum::<usize>();
+        if self.watched_bytes > max_bytes {
+            let message = format!("the watched keys may have at most {max_bytes} bytes");
+            return Err(Reply::refused(Refusal::OverLimit, message));
+        }
+        Ok(keys)
+    }
+
+    /// Returns the reply to `WATCH`, given the replies to `Operation::Version`. A tombstone's version counts too, so
     /// that a key that is created and deleted again has changed.
-    pub fn end_watch(&mut self, key: KeyBytes, version: Reply) -> Reply {
-        let Reply::Integer(version) = version else {
-            self.is_unguarded = true;
-            return version;
-        };
-        self.watched = Some(version);
-        self.key = Some(key);
+    pub fn end_watch(&mut self, keys: Vec<KeyBytes>, versions: Vec<Reply>) -> Reply {
+        for (key, version) in keys.into_iter().zip(versions) {
+            let Reply::Integer(version) = version else {
+                self.is_unguarded = true;
+                return version;
+            };
+            self.watched.entry(key).or_insert(version);
+        }
         OK
+    }
+
+    /// Returns the memory of the watched keys.
+    pub fn watched_bytes(&self) -> usize {
+        self.watched_bytes
     }
 
     /// Queues a command. The queue may take up to `max_bytes`.
@@ -161,8 +189,9 @@ impl Transaction {
         max_bytes: usize,
     ) -> Outcome {
         let (service, database) = (&client.service, self.database);
+        let mode = service.settings.transactions;
         let is_slow = match command.handler {
-            Handler::AllKeys(..) => return Err(ALL_KEYS),
+            Handler::AllKeys(..) if mode != Transactions::Atomic => return Err(ALL_KEYS),
             // A queued `AUTH` could hand the subscription to a user who lacks the right to it.
             _ if command.name == "monitor" => {
                 return Err(Reply::error(
@@ -173,9 +202,9 @@ impl Transaction {
             Handler::Script(eval) => eval.may_publish(service, arguments),
             _ => command.is_slow(),
         };
-        if self.watched.is_some() {
+        if mode != Transactions::Atomic && !self.watched.is_empty() {
             self.only_key(database, &command.keys(arguments), UNWATCHED_KEY)?;
-        } else if service.settings.transactions == Transactions::SingleKey {
+        } else if mode == Transactions::SingleKey {
             self.key = self.only_key(database, &command.keys(arguments), SEVERAL_KEYS)?;
         }
         if let Handler::Select(select) = command.handler {
@@ -203,7 +232,7 @@ impl Transaction {
         Ok(Reply::status("QUEUED"))
     }
 
-    /// Begins `EXEC`, and returns the transaction's task for each key.
+    /// Begins `EXEC`, and returns the transaction's tasks.
     pub fn begin_exec(
         self,
         client: &Client,
@@ -219,7 +248,12 @@ impl Transaction {
                 "EXECABORT Transaction discarded because an earlier WATCH on this connection has failed.",
             ));
         }
-        Exec::begin(client, queue.commands, self.key.zip(self.watched), effort)
+        Exec::begin(
+            client,
+            queue.commands,
+            self.watched.into_iter().collect(),
+            effort,
+        )
     }
 
     /// Returns the transaction's stored key once it includes `keys`. Fails with `refusal` if there would be several.

@@ -1,31 +1,28 @@
 //! `Updater`: runs the jobs of all connections that must read a key before they can write it.
 //!
-//! Each key has one [`Group`] at most, so the connections of a node never compete for a key. The jobs that arrive
-//! during a round wait for the next, and a busier key therefore has larger rounds.
+//! A job joins the [`Group`] that has one of its keys, so the connections of a node seldom compete for a key. The jobs
+//! that arrive during a round wait for the next, and a busier key therefore has larger rounds.
 //!
 //! One thread takes all groups through their rounds without blocking, and starts their calls together. A round that
-//! must block or compute for long goes to a worker. So does the round of a key that other nodes compete for, because it
-//! waits for a turn.
+//! must block or compute for long goes to a worker. So does a round on several keys, and the round of a key that other
+//! nodes compete for, because it waits for a turn.
 
-use std::collections::hash_map::{Entry as MapEntry, HashMap};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::{io, mem};
 
-use foldhash::fast::RandomState;
-
+use super::arrivals::Arrivals;
 use super::contention::{Contention, back_off};
-use super::group::{Applied, Group, Waiting};
+use super::group::{Applied, Group};
 use super::need::{Answer, StoreCall};
 use super::task::{Job, Progress};
 use crate::base::collector::Collector;
-use crate::protocol::placement::KeyBytes;
 use crate::redis::state::service::Service;
 use crate::redis::wire::reply::Reply;
 use crate::redis::workers::{Effort, Workers, max_for_updater};
 use crate::store::Entry;
-use crate::store::access::{Calls, Found};
-use crate::sys::{Condvar, Instant, Mutex, thread};
+use crate::store::access::{Calls, Found, Outcome};
+use crate::sys::{Condvar, Mutex, thread};
 
 pub(crate) struct Updater {
     pub service: Arc<Service>,
@@ -38,9 +35,7 @@ pub(crate) struct Updater {
 
 #[derive(Default)]
 struct Queues {
-    /// The keys that have a group, with the jobs for its next round.
-    arrivals: HashMap<KeyBytes, Vec<Waiting>, RandomState>,
-
+    arrivals: Arrivals,
     steps: Vec<(Group, Step)>,
     is_stopped: bool,
 }
@@ -53,42 +48,6 @@ enum Step {
     /// The round must begin again on a thread that may block.
     MoveToWorker,
     End,
-}
-
-impl Queues {
-    /// Queues a job, and returns a new group if its key has none.
-    fn add(&mut self, job: Job, collector: &Collector<Progress>) -> Option<Group> {
-        let waiting = Waiting {
-            tasks: job.tasks,
-            publishers: job.publishers,
-            memory: job.memory,
-            since: Instant::now(),
-            progress: collector.add_slot(),
-        };
-        match self.arrivals.entry(job.key) {
-            MapEntry::Occupied(mut arrivals) => {
-                arrivals.get_mut().push(waiting);
-                None
-            }
-            MapEntry::Vacant(vacant) => {
-                Some(Group::new(vacant.insert_entry(vec![waiting]).key().clone()))
-            }
-        }
-    }
-
-    /// Lets the new jobs of its key join a group. Returns false, and ends the group, if it has no jobs.
-    fn refill(&mut self, group: &mut Group) -> bool {
-        group.jobs.extend(
-            self.arrivals
-                .get_mut(&group.key)
-                .map(mem::take)
-                .unwrap_or_default(),
-        );
-        if group.jobs.is_empty() {
-            self.arrivals.remove(&group.key);
-        }
-        !group.jobs.is_empty()
-    }
 }
 
 impl Updater {
@@ -122,7 +81,7 @@ impl Updater {
             let collector = Collector::with_capacity(jobs.len());
             groups.extend(
                 jobs.into_iter()
-                    .filter_map(|job| queues.add(job, &collector)),
+                    .filter_map(|job| queues.arrivals.add(job, &collector)),
             );
             collectors.push(collector);
         }
@@ -137,7 +96,11 @@ impl Updater {
             return self.submit(vec![jobs]).swap_remove(0).wait();
         }
         let collector = Collector::with_capacity(1);
-        let group = self.queues.lock().add(jobs.swap_remove(0), &collector);
+        let group = self
+            .queues
+            .lock()
+            .arrivals
+            .add(jobs.swap_remove(0), &collector);
         if let Some(group) = group {
             self.run_round(group, Step::Begin, None);
         }
@@ -146,30 +109,37 @@ impl Updater {
 
     /// Passes groups to the updater's thread. A group whose round has ended begins the next if it has jobs left.
     fn schedule(self: &Arc<Self>, groups: impl IntoIterator<Item = (Group, Step)>) {
-        let mut queues = self.queues.lock();
-        for (mut group, step) in groups {
-            match step {
-                Step::End if queues.refill(&mut group) => queues.steps.push((group, Step::Begin)),
-                Step::End => (),
-                _ => queues.steps.push((group, step)),
+        let (mut queues, mut for_workers) = (self.queues.lock(), Vec::new());
+        for (mut group, mut step) in groups {
+            if matches!(step, Step::End) {
+                if !queues.arrivals.refill(&mut group) {
+                    continue;
+                }
+                step = Step::Begin;
+            }
+            if matches!(step, Step::Begin) && group.needs_several_keys() {
+                for_workers.push(group);
+            } else {
+                queues.steps.push((group, step));
             }
         }
         if queues.is_stopped {
-            let steps = mem::take(&mut queues.steps);
-            drop(queues);
-            for (group, _) in steps {
-                self.hand_to_worker(group);
-            }
-        } else if !queues.steps.is_empty() {
-            drop(queues);
+            for_workers.extend(queues.steps.drain(..).map(|(group, _)| group));
+        }
+        let has_steps = !queues.steps.is_empty();
+        drop(queues);
+        if has_steps {
             self.has_steps.notify_one();
+        }
+        for group in for_workers {
+            self.hand_to_worker(group);
         }
     }
 
     /// Lets a worker run the round from its beginning.
     fn hand_to_worker(self: &Arc<Self>, group: Group) {
         if let Err((_, mut group)) = self.workers.run((self.clone(), group)) {
-            while self.queues.lock().refill(&mut group) {
+            while self.queues.lock().arrivals.refill(&mut group) {
                 group.fail(&Reply::error(
                     "TRYAGAIN the node could not start a thread, so the command was not executed",
                 ));
@@ -232,7 +202,13 @@ impl Updater {
     }
 
     fn begin(&self, group: &mut Group, effort: Effort) -> Step {
-        self.queues.lock().refill(group);
+        self.queues.lock().arrivals.refill(group);
+        if group.needs_several_keys() {
+            return match effort {
+                Effort::Brief => Step::MoveToWorker,
+                Effort::Unlimited => self.transact(group),
+            };
+        }
         group.turn = self.contention.turn_for(group);
         let Some(turn) = group.turn else {
             return Step::Call(group.read());
@@ -247,24 +223,52 @@ impl Updater {
         Step::Apply(entry)
     }
 
-    /// Applies a group's tasks. If that panics, only its present jobs fail.
+    /// Applies a group's tasks to the entry of its key.
     fn apply(&self, group: &mut Group, entry: Option<Entry>, effort: Effort) -> Step {
         // Most jobs of a busy key arrive while a worker waits for the key's turn.
         if effort == Effort::Unlimited {
             let early_jobs = group.jobs.len();
-            self.queues.lock().refill(group);
+            self.queues.lock().arrivals.refill(group);
             group.late_jobs = group.jobs.len() - early_jobs;
         }
-        match catch_unwind(AssertUnwindSafe(|| {
-            group.apply(&self.service, entry, effort)
-        })) {
-            Ok(Applied::Write(write)) => return Step::Call(StoreCall::Write(vec![*write])),
-            Ok(Applied::TooSlow) => return Step::MoveToWorker,
-            Ok(Applied::Done) => (),
-            Err(_) => group.jobs.clear(),
-        }
-        if let Some(turn) = group.turn {
+        let step = match guarded(group, |group| {
+            group.apply_to_one_key(&self.service, entry, effort)
+        }) {
+            Applied::Commit(_, writes) => return Step::Call(StoreCall::Write(writes)),
+            Applied::Restart if effort == Effort::Brief => Step::MoveToWorker,
+            Applied::Restart => Step::Begin,
+            Applied::Done => Step::End,
+        };
+        if let Some(turn) = group.turn.take() {
             self.service.store.give_up_turn(&group.key, turn);
+        }
+        step
+    }
+
+    /// Runs a round on several keys, and repeats it until it has not lost. Blocks.
+    fn transact(&self, group: &mut Group) -> Step {
+        let service = &self.service;
+        let mut transaction = service.store.transaction(group.deadline());
+        while !group.jobs.is_empty() {
+            if let Err(error) = transaction.begin(group.keys().map(|key| &key[..])) {
+                group.fail(&error.into());
+                break;
+            }
+            // Most jobs of busy keys arrive while the round waits for its turn.
+            self.queues.lock().arrivals.refill(group);
+            let Applied::Commit(seen, writes) = guarded(group, |group| {
+                group.apply_to_several_keys(service, &transaction)
+            }) else {
+                break;
+            };
+            let result = transaction.commit(&seen, writes);
+            if result != Ok(Outcome::Conflict) {
+                // The next round of another node need not wait for this round's messages.
+                drop(transaction);
+                group.finish(service, result);
+                break;
+            }
+            group.finish(service, result);
         }
         Step::End
     }
@@ -281,10 +285,25 @@ impl Updater {
                 if let (Some(_), Ok(executed)) = (group.turn, &results[0]) {
                     self.contention.record(group, executed.outcome.version);
                 }
-                group.finish(&self.service, results.swap_remove(0));
+                let outcome =
+                    results
+                        .swap_remove(0)
+                        .map(|executed| match executed.outcome.is_unmet {
+                            true => Outcome::Conflict,
+                            false => Outcome::Committed,
+                        });
+                group.finish(&self.service, outcome);
             }
             Answer::Updated(_) | Answer::Published(_) => unreachable!("a round reads and writes"),
         }
         Step::End
     }
+}
+
+/// Applies a group's tasks. If that panics, only its present jobs fail.
+fn guarded(group: &mut Group, apply: impl FnOnce(&mut Group) -> Applied) -> Applied {
+    catch_unwind(AssertUnwindSafe(|| apply(group))).unwrap_or_else(|_| {
+        group.jobs.clear();
+        Applied::Done
+    })
 }

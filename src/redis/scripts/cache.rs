@@ -28,7 +28,7 @@ pub(crate) struct Cached {
 }
 
 impl Cached {
-    /// Returns true if the key that the script will touch can be told from its arguments.
+    /// Returns true if the script can be expected to touch only its first declared key.
     pub fn is_predictable(&self) -> bool {
         self.has_run.load(Relaxed) && !self.has_strayed.load(Relaxed)
     }

@@ -1,4 +1,4 @@
-//! `Invocation`: one call of a script, and what it does outside its key.
+//! `Invocation`: one call of a script, and what it does outside its keys.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
@@ -8,6 +8,7 @@ use super::cache::Cached;
 use crate::auth::Principal;
 use crate::diststore::BusMessage;
 use crate::protocol::databases::{Database, MARKER};
+use crate::protocol::placement::KeyBytes;
 use crate::redis::profile::Profile;
 use crate::redis::wire::reply::Resp;
 use crate::sys::Mutex;
@@ -19,6 +20,8 @@ pub(crate) const NO_KEY: &[u8] = MARKER;
 pub(crate) struct Invocation {
     pub cached: Arc<Cached>,
     pub keys: Vec<Vec<u8>>,
+    /// The stored form of the declared keys other than the first.
+    pub other_keys: Vec<KeyBytes>,
     pub values: Vec<Vec<u8>>,
     pub is_read_only: bool,
     pub principal: Principal,
@@ -41,7 +44,7 @@ impl Invocation {
     }
 }
 
-/// What a script does outside its key. It waits until the script's write has committed.
+/// What a script does outside its keys. It waits until the script's write has committed.
 #[derive(Default)]
 pub(crate) struct Effects {
     pub publications: Vec<Arc<BusMessage>>,

@@ -35,6 +35,8 @@ const SENTINEL_MEMORY: usize = 4 << 20;
 /// Which transactions the port accepts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Transactions {
+    /// Run a transaction on any keys as a whole, as Redis does
+    Atomic,
     /// Refuse a transaction that touches more than one key
     SingleKey,
     /// Accept it unless it uses WATCH. It is atomic for each key, but not as a whole
@@ -44,9 +46,9 @@ pub(crate) enum Transactions {
 /// Which commands of a connection may take effect out of order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Pipelines {
-    /// Run commands on different keys together if they are of one kind, or repeat for key after key
+    /// Run consecutive commands of one kind at the same time if their keys differ
     ByKind,
-    /// Run one command after another, as Redis does. Each takes a round trip between nodes
+    /// Keep the order of all commands, as Redis does. A pipeline of writes then costs as much as a transaction
     Ordered,
 }
 

@@ -39,15 +39,13 @@ pub(crate) struct Rates {
 }
 
 impl Statistics {
-    pub fn record_read(&self, is_hit: bool) {
-        let RedisLookups { hits, misses } = &*self.lookups;
-        let counter = if is_hit { hits } else { misses };
-        counter.fetch_add(1, Relaxed);
-    }
-
     pub fn record_reads(&self, hits: u64, misses: u64) {
-        self.lookups.hits.fetch_add(hits, Relaxed);
-        self.lookups.misses.fetch_add(misses, Relaxed);
+        // All threads share these counters.
+        for (counter, count) in [(&self.lookups.hits, hits), (&self.lookups.misses, misses)] {
+            if count > 0 {
+                counter.fetch_add(count, Relaxed);
+            }
+        }
     }
 
     pub fn totals(&self, server: &ServerHandle) -> [u64; 3] {

@@ -46,6 +46,10 @@ pub(crate) fn cursor(argument: &[u8]) -> Result<u64, Reply> {
     cursor.ok_or(Reply::error("ERR invalid cursor"))
 }
 
+pub(crate) fn database(argument: &[u8]) -> Result<Database, Reply> {
+    Database::new(integer(argument)?).ok_or(Reply::error("ERR DB index is out of range"))
+}
+
 pub(crate) fn stored_key(database: Database, key: &[u8]) -> Result<KeyBytes, Reply> {
     // A read of such a key would not fit into a message to its replica.
     if key.len() > MAX_VALUE {

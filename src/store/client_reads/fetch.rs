@@ -13,7 +13,7 @@ use log::debug;
 use crate::base::refusal::StoreError;
 use crate::protocol::placement::{Key, KeyBytes, ProcessId};
 use crate::protocol::transactions::Intent;
-use crate::protocol::types::call_deadline;
+use crate::protocol::types::{TOMBSTONE_LIFE, call_deadline};
 use crate::protocol::versions::{Entry, Value};
 use crate::store::cluster::throttle::Throttle;
 use crate::store::cluster::view::View;
@@ -139,6 +139,31 @@ impl Fetcher {
         self.lookup.local_reads.fetch_add(1, Relaxed);
         log_found(key.bytes, entry.as_ref());
         Some(entry)
+    }
+
+    /// Works like [`entry_at_hand`](Fetcher::entry_at_hand) for the entries that `keys` have had at one instant, if
+    /// their values have at most `max_bytes`. No key has changed between the two times that it is read.
+    pub fn entries_at_hand(
+        &self,
+        keys: &[Key<'_>],
+        max_bytes: usize,
+    ) -> Option<Vec<Option<Entry>>> {
+        let (routing, began) = (self.view.routing(), Instant::now());
+        let entries = self
+            .lookup
+            .local
+            .read_at_one_instant(&routing, keys, max_bytes)?;
+        let mut found = keys.iter().zip(&entries);
+        if !found.all(|(key, entry)| self.is_final_answer(&routing, *key, entry.as_ref()))
+            || began.elapsed() >= TOMBSTONE_LIFE
+        {
+            return None;
+        }
+        self.throttle.record_call();
+        self.lookup
+            .local_reads
+            .fetch_add(keys.len() as u64, Relaxed);
+        Some(entries)
     }
 
     /// Like [`entry_at_hand`](Fetcher::entry_at_hand), but the expiry is a date. Returns None if the conversion would

@@ -1,5 +1,5 @@
-//! `Releases`: keeps store nodes of version 0.1.2 or earlier out of the cluster, and lets those of 0.1.3 in only when no
-//! member holds anything of a transaction (see [`levels`](super::levels)).
+//! `Releases`: keeps store nodes of version 0.1.2 or earlier out of the cluster, and lets those of 0.1.3 in only when
+//! no member holds anything of a transaction (see [`levels`](super::levels)).
 //!
 //! A retired node has no lineage, and would bring deleted keys back. Its messages are refused before they change
 //! anything. Since version 0.1.4, gossip and consensus reports state the sender's feature level. All earlier

@@ -28,6 +28,7 @@ use crate::node::Node;
 use crate::protocol::features::{Feature, OLDEST_LEVEL};
 use crate::protocol::limits::max_stored;
 use crate::protocol::placement::{Key, ProcessId};
+use crate::protocol::types::ATTEMPT_LIFETIME_MS;
 use crate::store::consensus::Agreement;
 use crate::store::rebalance::{ReadRoute, Reason, Rebalance, Routing, WriteTicket};
 use crate::store::storage::Storage;
@@ -52,6 +53,8 @@ pub(crate) struct View {
     pub retries: AtomicU64,
     /// The number of long transactions on this node that rely on no tombstone being dropped in the cluster.
     pub tombstone_holds: AtomicU64,
+    /// The [`clock_ms`](View::clock_ms) until which the last writes of a former member may be retried.
+    orphans_until: AtomicU64,
     pub(super) storage: Arc<Storage>,
     /// The data directory, if there is one. The lock is held while the lineage is saved.
     pub(super) lineage_directory: Mutex<Option<PathBuf>>,
@@ -84,6 +87,7 @@ impl View {
             started: Instant::now(),
             retries: AtomicU64::new(0),
             tombstone_holds: AtomicU64::new(0),
+            orphans_until: AtomicU64::new(0),
             storage: storage.clone(),
             lineage_directory: Mutex::default(),
             routing: ArcSwap::from_pointee(state.routing()),
@@ -162,6 +166,12 @@ impl View {
         } else {
             self.levels.lowest(&self.routing())
         }
+    }
+
+    /// Returns true if a replica may hold a write that this node has never seen, and whose client may still ask for it.
+    pub fn may_have_orphans(&self) -> bool {
+        let until = self.orphans_until.load(Relaxed);
+        until > 0 && self.clock_ms() < until
     }
 
     /// Returns the length of the longest stored value that fits into a message between nodes.
@@ -407,7 +417,20 @@ impl Drop for RebalanceGuard<'_> {
                     self.view.node.choose_cluster_id();
                 }
             }
-            self.view.routing.store(Arc::new(self.guard.routing()));
+            let routing = Arc::new(self.guard.routing());
+            if !routing.is_settled() {
+                self.view.storage.snapshots.end_all();
+            }
+            if self
+                .view
+                .routing()
+                .active_members()
+                .any(|member| routing.is_gone(member))
+            {
+                let until = self.view.clock_ms() + ATTEMPT_LIFETIME_MS;
+                self.view.orphans_until.store(until, Relaxed);
+            }
+            self.view.routing.store(routing);
             // Some steps have to wait until requests can see the new snapshot. Those steps change the
             // rebalance again, which is why this is a loop.
             self.guard.on_published();

@@ -4,13 +4,12 @@
 //! becomes the next primary. The new primary then executes write W2 of the same key before a replay of W1
 //! reaches it. Nobody will ever read W1, and yet some replicas have cached a successful result for it.
 //!
-//! If W2 is a plain put, the cached result is still correct, because W1 can count as having taken effect just
-//! before W2. A conditional write, an update, a deletion and a rollback are different, because each depends on
-//! the entry that it replaces. No other write fits between that entry and W2. In that case W1 is *skipped*: it
-//! has had no effect, and a retry of W1 must be executed instead of being answered from the cache.
+//! W2 depends on the entry that it replaces, if only because it reports whether the key had a value. No other write
+//! fits between that entry and W2. W1 is therefore *skipped*: it has had no effect, and a retry of W1 must be
+//! executed instead of being answered from the cache.
 //!
-//! A write that depends on the previous entry therefore names the version that it replaces. Each replica then
-//! forgets the results of its pending writes whose versions lie between that version and the new version.
+//! To that end W2 names the version that it replaces, though a plain put does so only after a member has gone. Each
+//! replica then forgets the results of its pending writes whose versions lie between that version and the new one.
 
 use std::ops::Range;
 

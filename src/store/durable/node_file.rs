@@ -6,7 +6,7 @@
 //! | 2 | Nodes with zones in its state. |
 //! | 3 | Rows with the [intents and commit records](crate::protocol::transactions) of transactions. |
 //!
-//! The file states the lowest format that fits, so that earlier releases can open the directory for as long as possible.
+//! The file states the lowest format that fits, so that earlier releases can open the directory as long as possible.
 //!
 //! # Changing the format
 //!

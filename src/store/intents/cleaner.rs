@@ -27,6 +27,9 @@ pub(crate) const RECORD_LIFE: Duration = Duration::from_secs(30);
 /// How long [`Cleaner::pause_transactions`] may take. It is below the timeout of its caller.
 const PAUSE_TIMEOUT: Duration = Duration::from_millis(300);
 
+/// How long the cleaning of one round may take, so that an unreachable key leaves time for the other rounds.
+const ROUND_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// Shared between threads.
 pub(crate) struct Cleaner {
     view: Arc<View>,
@@ -92,7 +95,7 @@ impl Cleaner {
                     .resolver
                     .is_abandoned(id, entry.version, unless_due(RECORD_LIFE))
                 {
-                    log_failure(self.remove_record(id, deadline));
+                    log_failure(self.remove_record(id, share_of(deadline)));
                 }
             } else if let Some(held) = Held::of(key, Some(&entry))
                 && self.resolver.is_older(&held, unless_due(INTENT_LIFE))
@@ -134,7 +137,7 @@ impl Cleaner {
         for of_round in intents.chunk_by(|one, next| one.round == next.round) {
             log_failure(
                 self.resolver
-                    .end(of_round, patience, asker, deadline)
+                    .end(of_round, patience, asker, share_of(deadline))
                     .map(drop),
             );
         }
@@ -155,6 +158,10 @@ impl Cleaner {
         self.resolver.release(steps, deadline)?;
         self.resolver.delete_record(id, entry.version, deadline)
     }
+}
+
+fn share_of(deadline: Instant) -> Instant {
+    deadline.min(Instant::now() + ROUND_TIMEOUT)
 }
 
 fn log_failure(result: Result<(), StoreError>) {

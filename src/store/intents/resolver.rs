@@ -206,6 +206,8 @@ impl Resolver {
         asker: Asker,
         deadline: Instant,
     ) -> Result<BTreeMap<Round, Verdict>, StoreError> {
+        // The sides of a partition may merge while the verdicts are read.
+        let was_only_side = self.is_only_side();
         let (mut verdicts, mut asked) = (BTreeMap::new(), BTreeSet::new());
         for held in intents {
             if asked.insert(held.round)
@@ -215,7 +217,7 @@ impl Resolver {
                 verdicts.insert(held.round, verdict);
             }
         }
-        let may_undo = asker == Asker::Writer || self.is_only_side();
+        let may_undo = asker == Asker::Writer || (was_only_side && self.is_only_side());
         let releases = intents.iter().filter_map(|held| {
             let verdict = *verdicts.get(&held.round)?;
             let step = Step::Release(held.round, verdict);

@@ -77,6 +77,32 @@ impl LocalReads {
         self.confirm(routing).then_some(entry)
     }
 
+    /// Works like [`read`](LocalReads::read) for several keys, whose values may have `max_bytes` in total. It reads all
+    /// versions a second time, and gives up unless they are the same.
+    pub fn read_at_one_instant(
+        &self,
+        routing: &Routing,
+        keys: &[Key<'_>],
+        max_bytes: usize,
+    ) -> Option<Vec<Option<Entry>>> {
+        let (mut entries, mut bytes) = (Vec::with_capacity(keys.len()), 0);
+        for key in keys {
+            let entry = self.peek(routing, *key, Purpose::Value, |row| row.entry())?;
+            bytes += entry.as_ref().map_or(0, Entry::value_len);
+            if bytes > max_bytes {
+                return None;
+            }
+            entries.push(entry);
+        }
+        // A write cannot commit before it has changed the version here. The last key was read at the instant itself.
+        let mut earlier = keys.iter().zip(&entries).rev().skip(1);
+        let is_unchanged = |(key, entry): (&Key<'_>, &Option<Entry>)| {
+            self.storage.table.version(*key) == entry.as_ref().map(|entry| entry.version)
+        };
+        (earlier.all(is_unchanged) && self.are_possible() && self.confirm(routing))
+            .then_some(entries)
+    }
+
     /// Returns false if there is a legacy node. It does not replicate the puts that it receives, and must be asked too.
     pub(super) fn are_possible(&self) -> bool {
         !self.view.node.has_legacy()

@@ -10,6 +10,7 @@ pub(super) mod key_log;
 pub(super) mod memory;
 pub mod pending_writes;
 pub(super) mod recovered;
+mod snapshots;
 
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, LazyLock, OnceLock};
@@ -23,6 +24,7 @@ use self::key_locks::KeyLocks;
 use self::memory::MemoryBudget;
 use self::pending_writes::PendingWrites;
 use self::recovered::Recovered;
+use self::snapshots::Snapshots;
 use crate::base::error::Error;
 use crate::base::refusal::StoreError;
 use crate::protocol::limits::StoreLimits;
@@ -49,6 +51,7 @@ pub(crate) struct Storage {
     /// The keys and prefixes whose watchers must hear of writes.
     pub hints: Hints,
     pub awaited: AwaitedKeys,
+    pub snapshots: Snapshots,
     /// The entries that were on disk when this process started, or None once they are not needed any more.
     pub recovered: ArcSwapOption<Recovered>,
     pub limits: StoreLimits,

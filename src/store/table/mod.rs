@@ -43,6 +43,7 @@ use crate::protocol::databases::DATABASES;
 use crate::protocol::limits::COUNTED;
 use crate::protocol::placement::{Key, KeyBytes, Placement, ProcessId};
 use crate::protocol::stripes::points_of;
+use crate::protocol::transactions::is_record;
 use crate::protocol::versions::{Entry, written_at};
 use crate::sys::{Instant, Mutex, MutexGuard, Recycled};
 
@@ -385,6 +386,8 @@ impl Table {
             let brief_until = written_at(row.version) + BRIEF_LIFE.as_millis() as i64;
             match row.expires_at() {
                 _ if row.is_tombstone => [0, 0, 1, size, 0, 0, 0],
+                // The receipt of a transaction is a cached result. Users could not free its memory.
+                Some(_) if is_record(row.key().bytes) => [0, 0, 0, 0, 1, 0, 0],
                 Some(time) if time <= brief_until => [keys, size, 0, 0, 1, size, 0],
                 Some(_) => [keys, size, 0, 0, 1, 0, 0],
                 None => [keys, size, 0, 0, 0, 0, row.is_internal().into()],

@@ -357,6 +357,16 @@ impl StoreSyncHandler for StoreHandler {
             .read_within(scan, |page| tariffs::of_values(&page.keys))
     }
 
+    fn handle_take_snapshot(
+        &self,
+        placement_id: i64,
+        id: i64,
+        step: wire::SnapshotStep,
+    ) -> thrift::Result<()> {
+        caller::check("a snapshot", TO_READ_ALL)?;
+        self.scanner.take_snapshot(placement_id as u64, id, step)
+    }
+
     fn handle_scan_sorted(
         &self,
         placement_id: i64,

@@ -14,7 +14,7 @@ pub(super) const METHODS: [(Right<'static>, &str); 4] = [
         Right::Anyone,
         "get put write fetch unset write_if unset_if increment touch write_keeping_ttl write_many update_many \
          fetch_many list_keys wait_for_change wait_for_prefix wait_for_lock scan scan_sorted write_as_primary \
-         update_as_primary held_copy fetch_atomically write_atomically",
+         update_as_primary held_copy fetch_atomically write_atomically take_snapshot",
     ),
     (Right::User, "topology stats"),
     (Right::Admin, "forget_directories"),

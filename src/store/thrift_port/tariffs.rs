@@ -29,7 +29,8 @@ pub(super) fn of_method<'a>(memory: &'a WorkMemory, method: &str) -> Option<Tari
         "get" | "held_copy" => tariff.can_refuse = false,
         "write" | "write_if" | "write_keeping_ttl" | "write_many" | "update_many" | "unset"
         | "unset_if" | "increment" | "touch" | "fetch" | "fetch_many" | "list_keys" | "scan"
-        | "scan_sorted" | "wait_for_change" | "wait_for_prefix" | "wait_for_lock" => (),
+        | "scan_sorted" | "wait_for_change" | "wait_for_prefix" | "wait_for_lock"
+        | "fetch_atomically" | "write_atomically" => (),
         _ => return None,
     }
     Some(tariff)

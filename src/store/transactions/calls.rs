@@ -18,7 +18,7 @@ use crate::protocol::versions::Entry;
 use crate::store::replica_reads::Purpose;
 use crate::sys::Instant;
 
-/// How long a receipt is kept. Clients give up a call well before that.
+/// How long a receipt is kept. Clients give up a call well before that, and so does a round that began before it.
 const RECEIPT_LIFE: Duration = Duration::from_secs(60);
 
 /// The bytes that a reply needs for each key in addition to its value.
@@ -74,7 +74,9 @@ impl Transactions {
         if written.iter().any(|key| is_record(key)) {
             return Err(RefusalKind::Invalid.because("a key is reserved for transactions"));
         }
-        let (deadline, receipt) = (call_deadline(), id.map(receipt_key));
+        let id = id.filter(|_| !writes.is_empty());
+        let receipt = id.map(|id| receipt_key(id.origin, id.number));
+        let deadline = call_deadline();
         let mut transaction = Transaction::new(self, deadline);
         loop {
             let compared = comparisons.iter().map(|comparison| &comparison.key[..]);

@@ -17,6 +17,7 @@ use crate::protocol::versions::Entry;
 use crate::store::intents::resolver::Held;
 use crate::store::replica_reads::Purpose;
 use crate::store::writing::writer::Written;
+use crate::sys::Instant;
 
 /// A key that a transaction has read and does not write.
 #[derive(Debug, Clone)]
@@ -70,12 +71,13 @@ impl Locked {
 }
 
 impl Transactions {
-    /// Runs a round. `next_id` numbers its writes. `keeps_tombstones` says whether all tombstones still exist that
-    /// have been written since the transaction began to read.
+    /// Runs a round, which commits only if it has its locks by `deadline`. `next_id` numbers its writes.
+    /// `keeps_tombstones` says whether all tombstones still exist that have been written since the reads began.
     pub(super) fn run_round(
         &self,
         seen: &[Seen],
         mut writes: Vec<WriteRequest>,
+        deadline: Instant,
         mut next_id: impl FnMut() -> WriteId,
         keeps_tombstones: impl Fn() -> bool,
     ) -> Result<Ending, StoreError> {
@@ -92,7 +94,7 @@ impl Transactions {
         let locks = Vec::from_iter(locks.map(|(key, result)| Locked { key, result }));
 
         match self.check_locks(seen, &locks, keeps_tombstones) {
-            Ok(contested) if contested.is_empty() => (),
+            Ok(contested) if contested.is_empty() && Instant::now() < deadline => (),
             failed => {
                 let restored = self.abort(round, &locks, Some(record), next_id);
                 let contested = failed.map_err(unchanged)?;

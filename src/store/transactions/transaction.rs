@@ -17,7 +17,7 @@ use super::round::{Ending, Loss, Seen};
 use crate::base::refusal::{RefusalKind, StoreError};
 use crate::protocol::placement::{KeyBytes, ProcessId};
 use crate::protocol::request::{Condition, WriteId, WriteRequest};
-use crate::protocol::types::CALL_TIMEOUT;
+use crate::protocol::types::{CALL_TIMEOUT, TOMBSTONE_LIFE};
 use crate::store::writing::turns::Turn;
 use crate::sys::{Instant, Mutex};
 
@@ -27,8 +27,8 @@ const MAX_LOSSES: u32 = 2;
 /// The time that a turn allows in addition to twice the time of the previous attempt.
 const SPARE_TIME: Duration = Duration::from_millis(250);
 
-/// No tombstone is dropped within this time after it was written. The sweeper waits twice as long.
-const TOMBSTONE_LIFE: Duration = Duration::from_secs(1);
+/// How long after the deadline an attempt may still commit. Its caller may have sent it elsewhere in the meantime.
+const MAX_OVERTIME: Duration = Duration::from_secs(20);
 
 /// How long a key counts as busy after a loss, and how many keys do so at most.
 const BUSY_TIME: Duration = Duration::from_secs(1);
@@ -115,6 +115,10 @@ impl<'a> Transaction<'a> {
                 "other writers have kept changing the keys of the transaction, which has changed nothing; try again",
             ));
         }
+        // Something other than a rival is in the way, such as a snapshot that is being taken.
+        if self.losses > MAX_LOSSES + 1 {
+            transactions.view.pause();
+        }
         let (is_exclusive, previous) = (self.losses >= MAX_LOSSES, mem::take(&mut self.keys));
         self.turns = if is_exclusive {
             keys.map(KeyBytes::from).chain(previous).collect()
@@ -183,7 +187,13 @@ impl<'a> Transaction<'a> {
                     ..Loss::default()
                 }),
             },
-            _ => transactions.run_round(seen, writes, next_id, keeps_tombstones)?,
+            _ => transactions.run_round(
+                seen,
+                writes,
+                self.deadline + MAX_OVERTIME,
+                next_id,
+                keeps_tombstones,
+            )?,
         };
         match ending {
             Ending::Committed => {

@@ -1,13 +1,14 @@
-//! `GEOSEARCH`, and its older forms `GEORADIUS` and `GEORADIUSBYMEMBER`.
+//! `GEOSEARCH` and `GEOSEARCHSTORE`, and their older forms `GEORADIUS` and `GEORADIUSBYMEMBER`.
 
 use super::grid::{Place, Shape};
 use super::notation::{coordinates, distance, parse_place, parse_unit};
 use crate::protocol::collections::{Collection, Item, Kind};
-use crate::redis::commands::collections::{End, OTHER_KEY, owned};
-use crate::redis::commands::definition::Call;
+use crate::redis::commands::collections::{End, owned};
+use crate::redis::commands::definition::{Access, Call, Touch};
 use crate::redis::commands::meter::Meter;
+use crate::redis::commands::operation::procedure::{procedure, store_scored};
 use crate::redis::commands::operation::{Operation, Parsed};
-use crate::redis::wire::arguments::{integer, magnitude};
+use crate::redis::wire::arguments::{integer, is, magnitude};
 use crate::redis::wire::float::parse_score;
 use crate::redis::wire::reply::{Outcome, Reply, SYNTAX_ERROR, quoted};
 
@@ -24,33 +25,149 @@ struct Search {
     with_distance: bool,
     with_hash: bool,
     with_coordinates: bool,
+    /// Whether the members are stored with their distances instead of their places. None if they are not stored.
+    keeps_distances: Option<bool>,
+}
+
+/// The `STORE` or `STOREDIST` of a command.
+#[derive(Clone, Copy)]
+struct Destination<'a> {
+    name: &'a [u8],
+    keeps_distances: bool,
+}
+
+/// Takes the last destination out of the options of `GEORADIUS`.
+fn split_destination<'a>(mut words: &[&'a [u8]]) -> (Option<Destination<'a>>, Vec<&'a [u8]>) {
+    let (mut destination, mut others) = (None, Vec::new());
+    while let [option, rest @ ..] = words {
+        words = match rest {
+            [name, rest @ ..] if is(option, "store") || is(option, "storedist") => {
+                let keeps_distances = is(option, "storedist");
+                destination = Some(Destination {
+                    name,
+                    keeps_distances,
+                });
+                rest
+            }
+            _ => {
+                others.push(*option);
+                rest
+            }
+        };
+    }
+    (destination, others)
+}
+
+/// Returns the keys of `GEORADIUS`, whose options begin at the argument with this position.
+pub(super) fn touches<'a>(words: &[&'a [u8]], options_at: usize) -> Vec<Touch<'a>> {
+    match split_destination(&words[options_at..]) {
+        (Some(destination), _) => Touch::storing(destination.name, &words[..1]),
+        (None, _) => Touch::each(Access::Read, &words[..1]),
+    }
 }
 
 pub(super) fn around_place(call: &Call<'_>) -> Parsed {
-    let (place, rest) = call.rest.split_at(2);
-    search(
-        call.name,
-        &[&[&b"fromlonlat"[..]], place, &[b"byradius"], rest].concat(),
+    let [longitude, latitude, radius, unit, options @ ..] = call.rest else {
+        unreachable!("the arity has been checked");
+    };
+    around(
+        call,
+        &[
+            b"fromlonlat",
+            longitude,
+            latitude,
+            b"byradius",
+            radius,
+            unit,
+        ],
+        options,
     )
 }
 
 pub(super) fn around_member(call: &Call<'_>) -> Parsed {
-    search(
-        call.name,
-        &[&[b"frommember", call.rest[0], b"byradius"], &call.rest[1..]].concat(),
+    let [member, radius, unit, options @ ..] = call.rest else {
+        unreachable!("the arity has been checked");
+    };
+    around(
+        call,
+        &[b"frommember", member, b"byradius", radius, unit],
+        options,
     )
 }
 
+fn around(call: &Call<'_>, area: &[&[u8]], options: &[&[u8]]) -> Parsed {
+    match split_destination(options) {
+        (Some(destination), others) if !call.name.ends_with("_ro") => store(
+            call,
+            call.arguments[0],
+            destination,
+            &[area, &others].concat(),
+        ),
+        _ => search(&[area, options].concat()),
+    }
+}
+
 /// The options are parsed with the set at hand, because they may name one of its members.
-pub(super) fn search(name: &'static str, options: &[&[u8]]) -> Parsed {
+pub(super) fn search(options: &[&[u8]]) -> Parsed {
     let options = owned(options);
     Operation::query(Kind::SortedSet, move |set, meter| {
         let options = meter.collect(options.iter(), |_, word| Ok(&word[..]))?;
-        let (mut search, mut rest) = (Search::default(), &options[..]);
-        while !rest.is_empty() {
-            rest = search.take_option(name, set, rest)?;
-        }
-        search.run(set, meter)
+        let mut search = Search::default();
+        search.take_options(set, &options)?;
+        let found = search.find(set, meter)?.into_iter();
+        meter
+            .collect(found, |meter, (metres, member)| {
+                search.describe(meter, metres, member)
+            })
+            .map(Reply::Array)
+    })
+}
+
+pub(super) fn search_and_store(call: &Call<'_>) -> Parsed {
+    let destination = Destination {
+        name: call.arguments[0],
+        keeps_distances: false,
+    };
+    store(call, call.rest[0], destination, &call.rest[1..])
+}
+
+fn store(
+    call: &Call<'_>,
+    source: &[u8],
+    destination: Destination<'_>,
+    options: &[&[u8]],
+) -> Parsed {
+    let (pair, options) = (
+        call.stored_each(&[destination.name, source])?,
+        owned(options),
+    );
+    let (name, keeps_distances) = (call.name, destination.keeps_distances);
+    procedure(pair.clone(), move |keys, meter| {
+        keys.read(&pair[1])?.query(Kind::SortedSet, |set| {
+            let options = meter.collect(options.iter(), |_, word| Ok(&word[..]))?;
+            let mut search = Search {
+                keeps_distances: Some(keeps_distances),
+                ..Search::default()
+            };
+            search.take_options(set, &options)?;
+            if search.with_distance || search.with_hash || search.with_coordinates {
+                let what = if name == "geosearchstore" {
+                    "GEOSEARCHSTORE"
+                } else {
+                    "STORE option in GEORADIUS"
+                };
+                return Err(Reply::failure(format!(
+                    "{what} is not compatible with WITHDIST, WITHHASH and WITHCOORD options"
+                )));
+            }
+            let found = search.find(set, meter)?.into_iter();
+            let members =
+                meter.collect(found, |_, (metres, member)| match search.keeps_distances {
+                    Some(true) => Ok((metres / search.unit, member.name)),
+                    _ => Ok((member.score(), member.name)),
+                })?;
+            store_scored(keys, meter, &pair[0], &members)
+        })
     })
 }
 
@@ -59,10 +176,16 @@ fn length(argument: &[u8], what: &str) -> Result<f64, Reply> {
 }
 
 impl Search {
-    /// Applies the first option of the command with this name, and returns the words after it.
+    fn take_options(&mut self, set: &Collection<'_>, mut words: &[&[u8]]) -> Result<(), Reply> {
+        while !words.is_empty() {
+            words = self.take_option(set, words)?;
+        }
+        Ok(())
+    }
+
+    /// Applies the first option, and returns the words after it.
     fn take_option<'a, 'b>(
         &mut self,
-        name: &str,
         set: &Collection<'_>,
         words: &'a [&'b [u8]],
     ) -> Result<&'a [&'b [u8]], Reply> {
@@ -117,17 +240,20 @@ impl Search {
                 });
                 return Ok(rest);
             }
-            (b"store" | b"storedist", [_, ..])
-                if matches!(name, "georadius" | "georadiusbymember") =>
-            {
-                return Err(OTHER_KEY);
+            (b"storedist", _) if self.keeps_distances.is_some() => {
+                self.keeps_distances = Some(true)
             }
             _ => return Err(SYNTAX_ERROR),
         }
         Ok(&words[1..])
     }
 
-    fn run(&self, set: &Collection<'_>, meter: &mut Meter<'_>) -> Outcome {
+    /// Returns the members in the area, each with its distance in metres.
+    fn find<'a>(
+        &self,
+        set: &'a Collection<'_>,
+        meter: &mut Meter<'_>,
+    ) -> Result<Vec<(f64, Item<'a>)>, Reply> {
         let center = self.center.ok_or(Reply::error(
             "ERR exactly one of FROMMEMBER or FROMLONLAT can be specified for geosearch",
         ))?;
@@ -157,12 +283,8 @@ impl Search {
             None | Some(End::Front) => found.sort_by(|one, other| one.0.total_cmp(&other.0)),
             Some(End::Back) => found.sort_by(|one, other| other.0.total_cmp(&one.0)),
         }
-        let found = found.into_iter().take(count);
-        meter
-            .collect(found, |meter, (metres, member)| {
-                self.describe(meter, metres, member)
-            })
-            .map(Reply::Array)
+        found.truncate(count);
+        Ok(found)
     }
 
     fn describe(&self, meter: &mut Meter<'_>, metres: f64, member: Item<'_>) -> Outcome {

@@ -63,6 +63,14 @@ impl Sketch {
         is_higher
     }
 
+    /// Adds the elements of another sketch.
+    pub fn merge(&mut self, other: &Sketch) {
+        for (register, rank) in self.registers.iter_mut().zip(&other.registers) {
+            *register = *rank.max(register);
+        }
+        self.is_dense |= other.is_dense;
+    }
+
     pub fn encode(&self) -> Vec<u8> {
         if !self.is_dense
             && let Some(bytes) = self.encode_runs()

@@ -8,10 +8,11 @@ use crate::auth::Principal;
 use crate::base::budget::Use;
 use crate::protocol::collections::has_header;
 use crate::protocol::databases::Database;
-use crate::redis::commands::definition::{Access, Command, Handler, Verb};
+use crate::redis::commands::definition::{Command, Handler, Verb};
 use crate::redis::commands::operation::Operation;
 use crate::redis::commands::{pubsub, table};
 use crate::redis::execution::batch::Batch;
+use crate::redis::execution::need::SLICE_BYTES;
 use crate::redis::execution::pipeline::{Handled, Pipeline};
 use crate::redis::execution::task::{KeyTask, Task};
 use crate::redis::execution::transaction::Transaction;
@@ -24,6 +25,9 @@ use crate::redis::workers::Effort;
 use crate::rpc::server_state::Closing;
 use crate::rpc::stats::CloseReason;
 use crate::sys::Instant;
+
+/// The most keys of an `MGET` that is answered at once.
+const MAX_KEYS_AT_ONCE: usize = 256;
 
 impl Session {
     pub(super) fn handle(&mut self, words: &[&[u8]], effort: Effort) -> Handled {
@@ -128,7 +132,11 @@ impl Session {
         let arguments = &words[1..];
         let is_pipelined = matches!(
             command.handler,
-            Handler::Key(..) | Handler::Keys(_) | Handler::Script(_) | Handler::Publish(_)
+            Handler::Key(..)
+                | Handler::Keys(_)
+                | Handler::Across(_)
+                | Handler::Script(_)
+                | Handler::Publish(_)
         );
         if is_pipelined && !self.transaction.has_begun() {
             return self.add(command, words, effort);
@@ -214,13 +222,13 @@ impl Session {
     /// Adds a command to the pipeline, unless it can be answered at once.
     fn add(&mut self, command: &'static Command, words: &[&[u8]], effort: Effort) -> Handled {
         if self.pipeline.is_empty()
-            && let Some((reply, is_hit)) = self.read_at_once(command, &words[1..])
+            && let Some((reply, [hits, misses])) = self.read_at_once(command, &words[1..])
             && self
                 .client
                 .memory
                 .try_cover(self.output.memory() + reply.stored_bytes(), Use::Buffer)
         {
-            self.client.service.statistics.record_read(is_hit);
+            self.client.service.statistics.record_reads(hits, misses);
             self.answer(command.name, &reply);
             return Handled::Taken;
         }
@@ -228,8 +236,9 @@ impl Session {
         added.unwrap_or_else(|error| self.refuse(command.name, &error))
     }
 
-    /// Returns the reply to a read that needs neither a message nor much work, and whether the key exists.
-    fn read_at_once(&self, command: &Command, arguments: &[&[u8]]) -> Option<(Reply, bool)> {
+    /// Returns the reply to a read that needs neither a message nor much work, and how many keys do and do not exist.
+    fn read_at_once(&self, command: &Command, arguments: &[&[u8]]) -> Option<(Reply, [u64; 2])> {
+        let counted = |is_hit: bool| [is_hit, !is_hit].map(u64::from);
         let (store, database) = (self.store(), self.client.database);
         if command.name == "get" {
             let value = store.value_at_hand(&database.stored(arguments[0])?)?;
@@ -237,16 +246,30 @@ impl Session {
                 return None;
             }
             let is_hit = value.is_some();
-            return Some((Reply::value(value), is_hit));
+            return Some((Reply::value(value), counted(is_hit)));
         }
-        let Handler::Key(Access::Read, ..) = command.handler else {
+        if command.name == "mget" && arguments.len() <= MAX_KEYS_AT_ONCE {
+            let keys =
+                Option::<Vec<_>>::from_iter(arguments.iter().map(|name| database.stored(name)))?;
+            let values = store.values_at_hand(&keys, SLICE_BYTES)?;
+            if values.iter().flatten().any(|value| has_header(value)) {
+                return None;
+            }
+            let hits = values.iter().flatten().count();
+            let reply = Reply::Array(values.into_iter().map(Reply::value).collect());
+            return Some((reply, [hits, keys.len() - hits].map(|count| count as u64)));
+        }
+        if !matches!(command.handler, Handler::Key(..) | Handler::Across(_))
+            || command.may_write(arguments)
+        {
             return None;
-        };
+        }
         let (now, mut planned) = (store.date(), None);
         let keep = |key, operation| planned = Some((key, operation));
         command.plan(arguments, database, now, keep).ok()?;
         let (key, operation) = planned?;
-        operation.query_in_place(store, &key)
+        let (reply, is_hit) = operation.query_in_place(store, &key)?;
+        Some((reply, counted(is_hit)))
     }
 
     fn start(&mut self, tasks: Vec<KeyTask>, purpose: Purpose) {
@@ -309,17 +332,17 @@ impl Session {
                 Ok(OK)
             }
             Handler::Control(Verb::Watch) => {
-                if let Some(key) = self
-                    .transaction
-                    .begin_watch(self.client.database, arguments)?
-                {
-                    self.start(
-                        vec![(key.clone(), Task::Plain(Operation::Version))],
-                        Purpose::Watch(key),
-                    );
-                    return Ok(None);
+                let keys =
+                    self.transaction
+                        .begin_watch(&self.client, arguments, self.max_message)?;
+                if keys.is_empty() {
+                    return Ok(Some(OK));
                 }
-                Ok(OK)
+                let tasks = keys
+                    .iter()
+                    .map(|key| (key.clone(), Task::Plain(Operation::Version)));
+                self.start(tasks.collect(), Purpose::Watch(keys));
+                return Ok(None);
             }
             Handler::Control(verb) if verb == Verb::Discard || !has_begun => {
                 self.transaction = Transaction::default();

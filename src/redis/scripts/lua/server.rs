@@ -1,6 +1,7 @@
 //! The library `redis`, also named `server`, through which a script calls its `Host`.
 
 use std::ptr::without_provenance_mut;
+use std::time::Duration;
 
 use log::Level;
 use mlua::{BorrowedBytes, Error, LightUserData, Lua, MultiValue, Result, Table, Value};
@@ -40,6 +41,9 @@ const CONSTANTS: [(&str, u32); 10] = [
 pub(in crate::redis) trait Host {
     /// Runs a command, which has at least one word. Returns its reply or error, or `None` to stop the script.
     fn call(&mut self, words: &[&[u8]]) -> Option<Reply>;
+
+    /// Returns how long the last command has waited for other nodes. That does not count as the script's time.
+    fn waiting_time(&self) -> Duration;
 
     /// Returns whether the user has the rights for a command, or `None` if the command is unknown. There is at least
     /// one word, but the number of arguments may be wrong.
@@ -105,8 +109,12 @@ fn command(call: &Call<'_>, host: &mut dyn Host) -> Result<Reply> {
     if let Some(mistake) = mistake_in_words(call) {
         return Ok(Reply::error(mistake));
     }
-    with_words(call, |words| host.call(words))?
-        .ok_or_else(|| budget::stop(call.lua, Stopped::ByHost))
+    let reply = with_words(call, |words| host.call(words))?;
+    let waited = host.waiting_time();
+    if !waited.is_zero() {
+        budget::of(call.lua).started += waited;
+    }
+    reply.ok_or_else(|| budget::stop(call.lua, Stopped::ByHost))
 }
 
 fn acl_check_cmd(call: &Call<'_>, host: &dyn Host) -> Result<bool> {

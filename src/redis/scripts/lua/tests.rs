@@ -62,6 +62,10 @@ struct Recorder {
 }
 
 impl Host for Recorder {
+    fn waiting_time(&self) -> Duration {
+        Duration::ZERO
+    }
+
     fn call(&mut self, words: &[&[u8]]) -> Option<Reply> {
         if words[0] == b"stop" {
             return None;

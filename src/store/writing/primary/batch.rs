@@ -33,6 +33,15 @@ pub(super) struct WriteBatch<'a> {
     pub shortages: Shortages,
     /// True if the latest entries of all keys are known to have come from this node's table.
     pub has_read_own_table: bool,
+    pub may_have_orphans: bool,
+}
+
+impl WriteBatch<'_> {
+    /// Returns true if no other write may come between the entry that has been read and this request. Even a plain put
+    /// reports whether the key had a value, which a former primary's last write may have changed unseen.
+    pub fn relies_on_latest(&self, request: &WriteRequest) -> bool {
+        request.depends_on_value() || self.may_have_orphans || !self.has_read_own_table
+    }
 }
 
 impl Drop for WriteBatch<'_> {

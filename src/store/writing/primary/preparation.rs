@@ -52,6 +52,7 @@ impl Primary {
         if selected().all(|request| request.is_deletion() && request.is_plain()) {
             before = self.storage.or_newer(locked.key, before);
         }
+        self.storage.snapshots.on_write(locked.key, before.as_ref());
         let read_version = before.as_ref().map_or(0, |entry| entry.version);
         let of_step = demand_of_step(requests[locked.indexes[0]], before.as_ref());
         let mut writes = self.assign_versions(&locked, before, sums, batch);
@@ -63,7 +64,7 @@ impl Primary {
 
         // A conditional write, an update or a deletion is correct only if `before` is still the latest
         // entry, and another coordinator can send a write to this node in spite of the key's lock.
-        if selected().any(WriteRequest::depends_on_value) {
+        if selected().any(|request| batch.relies_on_latest(request)) {
             // Once the version is published, the receiver rejects older writes from other coordinators.
             self.storage
                 .locks
@@ -135,13 +136,12 @@ impl Primary {
         // If the read came from the table, a newer entry is from a concurrent write, which may replace a plain put.
         let first = batch.requests[locked.indexes[0]];
         let mut version = before.as_ref().map_or(0, |entry| entry.version);
-        if !batch.has_read_own_table || first.depends_on_value() {
+        if batch.relies_on_latest(first) {
             version = version.max(self.storage.table.version(locked.key).unwrap_or(0));
         }
         // A conditional write, an update or a deletion names the version that it replaces, so that the
-        // replicas treat any write in between as skipped. A plain put skips nothing, because a write that this
-        // node has missed can count as having happened just before the put.
-        let replaces = first.depends_on_value().then_some(version);
+        // replicas treat any write in between as skipped. So does a plain put, unless no write can have been missed.
+        let replaces = batch.relies_on_latest(first).then_some(version);
         // An expired value counts as absent, so a deletion does not report it. A rollback still restores it,
         // because a write that this node has missed may have renewed it.
         let unexpired = before

@@ -73,6 +73,9 @@ impl Primary {
                 self.storage.awaited.add(&request.key);
                 continue;
             }
+            if request.step().is_none() && self.storage.snapshots.are_writes_held() {
+                continue;
+            }
             if let Some(reply) = self.reply_if_key_may_be_elsewhere(locked.key, request, before) {
                 batch.replies[index] = reply;
                 continue;

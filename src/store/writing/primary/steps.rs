@@ -31,7 +31,7 @@ impl Primary {
                 }
                 Err(RefusalKind::OverLimit.because(format!(
                     "the old and the new value of a key have {both} bytes together, but a transaction can hold \
-                     at most {max}; raise --max-message"
+                     at most {max}"
                 )))
             }
             _ => Ok(()),
@@ -63,8 +63,10 @@ impl Primary {
                 self.storage.awaited.add(&request.key);
                 false
             }
-            // The holder of the turn may be waiting for another intent of this round, so the round must not wait.
-            (Step::Lock(_), None) => !self.turns.excludes(request),
+            // A turn or a snapshot may be waiting for another intent of this round, so the round must not wait.
+            (Step::Lock(_), None) => {
+                !self.turns.excludes(request) && !self.storage.snapshots.are_writes_held()
+            }
             (Step::Release(round, _), intent) => intent.is_some_and(|it| it.round == round),
             (Step::Record, _) => true,
         };

@@ -290,6 +290,19 @@ class Iface(thrifty_p2p.gen.locator.Locator.Iface):
         """
         pass
 
+    def take_snapshot(self, placement_id, id, step):
+        """
+        Takes one step of a snapshot of the keys for which this node is the primary. Choose `id` at random, and
+        complete each step at all members before the next. A change of the members ends the snapshot.
+
+        Parameters:
+         - placement_id
+         - id
+         - step
+
+        """
+        pass
+
     def scan_sorted(self, placement_id, range, limit, with_values):
         """
         Works like `scan`, but returns the first keys of `range` in byte order, at most `limit` of them.
@@ -1474,6 +1487,45 @@ class Client(thrifty_p2p.gen.locator.Locator.Client, Iface):
         if result.refused is not None:
             raise result.refused
         raise TApplicationException(TApplicationException.MISSING_RESULT, "scan failed: unknown result")
+
+    def take_snapshot(self, placement_id, id, step):
+        """
+        Takes one step of a snapshot of the keys for which this node is the primary. Choose `id` at random, and
+        complete each step at all members before the next. A change of the members ends the snapshot.
+
+        Parameters:
+         - placement_id
+         - id
+         - step
+
+        """
+        self.send_take_snapshot(placement_id, id, step)
+        self.recv_take_snapshot()
+
+    def send_take_snapshot(self, placement_id, id, step):
+        self._oprot.writeMessageBegin('take_snapshot', TMessageType.CALL, self._seqid)
+        args = take_snapshot_args()
+        args.placement_id = placement_id
+        args.id = id
+        args.step = step
+        args.write(self._oprot)
+        self._oprot.writeMessageEnd()
+        self._oprot.trans.flush()
+
+    def recv_take_snapshot(self):
+        iprot = self._iprot
+        (fname, mtype, rseqid) = iprot.readMessageBegin()
+        if mtype == TMessageType.EXCEPTION:
+            x = TApplicationException()
+            x.read(iprot)
+            iprot.readMessageEnd()
+            raise x
+        result = take_snapshot_result()
+        result.read(iprot)
+        iprot.readMessageEnd()
+        if result.refused is not None:
+            raise result.refused
+        return
 
     def scan_sorted(self, placement_id, range, limit, with_values):
         """
@@ -2672,6 +2724,7 @@ class Processor(thrifty_p2p.gen.locator.Locator.Processor, Iface, TProcessor):
         self._processMap["wait_for_lock"] = Processor.process_wait_for_lock
         self._processMap["topology"] = Processor.process_topology
         self._processMap["scan"] = Processor.process_scan
+        self._processMap["take_snapshot"] = Processor.process_take_snapshot
         self._processMap["scan_sorted"] = Processor.process_scan_sorted
         self._processMap["write_as_primary"] = Processor.process_write_as_primary
         self._processMap["update_as_primary"] = Processor.process_update_as_primary
@@ -3249,6 +3302,32 @@ class Processor(thrifty_p2p.gen.locator.Locator.Processor, Iface, TProcessor):
             msg_type = TMessageType.EXCEPTION
             result = TApplicationException(TApplicationException.INTERNAL_ERROR, 'Internal error')
         oprot.writeMessageBegin("scan", msg_type, seqid)
+        result.write(oprot)
+        oprot.writeMessageEnd()
+        oprot.trans.flush()
+
+    def process_take_snapshot(self, seqid, iprot, oprot):
+        args = take_snapshot_args()
+        args.read(iprot)
+        iprot.readMessageEnd()
+        result = take_snapshot_result()
+        try:
+            self._handler.take_snapshot(args.placement_id, args.id, args.step)
+            msg_type = TMessageType.REPLY
+        except TTransport.TTransportException:
+            raise
+        except Refused as refused:
+            msg_type = TMessageType.REPLY
+            result.refused = refused
+        except TApplicationException as ex:
+            logging.exception('TApplication exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = ex
+        except Exception:
+            logging.exception('Unexpected exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = TApplicationException(TApplicationException.INTERNAL_ERROR, 'Internal error')
+        oprot.writeMessageBegin("take_snapshot", msg_type, seqid)
         result.write(oprot)
         oprot.writeMessageEnd()
         oprot.trans.flush()
@@ -5026,6 +5105,56 @@ class scan_result(TBase):
 all_structs.append(scan_result)
 scan_result.thrift_spec = (
     (0, TType.STRUCT, 'success', [ScannedKeys, None], None, ),  # 0
+    (1, TType.STRUCT, 'refused', [Refused, None], None, ),  # 1
+)
+
+
+class take_snapshot_args(TBase):
+    """
+    Attributes:
+     - placement_id
+     - id
+     - step
+
+    """
+
+    __slots__ = (
+        'placement_id',
+        'id',
+        'step',
+    )
+
+
+    def __init__(self, placement_id=None, id=None, step=None,):
+        self.placement_id = placement_id
+        self.id = id
+        self.step = step
+all_structs.append(take_snapshot_args)
+take_snapshot_args.thrift_spec = (
+    None,  # 0
+    (1, TType.I64, 'placement_id', None, None, ),  # 1
+    (2, TType.I64, 'id', None, None, ),  # 2
+    (3, TType.I32, 'step', None, None, ),  # 3
+)
+
+
+class take_snapshot_result(TBase):
+    """
+    Attributes:
+     - refused
+
+    """
+
+    __slots__ = (
+        'refused',
+    )
+
+
+    def __init__(self, refused=None,):
+        self.refused = refused
+all_structs.append(take_snapshot_result)
+take_snapshot_result.thrift_spec = (
+    None,  # 0
     (1, TType.STRUCT, 'refused', [Refused, None], None, ),  # 1
 )
 

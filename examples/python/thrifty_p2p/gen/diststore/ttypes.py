@@ -103,6 +103,28 @@ class UpdateKind(TBase):
     }
 
 
+class SnapshotStep(TBase):
+    """
+    The steps of `take_snapshot`, in order.
+
+    """
+    HOLD = 1
+    KEEP = 2
+    DROP = 3
+
+    _VALUES_TO_NAMES = {
+        1: "HOLD",
+        2: "KEEP",
+        3: "DROP",
+    }
+
+    _NAMES_TO_VALUES = {
+        "HOLD": 1,
+        "KEEP": 2,
+        "DROP": 3,
+    }
+
+
 class BusTopic(TBase):
     """
     What one Redis port tells or asks the others. The name of a subscription starts with a byte for its kind.
@@ -662,6 +684,7 @@ class KeyRange(TBase):
      - prefix
      - first
      - limit
+     - snapshot: Only for `scan`: read the keys as they were in this snapshot (see `take_snapshot`).
 
     """
 
@@ -669,13 +692,15 @@ class KeyRange(TBase):
         'prefix',
         'first',
         'limit',
+        'snapshot',
     )
 
 
-    def __init__(self, prefix=None, first=None, limit=None,):
+    def __init__(self, prefix=None, first=None, limit=None, snapshot=None,):
         self.prefix = prefix
         self.first = first
         self.limit = limit
+        self.snapshot = snapshot
 
 
 class ScannedKeys(TBase):
@@ -2341,6 +2366,7 @@ KeyRange.thrift_spec = (
     (1, TType.STRING, 'prefix', 'BINARY', None, ),  # 1
     (2, TType.STRING, 'first', 'BINARY', None, ),  # 2
     (3, TType.STRING, 'limit', 'BINARY', None, ),  # 3
+    (4, TType.I64, 'snapshot', None, None, ),  # 4
 )
 all_structs.append(ScannedKeys)
 ScannedKeys.thrift_spec = (
