@@ -172,6 +172,7 @@ def cases() -> list[tuple[str, str, Side, Side]]:
     alone = ["--keys=100", "--connections=1"]
     for name, count, round_trip, options in [
         ("Thrift writes, synced", 30_000, 0, [writes]),
+        ("Thrift transactions on two keys, synced", 30_000, 0, [writes, "--batch=2", "--atomic"]),
         ("Thrift reads", 50_000, 0, ["--keys=100"]),
         ("Thrift writes, synced, one connection", 2_000, 0, [writes, *alone]),
         ("Thrift reads, one connection", 10_000, 0, alone),

@@ -7,14 +7,12 @@ Build the commands with `cargo build --release --bins` first. The script starts 
 from __future__ import annotations
 
 import random
-import selectors
-import socket
-import time
 from contextlib import ExitStack
 from pathlib import Path
 from statistics import median
 
 from servers import parser, start_redis, start_store
+from traffic import send
 
 COMMANDS = 48
 KEYS = 10_000
@@ -34,38 +32,15 @@ WORKLOADS = {
 }
 
 
-def pipeline(workload: list[str]) -> bytes:
-    """Returns commands, and a PING that marks the end of their replies."""
+def pipeline(workload: list[str]) -> str:
     text = ""
     while text.count("\n") < COMMANDS:
         text += random.choice(workload).format(f"key{random.randrange(KEYS)}") + "\n"
-    return f"{text}PING\n".encode()
+    return text.rstrip()
 
 
-def rate(port: int, pipelines: list[bytes], connections: int) -> float:
-    with ExitStack() as stack, selectors.DefaultSelector() as selector:
-        clients = [
-            stack.enter_context(socket.create_connection(("127.0.0.1", port))) for _ in range(connections)
-        ]
-        began, done = time.monotonic(), 0
-        for client in clients:
-            selector.register(client, selectors.EVENT_READ, (client, bytearray()))
-            client.sendall(random.choice(pipelines))
-        while selector.get_map():
-            for key, _ in selector.select():
-                client, replies = key.data
-                replies += (received := client.recv(65536))
-                if not received or replies.startswith(b"-") or b"\n-" in replies:
-                    raise SystemExit(f"a pipeline has failed: {replies.decode()}")
-                if not replies.endswith(b"+PONG\r\n"):
-                    continue
-                replies.clear()
-                done += COMMANDS
-                if time.monotonic() < began + SECONDS:
-                    client.sendall(random.choice(pipelines))
-                else:
-                    selector.unregister(client)
-        return done / (time.monotonic() - began)
+def rate(port: int, pipelines: list[str], connections: int) -> float:
+    return COMMANDS * send(pipelines, [port] * connections, SECONDS)[0]
 
 
 def main() -> None:

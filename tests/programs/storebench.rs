@@ -132,6 +132,14 @@ fn as_many_operations_are_done_as_asked_for_by_every_routing_and_in_batches() {
         // For 334, 333 and 333 operations by 16 each worker makes 21 calls.
         let batches = [&mixed[..], &["--batch", "16"]].concat();
         assert_eq!(run(&batches), [63.0, 1008.0], "{routing}");
+        let transactions = [
+            "--routing",
+            routing,
+            "--read-ratio=0",
+            "--batch=1",
+            "--atomic",
+        ];
+        assert_eq!(run(&transactions), [1000.0, 1000.0], "{routing}");
     }
 }
 
@@ -321,6 +329,17 @@ fn etcd_is_measured_in_turn_with_the_store_by_values_of_every_size() {
         assert!(calls_and_keys(&json)[0] > 0.0, "{json}");
         assert!(json["comparisons"]["store / etcd"]["p99"]["median"].is_number());
     }
+    let transactions = [
+        "--read-ratio=0",
+        "--batch=2",
+        "--atomic",
+        "--etcd",
+        &etcd.at,
+    ];
+    assert_eq!(
+        ended(&storebench(&node, &[&SHORT[..], &transactions].concat())).0,
+        Some(0)
+    );
     // More than etcd accepts in a request.
     let refused = storebench(&node, &[&SHORT[..], &mixed, &["2000000"]].concat());
     assert_eq!(ended(&refused).0, Some(4));

@@ -24,6 +24,11 @@ pub trait Connection: Send {
     /// Writes `value` for each of the keys.
     fn write(&mut self, keys: &[KeyBytes], value: &[u8]) -> Answer;
 
+    /// Works like `write`, but in one transaction. The keys are distinct.
+    fn transact(&mut self, _keys: &[KeyBytes], _value: &[u8]) -> Answer {
+        Err("this server is not measured with transactions".into())
+    }
+
     /// Adds 1 to the counter at `key`.
     fn increment(&mut self, _key: &KeyBytes) -> Answer {
         Err("this server is not measured with increments".into())

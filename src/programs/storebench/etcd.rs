@@ -15,11 +15,16 @@ use super::watch::{Deliver, Scope};
 
 const RANGE: &str = "/etcdserverpb.KV/Range";
 const PUT: &str = "/etcdserverpb.KV/Put";
+const TXN: &str = "/etcdserverpb.KV/Txn";
 const WATCH: &str = "/etcdserverpb.Watch/Watch";
 
 /// The field numbers in `Range` and `Put` requests.
 const KEY: u8 = 1;
 const VALUE: u8 = 2;
+
+/// The field numbers of the operations in a `Txn` request, and of the `Put` within an operation.
+const SUCCESS: u8 = 2;
+const REQUEST_PUT: u8 = 2;
 
 /// The field numbers of the pairs in a `Range` reply, and of the value within a pair.
 const PAIRS: u8 = 2;
@@ -66,11 +71,21 @@ impl Connection for Etcd {
 
     fn write(&mut self, keys: &[KeyBytes], value: &[u8]) -> Answer {
         for key in keys {
-            self.0
-                .call(PUT, &[field(KEY, key), field(VALUE, value)].concat())?;
+            self.0.call(PUT, &put(key, value))?;
         }
         Ok(keys.len())
     }
+
+    fn transact(&mut self, keys: &[KeyBytes], value: &[u8]) -> Answer {
+        let operation = |key| field(SUCCESS, &field(REQUEST_PUT, &put(key, value)));
+        self.0
+            .call(TXN, &Vec::from_iter(keys.iter().flat_map(operation)))?;
+        Ok(keys.len())
+    }
+}
+
+fn put(key: &KeyBytes, value: &[u8]) -> Vec<u8> {
+    [field(KEY, key), field(VALUE, value)].concat()
 }
 
 /// Watches `key`, and delivers the value of each reply. The first reply confirms the watch and has no value.

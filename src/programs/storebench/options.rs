@@ -105,8 +105,8 @@ pub struct Options {
 
     /// Also measure, and write to, this etcd member
     ///
-    /// The reads are linearizable.
-    #[arg(long, value_name = "HOST:PORT", conflicts_with = "batch")]
+    /// The reads are linearizable. Without --atomic, each key of a batch takes a call of its own.
+    #[arg(long, value_name = "HOST:PORT")]
     pub etcd: Option<Location>,
 
     /// Print the results as one JSON object at the end

@@ -9,8 +9,9 @@ use super::raw_store::RawStore;
 use super::watch::{Scope, Watched, watch_store};
 use crate::base::error::Error;
 use crate::base::location::Location;
+use crate::client::Transaction;
 use crate::client::ring::RingClient;
-use crate::diststore::{StoreSyncClient, TStoreSyncClient, Write};
+use crate::diststore::{StoreSyncClient, TStoreSyncClient, Write, WriteId};
 use crate::protocol::placement::Key;
 use crate::protocol::types::Client;
 use crate::rpc::dialer::{Dialer, Timeouts};
@@ -52,7 +53,9 @@ impl Store<'_> {
             (_, Some(shared)) => Box::new(shared.clone()),
             (Routing::Direct, _) => Box::new(Arc::new(RingClient::of(dialer.clone(), peer)?)),
             _ if options.legacy => Box::new(Legacy(generated()?)),
-            _ if options.workload.batch > 1 || dialer.has_identity() => Box::new(generated()?),
+            _ if options.workload.batch > 1 || options.workload.atomic || dialer.has_identity() => {
+                Box::new(generated()?)
+            }
             _ => return RawStore::connect(peer),
         })
     }
@@ -79,6 +82,7 @@ impl Store<'_> {
             (true, _) => ["get", "put"],
             (false, 1) if self.options.workload.increment => ["fetch", "increment"],
             (false, 1) => ["fetch", "write"],
+            (false, _) if self.options.workload.atomic => ["fetch_many", "write_atomically"],
             (false, _) => ["fetch_many", "write_many"],
         }
     }
@@ -116,25 +120,34 @@ impl Connection for Client {
             TStoreSyncClient::write(self, key.to_vec(), value.to_vec())?;
             return Ok(1);
         }
-        let write = |key: &KeyBytes| {
-            Write::new(
-                key.to_vec(),
-                value.to_vec(),
-                None,
-                false,
-                None,
-                None,
-                None,
-                None,
-            )
-        };
-        Ok(self.write_many(keys.iter().map(write).collect())?.len())
+        Ok(self.write_many(writes(keys, value))?.len())
+    }
+
+    fn transact(&mut self, keys: &[KeyBytes], value: &[u8]) -> Answer {
+        self.write_atomically(Vec::new(), writes(keys, value), WriteId::new(0, 0, None))?;
+        Ok(keys.len())
     }
 
     fn increment(&mut self, key: &KeyBytes) -> Answer {
         TStoreSyncClient::increment(self, key.to_vec(), 1, 0)?;
         Ok(1)
     }
+}
+
+fn writes(keys: &[KeyBytes], value: &[u8]) -> Vec<Write> {
+    let write = |key: &KeyBytes| {
+        Write::new(
+            key.to_vec(),
+            value.to_vec(),
+            None,
+            false,
+            None,
+            None,
+            None,
+            None,
+        )
+    };
+    keys.iter().map(write).collect()
 }
 
 /// A connection that uses the legacy methods, which do not acknowledge writes.
@@ -178,6 +191,15 @@ impl Connection for Arc<RingClient> {
         }
         let pairs = keys.iter().map(|key| (Key::new(key), Some(value.into())));
         Ok(self.write_many(&pairs.collect::<Vec<_>>())?.len())
+    }
+
+    fn transact(&mut self, keys: &[KeyBytes], value: &[u8]) -> Answer {
+        let mut transaction = Transaction::new();
+        for key in keys {
+            transaction.put(key, value);
+        }
+        self.write_atomically(&transaction)?;
+        Ok(keys.len())
     }
 
     fn increment(&mut self, key: &KeyBytes) -> Answer {

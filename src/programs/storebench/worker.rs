@@ -91,6 +91,11 @@ impl<'a> Worker<'a> {
         if self.to_load.is_none() && self.random.fraction() < workload.read_ratio {
             return self.connection.read(&self.keys, workload.value_size);
         }
+        if self.to_load.is_none() && workload.atomic {
+            self.keys.sort_unstable();
+            self.keys.dedup();
+            return self.connection.transact(&self.keys, &self.value);
+        }
         let written = self.connection.write(&self.keys, &self.value)?;
         if self.to_load.as_ref().is_some_and(Range::is_empty) {
             self.connection.flush(&self.keys[0])?;

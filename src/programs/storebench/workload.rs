@@ -49,6 +49,12 @@ pub struct Workload {
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = from_1_to::<4096>)]
     pub batch: usize,
 
+    /// Write the keys of each batch in one transaction
+    ///
+    /// Of the other servers, only etcd can be compared. With --routing proxy, a transaction has no id for retries.
+    #[arg(long, requires = "batch", conflicts_with_all = ["redis", "memcached"])]
+    pub atomic: bool,
+
     /// With `--forwarded-only`, the numbers of the keys that the peer forwards.
     #[arg(skip)]
     pub forwarded: Option<Vec<usize>>,
