@@ -147,6 +147,14 @@ impl Replies {
                 .take_turn(Vec::new(), WriteId::new(1, 2, None), 0, false)
                 .map(drop),
             "end_turn" => client.end_turn(Vec::new(), WriteId::new(1, 2, None)),
+            "take_turns" => client.take_turns(Vec::new(), WriteId::new(1, 2, None), 0, false),
+            "end_turns" => client.end_turns(Vec::new(), WriteId::new(1, 2, None)),
+            "pause_transactions" => client.pause_transactions().map(drop),
+            "take_snapshot" => client.take_snapshot(0, 0, 0.into()),
+            "fetch_atomically" => client.fetch_atomically(Vec::new()).map(drop),
+            "write_atomically" => client
+                .write_atomically(Vec::new(), Vec::new(), WriteId::new(1, 2, None))
+                .map(drop),
             "finish_writes" => client.finish_writes(0).map(drop),
             "clear_tombstones" => client.clear_tombstones(0, Vec::new()),
             "vet" => client.vet(0, Default::default(), Vec::new()).map(drop),

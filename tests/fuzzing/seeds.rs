@@ -8,13 +8,13 @@ use thrift::protocol::{
 };
 use thrifty_p2p::diststore::{
     AbsentMember, Ballot, BaseTerm, Branch, BusAnswer, BusMessage, BusTopic, ChangedKeys,
-    CommittedKeys, Configuration, Copy, Cursor, FinishedWrites, Gap, HeldCopy, KeyCount, KeyPage,
-    KeyRange, KeyValue, Knowledge, Lineage, LineageReport, ListedKey, NodeId, NodeStats, Page,
-    Phase, PlacementHistory, PrimaryReply, Pull, ReadResult, RebalanceStatus, RecentWrite,
-    RecentWrites, RedisStats, Refused, Rejection, Relayed, ReplicateResult, Report, RequestCounts,
-    RingKeys, Saved, ScannedKeys, Seat, ServerStats, SortedKeys, Stamp, StatusReply,
-    StoreSyncClient, TStoreSyncClient, Term, TermId, Topology, TrafficHistory, TrafficSample,
-    Update, UpdateKind, Vote, Write, WriteId, WriteResult,
+    CommittedKeys, Comparison, Configuration, Copy, Cursor, FinishedWrites, Gap, HeldCopy,
+    KeyCount, KeyPage, KeyRange, KeyValue, Knowledge, Lineage, LineageReport, ListedKey, NodeId,
+    NodeStats, Page, Phase, PlacementHistory, PrimaryReply, Pull, ReadResult, RebalanceStatus,
+    RecentWrite, RecentWrites, RedisStats, Refused, Rejection, Relayed, ReplicateResult, Report,
+    RequestCounts, RingKeys, Saved, ScannedKeys, Seat, ServerStats, SnapshotStep, SortedKeys,
+    Stamp, StatusReply, StoreSyncClient, TStoreSyncClient, Term, TermId, Topology, TrafficHistory,
+    TrafficSample, TransactionResult, Update, UpdateKind, Vote, Write, WriteId, WriteResult,
 };
 use thrifty_p2p::locator::{
     Event, EventKind, Events, Gossip, HealthFinding, HealthProbeReply, Location, Member,
@@ -395,6 +395,26 @@ fn requests() -> Vec<Seed> {
             c.take_turn(key(), WriteId::new(1, 2, None), 1, true)
         }),
         request("end_turn", |c| c.end_turn(key(), WriteId::new(1, 2, None))),
+        request("take_turns", |c| {
+            c.take_turns(vec![key()], WriteId::new(1, 2, None), 1, true)
+        }),
+        request("end_turns", |c| {
+            c.end_turns(vec![key()], WriteId::new(1, 2, None))
+        }),
+        request("pause_transactions", |c| c.pause_transactions()),
+        request("take_snapshot", |c| {
+            c.take_snapshot(PLACEMENT_ID, 7, SnapshotStep::HOLD)
+        }),
+        request("fetch_atomically", |c| {
+            c.fetch_atomically(vec![key(), Vec::new()])
+        }),
+        request("write_atomically", |c| {
+            let comparisons = vec![
+                Comparison::new(key(), 7, None),
+                Comparison::new(key(), None, value()),
+            ];
+            c.write_atomically(comparisons, vec![write(value())], WriteId::new(1, 2, None))
+        }),
         request("finish_writes", |c| c.finish_writes(7)),
         request("clear_tombstones", |c| c.clear_tombstones(7, vec![1])),
         request("vet", |c| {
@@ -583,6 +603,15 @@ fn replies() -> Vec<Seed> {
     vec![
         empty_reply("ping"),
         empty_reply("end_turn"),
+        empty_reply("take_turns"),
+        empty_reply("end_turns"),
+        empty_reply("take_snapshot"),
+        reply("pause_transactions", TType::Bool, &|o| o.write_bool(true)),
+        record("write_atomically", &TransactionResult::new(true, value())),
+        records(
+            "fetch_atomically",
+            &[ReadResult::new(value(), VERSION, EXPIRES_AT)],
+        ),
         empty_reply("check_admin"),
         empty_reply("forget_directories"),
         reply("idle_times", TType::List, &|o| {

@@ -8,6 +8,7 @@ import asyncio
 import faulthandler
 import sys
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import redis
@@ -162,6 +163,29 @@ def limits_moving_window(ports):
     assert other.hit(limit, "Ada", cost=5) and one.get_window_stats(limit, "Ada").remaining == 20
 
 
+def limits_sliding_counter(ports):
+    from limits import parse, storage, strategies
+
+    limit = parse("25 per day")
+    limiters = [
+        strategies.SlidingWindowCounterRateLimiter(storage.storage_from_string(url(port))) for port in ports
+    ]
+    check_limit(limiters, lambda limiter: limiter.hit(limit, "Ada"))
+    # The script renames the current window when the next one begins.
+    brief = parse("1 per second")
+    assert limiters[0].hit(brief, "Alan")
+    while not limiters[1].hit(brief, "Alan"):
+        time.sleep(0.1)
+
+
+def throttled_sliding_window(ports):
+    from throttled import RedisStore, Throttled, per_week
+
+    stores = [RedisStore(server=url(port)) for port in ports]
+    limiters = [Throttled(using="sliding_window", quota=per_week(25), store=store) for store in stores]
+    check_limit(limiters, lambda limiter: not limiter.limit("Ada").limited)
+
+
 def throttled_token_bucket(ports):
     from throttled import RedisStore, Throttled, per_day
 
@@ -278,6 +302,96 @@ def celery(ports):
     assert caller.AsyncResult(result.id).state == "SUCCESS"
     result.forget()
     assert worker.AsyncResult(result.id).state == "PENDING"
+
+
+def apscheduler(ports):
+    from apscheduler.events import EVENT_JOB_EXECUTED
+    from apscheduler.jobstores.redis import RedisJobStore
+    from apscheduler.schedulers.background import BackgroundScheduler
+
+    one, other = (
+        BackgroundScheduler(jobstores={"default": RedisJobStore(host="127.0.0.1", port=port)})
+        for port in ports
+    )
+    one.start(paused=True)
+    one.add_job("os:getpid", misfire_grace_time=None)
+    one.add_job("os:getpid", "interval", days=1, id="daily")
+    has_run = threading.Event()
+    other.add_listener(lambda _: has_run.set(), EVENT_JOB_EXECUTED)
+    other.start()
+    assert has_run.wait(60)
+    other.shutdown()
+    assert [job.id for job in one.get_jobs()] == ["daily"]
+
+
+def cacheops(ports):
+    import django
+    from django.conf import settings
+    from django.core.management import call_command
+    from django.db import connection
+
+    settings.configure(
+        INSTALLED_APPS=["django.contrib.contenttypes", "django.contrib.auth", "cacheops"],
+        DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}},
+        CACHEOPS_REDIS=url(ports[0]),
+        CACHEOPS={"auth.group": {"ops": "all", "timeout": 600}},
+    )
+    django.setup()
+    call_command("migrate", verbosity=0)
+    from django.contrib.auth.models import Group
+
+    def names():
+        return [Group.objects.filter(pk=group.pk).exclude(name=str(n))[0].name for n in range(60)]
+
+    group = Group.objects.create(name="old")
+    assert names() == ["old"] * 60
+    connection.cursor().execute("UPDATE auth_group SET name = 'unseen'")
+    assert names() == ["old"] * 60
+    group.name = "new"
+    group.save()
+    assert names() == ["new"] * 60
+
+
+async def fastapi_cache(ports):
+    from fastapi_cache.backends.redis import RedisBackend
+    from redis.asyncio import from_url
+
+    one, other = (RedisBackend(from_url(url(port))) for port in ports)
+    for key in ["users:1", *(f"pages:{n}" for n in range(60))]:
+        await one.set(key, b"cached", expire=600)
+    ttl, value = await other.get_with_ttl("pages:7")
+    assert 0 < ttl <= 600 and value == b"cached"
+    await other.clear("pages")
+    assert await one.redis.keys() == [b"users:1"]
+
+
+def langchain(ports):
+    from langchain_community.storage import RedisStore
+
+    one, other = (RedisStore(redis_url=url(port), namespace="documents", ttl=600) for port in ports)
+    one.mset([("a", b"1"), ("b", b"2"), ("c", b"3")])
+    assert other.mget(["a", "b", "nothing"]) == [b"1", b"2", None]
+    other.mdelete(["a", "b"])
+    assert list(one.yield_keys()) == ["c"]
+
+
+async def arq(ports):
+    from arq import Worker, create_pool, func
+    from arq.connections import RedisSettings
+
+    runs = []
+
+    async def double(_context, number):
+        runs.append(number)
+        return 2 * number
+
+    nodes = [RedisSettings("127.0.0.1", port) for port in ports]
+    producer = await create_pool(nodes[0])
+    jobs = [await producer.enqueue_job("double", number) for number in range(20)]
+    workers = [Worker([func(double, name="double")], redis_settings=node, burst=True) for node in nodes]
+    await asyncio.gather(*(worker.main() for worker in workers))
+    assert [await job.result(timeout=60) for job in jobs] == list(range(0, 40, 2))
+    assert sorted(runs) == list(range(20))
 
 
 if __name__ == "__main__":

@@ -54,6 +54,7 @@ const tests = {
     const client = await nodeRedis(ports[1]);
     assert.deepEqual(await client.mGet(["fruit", "nothing"]), ["äpfel 🍎", null]);
     assert.deepEqual(await client.multi().incr("visits").persist("visits").exec(), [3, 1]);
+    assert.deepEqual(await client.multi().set("key", "value").get("fruit").exec(), ["OK", "äpfel 🍎"]);
     assert.equal(await client.hSet("user", "name", "Ada"), 1);
     assert.deepEqual({ ...(await client.hGetAll("user")) }, { name: "Ada" });
     await assert.rejects(client.blPop("jobs", 1), /not supported/);
@@ -97,6 +98,13 @@ const tests = {
     assert.equal((await one.get("Ada")).consumedPoints, 40);
     assert(await one.delete("Ada"));
     assert.equal((await other.consume("Ada")).remainingPoints, 24);
+  },
+
+  async nestThrottler() {
+    const { ThrottlerStorageRedisService } = require("@nest-lab/throttler-storage-redis");
+    const storages = ports.map((port) => new ThrottlerStorageRedisService(url(port)));
+    const hit = (storage) => storage.increment("Ada", 900_000, 25, 900_000, "default");
+    await checkLimit(storages, async (storage) => ((await hit(storage)).isBlocked ? 429 : 200));
   },
 
   async redlock() {

@@ -45,7 +45,7 @@ def batches(*ports):
 def refused_batch(*ports):
     one, other = connect(ports)
     error = error_of(one.pipeline().incr("a").incr("b").execute)
-    assert "--redis-transactions per-key" in str(error), error
+    assert "--redis-transactions single-key" in str(error), error
     assert other.exists("a", "b") == 0
 
 

@@ -12,7 +12,7 @@ use crate::common::http::{metric, send};
 use crate::common::network::free_port;
 use crate::common::stores::Stores;
 use crate::common::{NodeProcess, SOON, command_path, console, eventually, pipe, skip};
-use crate::{REDIS, connect, is_installed, port_of, start};
+use crate::{REDIS, SINGLE_KEY, connect, is_installed, port_of, start};
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
@@ -227,14 +227,15 @@ fn redis_py_works() {
 }
 
 #[test]
-fn redis_py_sends_a_transaction_on_several_keys_only_with_the_option() {
-    run("clients.py", "redis", "refused_batch", DEFAULT);
+fn redis_py_sends_transactions_on_several_keys() {
+    run("clients.py", "redis", "batches", DEFAULT);
     run("clients.py", "redis", "batches", PER_KEY);
+    run("clients.py", "redis", "refused_batch", &SINGLE_KEY);
 }
 
 #[test]
 fn a_refused_watch_does_not_break_the_next_user_of_a_pool() {
-    run("clients.py", "redis", "refused_watch", DEFAULT);
+    run("clients.py", "redis", "refused_watch", &SINGLE_KEY);
     run("clients.py", "redis", "refused_watch", PER_KEY);
 }
 
@@ -256,7 +257,7 @@ fn redis_py_receives_messages_from_another_node_in_both_protocols() {
 #[test]
 fn the_cache_of_django_works() {
     run("applications.py", "django", "django_cache", DEFAULT);
-    run("applications.py", "django", "django_cache_batches", PER_KEY);
+    run("applications.py", "django", "django_cache_batches", DEFAULT);
 }
 
 #[test]
@@ -271,7 +272,7 @@ fn django_redis_works_and_leaves_database_0_alone() {
         "applications.py",
         "django_redis",
         "django_redis_batches",
-        PER_KEY,
+        DEFAULT,
     );
 }
 
@@ -332,14 +333,14 @@ fn dogpile_caches_and_locks() {
         "applications.py",
         "dogpile.cache",
         "dogpile_batches",
-        PER_KEY,
+        DEFAULT,
     );
 }
 
 #[test]
 fn aiocache_caches_and_locks() {
     run("applications.py", "aiocache", "aiocache", DEFAULT);
-    run("applications.py", "aiocache", "aiocache_batches", PER_KEY);
+    run("applications.py", "aiocache", "aiocache_batches", DEFAULT);
 }
 
 #[test]
@@ -348,14 +349,55 @@ fn a_result_of_celery_reaches_a_caller_at_another_node() {
 }
 
 #[test]
-fn rq_and_celery_cannot_enqueue_by_default() {
-    run("job_queues.py", "rq", "refused_jobs", DEFAULT);
+fn the_sliding_counters_of_limits_and_throttled_trip_at_their_limits() {
+    run(
+        "applications.py",
+        "limits",
+        "limits_sliding_counter",
+        DEFAULT,
+    );
+    run(
+        "applications.py",
+        "throttled",
+        "throttled_sliding_window",
+        DEFAULT,
+    );
+}
+
+#[test]
+fn apscheduler_runs_a_job_that_was_added_at_another_node() {
+    run("applications.py", "apscheduler", "apscheduler", DEFAULT);
+}
+
+#[test]
+fn cacheops_drops_the_queries_that_a_change_affects() {
+    run("applications.py", "cacheops", "cacheops", DEFAULT);
+}
+
+#[test]
+fn fastapi_cache_clears_a_namespace() {
+    run("applications.py", "fastapi_cache", "fastapi_cache", DEFAULT);
+}
+
+#[test]
+fn the_store_of_langchain_works() {
+    run(
+        "applications.py",
+        "langchain_community",
+        "langchain",
+        DEFAULT,
+    );
+}
+
+#[test]
+fn two_workers_of_arq_run_each_job_once() {
+    run("applications.py", "arq", "arq", DEFAULT);
 }
 
 #[test]
 fn the_worker_of_a_job_queue_reports_an_error_and_leaves_the_jobs_queued() {
-    run("job_queues.py", "rq", "rq", PER_KEY);
-    run("job_queues.py", "celery", "celery", PER_KEY);
+    run("job_queues.py", "rq", "rq", DEFAULT);
+    run("job_queues.py", "celery", "celery", DEFAULT);
     run("job_queues.py", "huey", "huey", DEFAULT);
 }
 
@@ -385,6 +427,16 @@ fn rate_limiter_flexible_trips_at_its_limit() {
 }
 
 #[test]
+fn the_throttler_of_nestjs_trips_at_its_limit() {
+    run(
+        "clients.js",
+        "@nest-lab/throttler-storage-redis",
+        "nestThrottler",
+        DEFAULT,
+    );
+}
+
+#[test]
 fn redlock_excludes_clients_of_other_nodes() {
     run("clients.js", "redlock", "redlock", DEFAULT);
 }
@@ -407,7 +459,7 @@ fn the_cache_handler_for_next_js_drops_only_the_pages_with_a_tag() {
 #[test]
 fn keyv_works() {
     run("clients.js", "@keyv/redis", "keyv", DEFAULT);
-    run("clients.js", "@keyv/redis", "keyvBatches", PER_KEY);
+    run("clients.js", "@keyv/redis", "keyvBatches", DEFAULT);
 }
 
 #[test]

@@ -6,7 +6,7 @@ use std::thread;
 use crate::common::http::{HTTP, get, http_of, metric};
 use crate::common::stores::Stores;
 use crate::common::{SOON, eventually, run};
-use crate::{REDIS, connect, start};
+use crate::{REDIS, SINGLE_KEY, connect, start};
 
 #[test]
 fn every_node_answers_for_every_key_with_its_exact_expiry() {
@@ -60,7 +60,7 @@ fn a_watched_key_that_was_created_and_deleted_again_has_changed() {
 
 #[test]
 fn a_transaction_after_a_refused_watch_is_not_executed() {
-    let node = start(&[]);
+    let node = start(&SINGLE_KEY);
     let mut client = connect(&node);
     let replies = client.pipeline(&["WATCH a b", "MULTI", "SET a 1", "EXEC", "GET a"]);
     assert!(replies[3].starts_with("-EXECABORT"), "{replies:?}");
@@ -70,7 +70,7 @@ fn a_transaction_after_a_refused_watch_is_not_executed() {
 
 #[test]
 fn a_refused_watch_that_the_client_has_seen_leaves_the_connection_usable() {
-    let node = start(&[]);
+    let node = start(&SINGLE_KEY);
     let mut client = connect(&node);
     assert!(client.call("WATCH a b").starts_with("-CROSSSLOT"));
     assert_eq!(client.pipeline(&["MULTI", "SET a 1", "EXEC"])[2], "[+OK]");
@@ -116,11 +116,11 @@ fn a_command_with_a_small_reply_may_read_any_amount_of_data() {
 
 #[test]
 fn what_the_store_cannot_do_is_refused_by_name() {
-    let node = start(&["--max-value", "10"]);
+    let node = start(&["--max-value=10", "--redis-transactions=single-key"]);
     let mut client = connect(&node);
     for (first, second) in [("PING", "SET b 1"), ("WATCH b", "PING"), ("PING", "DBSIZE")] {
         let replies = client.pipeline(&[first, "MULTI", "SET a 1", second, "EXEC"]);
-        assert!(replies.concat().contains("pipeline(transaction=False)"));
+        assert!(replies.concat().contains("--redis-transactions"));
         assert!(replies[4].starts_with("-EXECABORT"), "{replies:?}");
     }
     assert_eq!(client.call("EXISTS a b"), ":0");
@@ -128,7 +128,8 @@ fn what_the_store_cannot_do_is_refused_by_name() {
         ("BLPOP l 0", "blocking commands are not supported"),
         ("FCALL f 0", "functions are not supported"),
         ("SETRANGE a 99999999999 x", "maximum allowed size"),
-        ("MSET a 1 b 12345678901", "-PARTIAL"),
+        ("MSET a 1 b 12345678901", "maximum allowed size"),
+        ("EXISTS a b", ":0"),
     ] {
         let reply = client.call(command);
         assert!(reply.contains(expected), "{command}: {reply}");

@@ -77,7 +77,42 @@ const ENCODED: [&str; 3] = [
      geosearch K bybox R R UNIT frommember M WITH,set K V ; geopos K M ; georadius K 0 0 R m ; del K",
 ];
 
+/// The commands on several keys, of which `J` is any, in groups that have their keys to themselves. A set is stored
+/// before it is compared, because its order is undefined. So is the order of equal weights in `SORT`.
+const ACROSS: [&str; 6] = [
+    "set J V,set J V pxat 4000000000000,del J J,lpush J M,rename J J,renamenx J J,copy J J,copy J J replace,\
+     copy J J db D,copy J J db D replace,copy J J x,move J D,select D,msetnx J V J V,msetnx J V J,mset J V J V,\
+     mget a b c,exists a b c,pexpiretime J,type J,dbsize,keys a*,bitop OP J J,bitop OP J J J J,lcs J J,\
+     set a ohmytext ; set b mynewtext ; lcs a b L1 L1 ; lcs b a idx minmatchlen P L1",
+    "rpush J M M,rpush J P P P,del J,set c V,lmove J J E E,lmove J J left right,rpoplpush J J,lmpop 2 J J E,\
+     lmpop 3 J J J left count P,lmpop P J J right,lrange J 0 -1,pexpireat J U,pexpiretime J,sort J store J,\
+     sort J alpha desc limit P P store J,mset w_a 3 w_ab 2 w_b 1.5 w_1 -1 w_3 0.5 ; hset h_a f 1,\
+     sort J by w_* get # get w_* get h_*->f get x,sort J by nosort get w_* store J,sort_ro J by h_*->f desc get #,\
+     sort_ro J store J,sort J get w_*-> alpha,sort J by,sort J by c* limit 0 1 get h_*",
+    "sadd J M M,sadd J P P P,del J,set c V,smove J J M,smove J J P,sunionstore J J J,sinterstore J J J,\
+     sdiffstore J J J,sinterstore J J,sort J alpha,sort J by nosort store d ; lrange d 0 -1,sintercard 2 J J,\
+     sintercard P J J limit P,sintercard 2 J J x,pexpireat J U,pexpiretime J,\
+     del a b ; sadd a 3 1 2 ; sadd b 2 3 9 ; sunion a b missing ; sinter a b ; sdiff a b ; sinter b missing",
+    "zadd J S M S M,zadd J 1 M 2 M 3 M,del J,del c ; sadd c M M,set c V,zunion 2 J J W,zinter 2 J J W,zdiff 2 J J W,\
+     zunion 3 J J J weights S S S withscores,zinter 2 J J weights S S aggregate AG withscores,zunion P J J,\
+     zunionstore J 2 J J aggregate AG,zinterstore J 2 J J weights S S,zdiffstore J 2 J J,zdiffstore J P J W,\
+     zintercard 2 J J,zintercard P J J limit P,zrangestore J J N N,zrangestore J J B B byscore limit N N,\
+     zrangestore J J 0 -1 W,zmpop 2 J J E,zmpop 3 J J J min count P,zrange J 0 -1 withscores",
+    "pfadd J V M,pfadd J M N T,del J,pfcount J J,pfcount J J J,pfmerge J J,pfmerge J J J,pfcount J,\
+     del c ; sadd c M,set c text,pexpireat J U,pexpiretime J",
+    "geoadd J 13.4 52.5 a 13.41 52.52 b 13.2 52.4 c,geoadd J 13.39 52.51 M,del J,set c V,zrange J 0 -1 withscores,\
+     geosearchstore J J fromlonlat 13.4 52.5 byradius R UNIT,geosearchstore J J frommember M bybox R R km count P asc,\
+     geosearchstore J J fromlonlat LON LAT byradius 30 km WITH,georadius J 13.4 52.5 R km store J,\
+     georadiusbymember J M 30 km store J WITH,georadius_ro J 13.4 52.5 R km store J,\
+     del d ; georadius J 13.4 52.5 30 km storedist d ; zrange d 0 -1 ; zcount d 2 3,\
+     del d ; geosearchstore d J fromlonlat 13.4 52.5 byradius 30 mi storedist ; zcount d 1 2",
+];
+
 const WORDS: &[(&str, &str)] = &[
+    ("J", "a|a|b|b|c"),
+    ("OP", "and|OR|xor|not|x"),
+    ("AG", "sum|MIN|max|x"),
+    ("L1", "len|idx|withmatchlen|x"),
     ("I", "0|1|2|5|11|17|70|-1|-2|-9|-200|-300"),
     ("IN", "bit|bit|BYTE|x"),
     ("BIT", "0|1"),
@@ -259,6 +294,60 @@ fn a_cluster_gives_the_same_replies_as_a_real_server() {
                 let commands = Vec::from_iter(commands.join(" ; ").split(" ; ").map(String::from));
                 compare(&mut ours, &mut theirs, &commands);
             }
+        }
+    }
+}
+
+#[test]
+fn commands_on_several_keys_give_the_same_replies_as_a_real_server() {
+    isolated_test!();
+    let Some(server) = Reference::start("") else {
+        return;
+    };
+    let mut theirs = connect_to(server.port).unwrap();
+    if theirs.call("delifeq a b") != ":0" {
+        return skip(format!(
+            "commands on several keys are not compared with {}, which is not Valkey 9",
+            program()
+        ));
+    }
+    let stores = Stores::start(4, &REDIS);
+    let mut random = Rng::new(1);
+    for turn in 0..long::amount(12, 120) {
+        let (mut ours, templates) = (
+            connect(&stores.nodes[turn % 4]),
+            ACROSS[turn % ACROSS.len()],
+        );
+        for redis in [&mut ours, &mut theirs] {
+            redis.pipeline(&[
+                "flushall",
+                "select 0",
+                &format!("hello {}", 2 + turn / ACROSS.len() % 2),
+            ]);
+        }
+        for _ in 0..40 {
+            let some = |random: &mut Rng| {
+                Vec::from_iter((0..=random.below(4)).map(|_| command(random, templates, "")))
+            };
+            let commands = match random.below(6) {
+                0 => vec![script(&mut random, templates, "a")],
+                1 => [vec!["multi".into()], some(&mut random), vec!["exec".into()]].concat(),
+                2 => {
+                    let (watch, change) = (
+                        command(&mut random, "watch J J ; type a", ""),
+                        command(&mut random, "ping,set J V", ""),
+                    );
+                    [
+                        vec![watch, change, "multi".into()],
+                        some(&mut random),
+                        vec!["exec".into()],
+                    ]
+                    .concat()
+                }
+                _ => some(&mut random),
+            };
+            let commands = Vec::from_iter(commands.join(" ; ").split(" ; ").map(String::from));
+            compare(&mut ours, &mut theirs, &commands);
         }
     }
 }

@@ -10,7 +10,6 @@ import sys
 import tempfile
 import time
 from pathlib import Path
-from unittest import TestCase
 
 import redis
 
@@ -38,27 +37,12 @@ def check_worker_reports(error, command, application=""):
             worker.wait()
 
 
-def refused_jobs(producer, _worker):
-    from celery import Celery
-    from rq import Queue
-
-    client = redis.from_url(producer)
-    for enqueue in [Queue(connection=client).enqueue, Celery(broker=producer).send_task]:
-        with TestCase().assertRaisesRegex(Exception, "only one key"):
-            enqueue("os.getpid")
-    assert not client.exists("rq:queue:default", "celery")
-
-
 def rq(producer, worker):
     from rq import Queue
 
     queue = Queue(connection=redis.from_url(producer))
     jobs = [queue.enqueue("os.getpid") for _ in range(JOBS)]
-    for options, error in [
-        ("default", "'BLMOVE'"),
-        ("high default", "'BLPOP'"),
-        ("--burst default", "only one key"),
-    ]:
+    for options, error in [("default", "'BLMOVE'"), ("high default", "'BLPOP'")]:
         check_worker_reports(error, f"rq.cli worker --url {worker} {options}")
         assert queue.jobs == jobs
 

@@ -30,6 +30,8 @@ mod scripts;
 mod sentinel;
 mod tools;
 mod traffic;
+mod transaction_workload;
+mod transactions;
 
 use std::io;
 use std::net::TcpStream;
@@ -41,6 +43,8 @@ use resp::Resp;
 
 /// The options of a node whose Redis port the system chooses.
 const REDIS: [&str; 2] = ["--redis", "0"];
+
+const SINGLE_KEY: [&str; 2] = ["--redis-transactions", "single-key"];
 
 /// Starts a cluster of one node with a Redis port.
 fn start(options: &[&str]) -> NodeProcess {

@@ -3,11 +3,11 @@
 use crate::common::http::{HTTP, get, http_of, metric};
 use crate::common::run;
 use crate::resp::eval;
-use crate::{connect, start};
+use crate::{SINGLE_KEY, connect, start};
 
 #[test]
 fn each_kind_of_refusal_reaches_the_log_the_metrics_and_the_status() {
-    let node = start(&[&HTTP[..], &["--max-value=100"]].concat());
+    let node = start(&[&HTTP[..], &SINGLE_KEY, &["--max-value=100"]].concat());
     let mut client = connect(&node);
     let status = || String::from_utf8(run("storestatus", &["-h", node.at()]).stdout).unwrap();
     // Redis has these errors too.
@@ -32,12 +32,11 @@ fn each_kind_of_refusal_reaches_the_log_the_metrics_and_the_status() {
     client.pipeline(&[
         "JSON.GET secret",
         "CONFIG SET requirepass secret",
-        "LMOVE a b LEFT LEFT",
+        "WATCH a b",
         &eval(
             "redis.pcall('xadd', 'a') pcall(function() return cmsgpack end)",
             "0",
         ),
-        &eval("redis.call('mget', 'a', 'b')", "1 a"),
     ]);
     client.pipeline(&[
         "MULTI",
@@ -52,10 +51,9 @@ fn each_kind_of_refusal_reaches_the_log_the_metrics_and_the_status() {
     for command in [
         "JSON.GET",
         "CONFIG SET",
-        "LMOVE",
+        "WATCH",
         "XADD",
         "CMSGPACK",
-        "EVAL",
         "MULTI",
         "SADD",
     ] {
@@ -76,12 +74,12 @@ fn each_kind_of_refusal_reaches_the_log_the_metrics_and_the_status() {
             &get(&http_of(&node), "/metrics").body,
             "thrifty_redis_refused_commands_total"
         ),
-        108.0
+        107.0
     );
     let info = client.call("INFO errorstats");
     for line in [
         "errorstat_ERR:count=112",
-        "errorstat_CROSSSLOT:count=3",
+        "errorstat_CROSSSLOT:count=2",
         "refused_unsupported_blpop:count=100",
     ] {
         assert!(info.lines().any(|other| other == line), "{info}");

@@ -1,22 +1,19 @@
-//! Tests where scripts differ from a real server: their single key, their limits and their cache.
+//! Tests where scripts differ from a real server: their keys, their limits and their cache.
 
 use crate::crowds::crowd;
 use crate::resp::eval;
 use crate::{connect, start};
 
 #[test]
-fn a_script_that_is_refused_or_stopped_changes_nothing_and_publishes_nothing() {
+fn a_script_that_is_stopped_changes_nothing_and_publishes_nothing() {
     let node = start(&[]);
     let (_crowd, mut client, mut subscriber) = (crowd(&node), connect(&node), connect(&node));
     subscriber.call("SUBSCRIBE c");
     for (end, error) in [
-        ("redis.pcall('get', 'b')", "-CROSSSLOT"),
-        ("pcall(redis.call, 'mset', 'a', 1, 'b', 2)", "-CROSSSLOT"),
         (
-            "redis.call('select', 1) redis.call('get', 'a')",
-            "-CROSSSLOT",
+            "redis.call('set', 'b', 1) redis.call('flushall') while true do end",
+            "time limit",
         ),
-        ("redis.pcall('flushall')", "-CROSSSLOT"),
         (
             "while true do pcall(string.find, ('a'):rep(3000), '.-.-.-.-b') end",
             "time limit",
@@ -53,10 +50,7 @@ fn a_script_that_computes_its_key_keeps_its_place_in_a_pipeline() {
         Vec::from_iter((1..=9).map(|sum| format!(":{sum}")))
     );
     let replies = client.pipeline(&["MULTI", "SET k v", &derived, "EXEC", "MGET k k:1"]);
-    assert!(
-        replies[3].starts_with("-CROSSSLOT") && replies[4] == "[$-1, \"9]",
-        "{replies:?}"
-    );
+    assert_eq!(replies[3..], ["[+OK, :10]", "[\"v, \"10]"]);
 }
 
 #[test]

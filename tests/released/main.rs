@@ -29,3 +29,4 @@ mod features;
 mod interface;
 mod mixed;
 mod retired;
+mod transactions;

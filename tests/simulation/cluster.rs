@@ -101,6 +101,10 @@ impl Cluster {
         self.options.contains("--data")
     }
 
+    pub fn has_redis(&self) -> bool {
+        self.options.contains("--redis")
+    }
+
     pub fn stops_on_split(&self) -> bool {
         self.options.contains("--on-split stop")
     }

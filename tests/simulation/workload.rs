@@ -11,16 +11,22 @@ use log::info;
 use thrifty_p2p::client::StoreClient;
 use thrifty_p2p::client::ring::RingClient;
 use thrifty_p2p::error::Error;
+use thrifty_p2p::membership::Rng;
 use thrifty_p2p::parallel::parallel_map;
 use thrifty_p2p::protocol::placement::Key;
 use thrifty_p2p::rpc::dialer::Dialer;
+use thrifty_p2p::sys::simulated::net::TcpStream;
 
 use crate::cluster::{Cluster, client, location};
 use crate::counters::Counters;
 use crate::judge::{Judge, bytes_of, value_of};
-use crate::kernel::{self, Host, any, below, eventually, ms, now, one_in, sleep, up_to};
+use crate::kernel::{
+    self, Host, address_of, any, below, eventually, ms, now, one_in, sleep, up_to,
+};
 use crate::linearizable::Kind;
 use crate::lockers::Lockers;
+use crate::scenarios::redis::resp::Resp;
+use crate::scenarios::redis::transaction_workload::Ledger;
 use crate::watcher::{Watched, Watcher};
 
 /// The hosts of the clients.
@@ -43,6 +49,8 @@ struct Shared {
     counters: Counters,
     watchers: Mutex<Vec<Watcher>>,
     lockers: Lockers,
+    /// The transactions on several keys, if the nodes have a Redis port.
+    ledger: Option<Ledger>,
     /// The nodes that new clients know.
     nodes: Mutex<Vec<Host>>,
     /// Client processes that have not ended.
@@ -59,12 +67,44 @@ fn any_key() -> String {
     }
 }
 
+/// Makes up to `count` transactions with `client` or at the Redis port of `host`, as long as `pause` returns true.
+pub fn transact(
+    ledger: &Ledger,
+    client: &StoreClient,
+    host: Host,
+    count: usize,
+    pause: impl Fn() -> bool,
+) {
+    let mut random = Rng::new(below(1 << 30) as u64);
+    let stream = TcpStream::connect_timeout(&(address_of(host), 6379).into(), ms(1_000)).ok();
+    let mut redis = stream.as_ref().map(|stream| {
+        stream.set_read_timeout(Some(ms(40_000))).unwrap();
+        Resp::new(stream)
+    });
+    for _ in 0..count {
+        match &mut redis {
+            Some(connection) if !one_in(4) => {
+                if ledger.step(connection, &mut random).is_err() {
+                    redis = None;
+                }
+            }
+            _ => ledger.step_natively(client, &mut random),
+        }
+        if !pause() {
+            return;
+        }
+    }
+}
+
 impl Workload {
     /// Writes some keys and starts the clients. `skew` is by how much clocks will differ.
     pub fn start(cluster: &Cluster, skew: Duration) -> Workload {
         // A time to live is rounded to milliseconds at each hop.
         let workload = Workload(Arc::new(Shared {
             skew: skew.saturating_add(ms(5)),
+            ledger: cluster
+                .has_redis()
+                .then(|| Ledger::open(&client(cluster.running()[0]), now)),
             ..Shared::default()
         }));
         workload.learn_nodes(cluster);
@@ -203,6 +243,9 @@ impl Workload {
         judge.check();
         self.0.counters.check(&clients[0]);
         self.0.lockers.check();
+        if let Some(ledger) = &self.0.ledger {
+            ledger.finish(&clients[0]);
+        }
         cluster.assert_replicated(&judge.keys());
     }
 
@@ -233,6 +276,14 @@ impl Workload {
                 pause();
             }
         };
+        if let Some(ledger) = &self.0.ledger
+            && !one_in(4)
+        {
+            return transact(ledger, &self.any_client(), self.any_node(), calls, || {
+                pause();
+                !self.0.is_over.load(Relaxed)
+            });
+        }
         match one_in(3).then(|| RingClient::connect(&location(self.any_node()))) {
             Some(Ok(ring)) => {
                 _ = parallel_map(&[(); 2], 2, |()| {

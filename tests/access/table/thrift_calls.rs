@@ -4,9 +4,10 @@ use std::net::TcpListener;
 
 use thrifty_p2p::client::RingClient;
 use thrifty_p2p::diststore::{
-    Ballot, BusMessage, BusTopic, Copy, Cursor, KeyRange, KeyValue, NodeId, PrimaryReply, Pull,
-    RebalanceStatus, Refused, ReplicateResult, Report, Seat, Stamp, StoreSyncClient,
-    TStoreSyncClient, TermId, Update, UpdateKind, Vote, Write, WriteId, WriteResult,
+    Ballot, BusMessage, BusTopic, Comparison, Copy, Cursor, KeyRange, KeyValue, NodeId,
+    PrimaryReply, Pull, RebalanceStatus, Refused, ReplicateResult, Report, Round, Seat,
+    SnapshotStep, Stamp, StoreSyncClient, TStoreSyncClient, TermId, Update, UpdateKind, Vote,
+    Write, WriteId, WriteResult,
 };
 use thrifty_p2p::locator::{Gossip, Location, Member, Status, TBaseSyncClient, TLocatorSyncClient};
 use thrifty_p2p::protocol::placement::Key;
@@ -92,6 +93,11 @@ impl<'a> Calls<'a> {
                         .is_ok()
                 })
             }
+            _ if request.contains("_atomically") && is_allowed => eventually(
+                "an earlier caller's pause of transactions has ended",
+                SOON,
+                || self.trusted.fetch_atomically(vec![]).is_ok(),
+            ),
             _ => (),
         }
     }
@@ -105,6 +111,10 @@ impl<'a> Calls<'a> {
         let range = |prefix: Vec<u8>| KeyRange::new(prefix, Vec::new(), None);
         let write = |key: Vec<u8>| Write::new(key, NEW.to_vec(), None, false, None, None, None, None);
         let update = |key| vec![Update::new(UpdateKind::PLAIN, write(key), None)];
+        let commit = |node: &mut Client, compared: Vec<u8>, writes| -> thrift::Result<bool> {
+            let comparison = Comparison::new(compared.clone(), if compared == KEY { version } else { 0 }, None);
+            Ok(node.write_atomically(vec![comparison], writes, WriteId::new(0, 0, None))?.differs == Some(false))
+        };
         Ok(match request {
             "ping" => done(node.ping())?,
             "service_type" => node.service_type()? == "diststore.Store",
@@ -123,6 +133,12 @@ impl<'a> Calls<'a> {
             "fetch in database 1" => node.fetch(database("1/a:k"))?.value.is_none(),
             "fetch_many" => node.fetch_many(vec![key])?[0].version == Some(version),
             "fetch_many with another key" => node.fetch_many(vec![key, "c:k".into()])?.len() == 2,
+            "fetch_atomically" => node.fetch_atomically(vec![key])?[0].version == Some(version),
+            "fetch_atomically with another key" => node.fetch_atomically(vec![key, "c:k".into()])?.len() == 2,
+            "write_atomically" => commit(node, key.clone(), vec![write(key)])?,
+            "write_atomically that compares another key" => commit(node, "c:none".into(), vec![write(key)])?,
+            "write_atomically with another key" => commit(node, key.clone(), vec![write(key), write("c:k".into())])?,
+            "take_snapshot" => done(node.take_snapshot(placement, 1, SnapshotStep::DROP))?,
             "list_keys" => node.list_keys(prefix, vec![], 1)?.keys[0].key == key,
             "list_keys of all keys" => node.list_keys(vec![], prefix, 1)?.keys[0].key == key,
             "list_keys in database 1" => node.list_keys(database("1/"), vec![], 1)?.keys.is_empty(),
@@ -201,6 +217,14 @@ impl<'a> Calls<'a> {
             "scan_from" => node.scan_from(placement, Key::new(KEY).point as i32, vec![], prefix, 9)?.keys == [key],
             "take_turn" => node.take_turn(key, id, 100, false)?.version == Some(version),
             "end_turn" => done(node.end_turn(key, id))?,
+            "take_turns" => done(node.take_turns(vec![key], id, 100, false))?,
+            "end_turns" => done(node.end_turns(vec![key], id))?,
+            "update_many with a step" => {
+                let write = Write::new(key, None, None, false, None, None, None, None);
+                let mut release = Update::new(UpdateKind::RELEASE_OLD, write, None);
+                release.round = Some(Round::new(1, 1, 1));
+                node.update_many(vec![release])?[0].differs == Some(true)
+            }
             "deliver" => {
                 let message = BusMessage::new(BusTopic::COUNT_RECEIVERS, key, vec![]);
                 node.deliver(generation, 1, 0, vec![message])?.len() == 1
@@ -210,6 +234,7 @@ impl<'a> Calls<'a> {
             "vet" => node.vet(generation, self.base(), vec![KeyValue::new(prefix, None, version, None)])? == [0],
             // The cluster has no cache keys.
             "evict" => node.evict(peer, 1)? == -1,
+            "pause_transactions" => done(node.pause_transactions().map(drop))?,
             "idle_times" => node.idle_times(vec![key])? == [-1],
             _ => panic!("{request} has no arguments"),
         })

@@ -60,6 +60,8 @@ class AsyncTest(Case, unittest.IsolatedAsyncioTestCase):
         self.assertEqual({key: value async for key, value in store.items("k")}, pairs)
         self.assertEqual(await store.delete_many([key async for key in store.keys("k")]), 300)
         self.assertEqual((await store.get_many(["n", "k001"]), await store.get("k", 7)), (["text", None], 7))
+        await store.write_atomically({"n": None, "m": "moved"}, if_versions={"n": version})
+        self.assertEqual([entry.value for entry in await store.read_atomically(["n", "m"])], [None, "moved"])
 
     def passes(self, script: str) -> None:
         process, output = self.spawn(sys.executable, "-c", PRELUDE + dedent(script), peer=self.peer)

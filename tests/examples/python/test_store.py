@@ -15,7 +15,7 @@ from unittest.mock import patch
 
 from nodes import GUIDE, SOON, Case, eventually, examples_of
 
-from thrifty_p2p import Conflict, Entry, Refused, Store, Tls, Unavailable
+from thrifty_p2p import Conflict, Entry, LockLost, Refused, Store, Tls, Unavailable
 from thrifty_p2p.address import given_peers
 
 
@@ -88,6 +88,28 @@ class StoreTest(Case):
         store.put("a", "3", if_version=version, ttl=0.0001)
         eventually("it has expired", lambda: store.read("a") == Entry(None, 0, None))
         self.assertRaisesRegex(Conflict, "has no value", store.put, "a", "4", if_version=version)
+
+    def test_a_transaction_writes_all_keys_or_none(self) -> None:
+        store = Store(self.node("--bootstrap", "--max-value", "100"))
+        store.write_atomically({"a": "1", "b": "2"}, if_versions={"a": 0}, ttl=600)
+        a, b, c = store.read_atomically(["a", "b", "c"])
+        self.assertEqual((a.value, b.value, c), (b"1", b"2", Entry(None, 0, None)))
+        self.assertTrue(a.expires_at)
+        with self.assertRaises(Conflict) as raised:
+            store.write_atomically({"c": "3"}, if_versions={"a": a.version, "b": b.version + 1})
+        self.assertEqual((raised.exception.key, raised.exception.version), (b"b", b.version))
+        self.assertRaisesRegex(Refused, "101 bytes", store.write_atomically, {"c": "3", "d": "v" * 101})
+        self.assertEqual(list(store), [b"a", b"b"])
+        store.write_atomically({"a": None, "c": "3"}, if_versions={"a": a.version})
+        self.assertEqual(list(store), [b"b", b"c"])
+
+    def test_a_transaction_is_refused_once_its_lock_is_lost(self) -> None:
+        store = Store(self.node("--bootstrap"))
+        with self.assertRaises(LockLost), store.lock("leader") as lock:
+            store.write_atomically({"a": "1"}, if_held=lock)
+            store.put("leader", "another process")
+            store.write_atomically({"a": "2"}, if_held=lock)
+        self.assertEqual(store.get("a"), b"1")
 
     def test_what_is_wrong_is_named_and_writes_nothing(self) -> None:
         store: Any = Store(self.node("--bootstrap", "--max-value", "10"))

@@ -214,7 +214,7 @@ fn a_call_may_stand_still_at_any_lock_while_its_key_moves_and_is_written() {
 
 #[test]
 fn a_returning_primary_does_not_repeat_a_write_about_which_it_could_ask_nobody() {
-    simulate(2, || {
+    simulate(6, || {
         let (scene, [primary, one, two]) = Scene::of("--on-split stop");
         let before = scene.judge.read(&client(primary), &scene.key).unwrap();
         scene.spoil(&[one, two], &[primary], Drops);

@@ -9,6 +9,7 @@
 
 use log::info;
 
+use super::redis::OPTIONS;
 use super::tombstones::A_MINUTE;
 use crate::cluster::{Cluster, DATABASE, client, stats};
 use crate::defect::Defect;
@@ -611,6 +612,21 @@ fn promises_hold_while_nodes_are_half_alive() {
     ];
     simulate_seeds(amount(2, 24), |seed| {
         run(seed, MODES[seed as usize % 4], &faults)
+    });
+}
+
+#[test]
+fn transactions_are_serializable_while_anything_happens() {
+    simulate_seeds(amount(4, 16), |seed| {
+        let (mode, mut faults) = (MODES[seed as usize % 4], ANYTHING.to_vec());
+        if mode.contains("--data") {
+            faults.extend(OF_DISKS);
+        }
+        if mode.contains("stop") {
+            faults.extend([Isolate; 4]);
+        }
+        let cache = any(&["", "--evict-prefix cache: --max-memory 1M"]);
+        run(seed, &format!("{OPTIONS} {mode} {cache}"), &faults)
     });
 }
 

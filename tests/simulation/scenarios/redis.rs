@@ -4,6 +4,8 @@
 pub mod order_workload;
 #[path = "../../redis/resp.rs"]
 pub mod resp;
+#[path = "../../redis/transaction_workload.rs"]
+pub mod transaction_workload;
 
 use std::io::Write;
 

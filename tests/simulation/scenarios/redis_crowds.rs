@@ -152,8 +152,8 @@ fn a_silent_replica_does_not_hold_up_the_other_keys_of_a_batch() {
             }
             together(stuck.len(), |number| {
                 sleep(ms(300) * number as u32);
-                let command = format!("MSET {} v {} v", free[number], stuck[number]);
-                assert_eq!(Resp::new(&connect(asked)).call(&command), "+OK");
+                let commands = [&free[number], &stuck[number]].map(|key| format!("SET {key} v"));
+                assert_eq!(Resp::new(&connect(asked)).pipeline(&commands), ["+OK"; 2]);
             });
         });
         for key in stuck {
@@ -195,14 +195,15 @@ fn a_silent_replica_does_not_hold_up_another_that_pauses_briefly() {
         cluster.stop(4);
         together(2, |number| {
             let stream = connect(1);
-            let write = |key| Resp::new(&stream).call(&format!("MSET {free} v {key} v"));
+            let write =
+                |key| Resp::new(&stream).pipeline(&[&free, key].map(|key| format!("SET {key} v")));
             if number == 0 {
-                return assert_eq!(write(&stuck), "+OK");
+                return assert_eq!(write(&stuck), ["+OK"; 2]);
             }
             sleep(ms(400));
             cluster.spoil(&[1], &[3], Link::DelaysCalls("replicate", ms(150)));
             let began = now();
-            assert_eq!(write(&paused), "+OK");
+            assert_eq!(write(&paused), ["+OK"; 2]);
             assert!(now() - began < UNDISTURBED);
         });
     });

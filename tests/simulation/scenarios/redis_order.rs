@@ -73,6 +73,11 @@ fn a_lock_is_not_released_after_a_write_whose_outcome_is_unknown() {
             .pipeline(&["MULTI", &format!("INCR {data}"), &release, "EXEC"])
             .remove(3);
         assert!(reply.ends_with("an earlier command has failed]"), "{reply}");
+        let replies = redis.pipeline(&[format!("INCR {data}"), format!("GET {lock}")]);
+        assert!(
+            replies[1].ends_with("an earlier command has failed"),
+            "{replies:?}"
+        );
         cluster.heal();
         cluster.settle();
         assert_eq!(redis.call(&format!("GET {lock}")), "\"mine");
@@ -105,8 +110,12 @@ fn a_slow_pipeline_sends_its_first_replies_before_it_ends() {
         cluster.split(&[1], Link::Delays(ms(15)));
         let stream = connect(1);
         stream.set_read_timeout(Some(ms(1_000))).unwrap();
-        let replies = Resp::new(&stream).pipeline(&["INCR a", "DEL b"].repeat(100));
-        assert_eq!(replies[198], ":100");
+        // Calls that publish take a round each.
+        let script = "redis.call('publish', 'c', '') return redis.call('incr', KEYS[1])";
+        let [one, other] = ["1 a", "1 b"].map(|key| eval(script, key));
+        Resp::new(&stream).call(&one);
+        let replies = Resp::new(&stream).pipeline(&[&one, &other].repeat(50));
+        assert_eq!(replies[99], ":50");
     });
 }
 
@@ -167,8 +176,12 @@ fn the_scripts_of_a_pipeline_publish_in_its_order() {
             0 => eval(script, &format!("0 {number}")),
             key => eval(script, &format!("1 k{key} {number}")),
         });
-        Resp::new(&streams[0]).pipeline(&Vec::from_iter(calls));
-        assert_receives(&mut subscriber, 30);
+        let calls = Vec::from_iter(calls);
+        // The calls of a script run one after another until the node has seen which keys it uses.
+        for _ in 0..2 {
+            Resp::new(&streams[0]).pipeline(&calls);
+            assert_receives(&mut subscriber, 30);
+        }
     });
 }
 

@@ -102,7 +102,7 @@ fn a_subscription_at_a_joining_node_is_confirmed_only_when_every_member_reaches_
 
 #[test]
 fn a_node_that_returns_after_a_hang_gets_messages_again() {
-    simulate_seeds(4, |seed| {
+    simulate_seeds(8, |seed| {
         let cluster = cluster_of(3, seed, "");
         cluster.stop(3);
         sleep(ms([5_000, 15_000][seed as usize / 2 % 2]));

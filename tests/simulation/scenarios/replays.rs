@@ -155,7 +155,7 @@ fn no_write_stays_in_doubt_when_a_node_dies_and_another_one_joins() {
 }
 
 #[test]
-fn a_plain_put_skips_a_write_only_if_it_is_rolled_back() {
+fn a_plain_put_skips_a_write_even_if_it_is_rolled_back() {
     simulate_seeds(2, |seed| {
         let (scene, hosts @ [dies, next, _, last]) = Scene::of("--data");
         let is_rolled_back = seed % 2 == 1;
@@ -174,10 +174,7 @@ fn a_plain_put_skips_a_write_only_if_it_is_rolled_back() {
         sleep(ms(3_000));
         kernel::resume(writer);
         scene.wait_for_calls();
-        assert_eq!(
-            scene.read(next),
-            Some(Some(if is_rolled_back { 2 } else { 3 }))
-        );
+        assert_eq!(scene.read(next), Some(Some(2)));
         scene.finish();
     });
 }

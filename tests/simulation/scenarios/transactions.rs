@@ -1,0 +1,433 @@
+//! Tests transactions on several keys: under contention, with a coordinator that fails, and beside a partition.
+//! `random` runs them under all faults.
+
+use std::io::Write;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
+
+use thrifty_p2p::client::bulk::dump::dump_snapshot;
+use thrifty_p2p::client::bulk::progress::Progress;
+use thrifty_p2p::client::{Commit, RingClient, StoreClient, Transaction};
+use thrifty_p2p::diststore::{self, TStoreSyncClient};
+use thrifty_p2p::rpc::dialer::Dialer;
+use thrifty_p2p::sys::simulated::net::TcpStream;
+
+use super::redis::resp::{Resp, encode, eval};
+use super::redis::transaction_workload::Ledger;
+use super::redis::{OPTIONS, connect};
+use super::redis_crowds::{cluster_of, together};
+use crate::cluster::{self, Cluster, client, location};
+use crate::kernel::{self, Host, Link, Trap, any, below, ms, now, sleep, up_to};
+use crate::long::amount;
+use crate::run::{simulate, simulate_seeds};
+use crate::scene::{NO_REPLICATION, next_call, owners};
+use crate::workload::transact;
+
+const FOREVER: Duration = Duration::from_secs(1_000);
+
+/// Returns a key whose replicas are these hosts, in this order.
+fn key_of<const N: usize>(name: &str, hosts: [Host; N]) -> String {
+    let mut keys = (0..).map(|number| format!("{name}{number}"));
+    keys.find(|key| owners::<N>(key) == hosts).unwrap()
+}
+
+fn call(host: Host, command: &str) -> String {
+    Resp::new(&connect(host)).call(command)
+}
+
+/// Starts three nodes with two old values. Host 1 is the primary of neither key.
+fn with_two_keys(options: &str) -> (Cluster, String, String) {
+    let cluster = Cluster::of(3, &format!("{OPTIONS} {options}"));
+    let (one, other) = (key_of("a", [2, 3, 1]), key_of("b", [3, 2, 1]));
+    assert_eq!(call(1, &format!("MSET {one} old {other} old")), "+OK");
+    (cluster, one, other)
+}
+
+/// Sends an `MSET` of two new values to host 1. Returns when that has sent its locks, and `lag` before host 2 gets its.
+fn begin_locking(cluster: &Cluster, one: &str, other: &str, lag: Duration) -> TcpStream {
+    cluster.spoil(&[1], &[2], Link::Delays(2 * lag));
+    let stream = connect(1);
+    (&stream)
+        .write_all(&encode(&format!("MSET {one} new {other} new")))
+        .unwrap();
+    next_call("update_as_primary");
+    sleep(lag);
+    stream
+}
+
+/// Returns the value that both keys have.
+fn both(host: Host, one: &str, other: &str) -> String {
+    let values = [one, other].map(|key| call(host, &format!("GET {key}")));
+    assert!(
+        values[0] == values[1] && values[0].starts_with('"'),
+        "{values:?}"
+    );
+    values[0][1..].to_owned()
+}
+
+#[test]
+fn transactions_of_rival_nodes_are_serializable() {
+    simulate_seeds(amount(6, 12), |seed| {
+        let cluster = cluster_of(3 + seed as Host % 3, seed, "");
+        let (ledger, hosts) = (Ledger::open(&client(1), now), cluster.running());
+        cluster.spoil(&[any(&hosts)], &[any(&hosts)], Link::Delays(up_to(3)));
+        together(10, |number| {
+            let host = hosts[number % hosts.len()];
+            transact(&ledger, &client(host), host, 30, || true);
+        });
+        assert!(ledger.done() > 80, "only {} have succeeded", ledger.done());
+        ledger.finish(&client(1));
+    });
+}
+
+#[test]
+fn a_dead_coordinator_holds_its_keys_no_longer_than_a_failover() {
+    simulate_seeds(amount(10, 20), |seed| {
+        let (cluster, one, other) =
+            with_two_keys(["", "--on-split stop --data"][seed as usize / 5 % 2]);
+        let _stream = begin_locking(&cluster, &one, &other, ms(25));
+        if seed % 4 < 2 {
+            sleep(up_to(100));
+        } else {
+            next_call("update_as_primary");
+            sleep(up_to(3));
+        }
+        cluster.cut_power(1);
+        let began = now();
+        if seed % 5 == 4 {
+            assert_eq!(call(2, &format!("APPEND {one} ")), ":3");
+        }
+        let value = both(2, &one, &other);
+        assert!(
+            now() - began < ms(6_500),
+            "the keys were held for {:?}",
+            now() - began
+        );
+        assert!(
+            seed % 4 < 2 || value == "new",
+            "a release has been sent, so the round had committed"
+        );
+        // The cleaners do not change the outcome.
+        sleep(ms(40_000));
+        assert_eq!(both(3, &one, &other), value);
+        assert_eq!(call(3, "DBSIZE"), ":2");
+    });
+}
+
+#[test]
+fn no_key_has_its_old_value_once_another_has_shown_the_new_one() {
+    simulate(2, || {
+        let (cluster, one, other) = with_two_keys("");
+        let _stream = begin_locking(&cluster, &one, &other, ms(2));
+        cluster.spoil(&[1], &[3], Link::DelaysCalls("update_as_primary", ms(35)));
+        while call(2, &format!("GET {one}")) != "\"new" {}
+        assert_eq!(call(2, &format!("GET {other}")), "\"new");
+    });
+}
+
+#[test]
+fn a_record_is_not_used_again_while_an_intent_needs_it() {
+    simulate_seeds(2, |seed| {
+        let (cluster, one, other) =
+            with_two_keys(["--replicas 1", "--replicas 1 --on-split stop"][seed as usize % 2]);
+        let stream = begin_locking(&cluster, &one, &other, ms(25));
+        cluster.spoil(&[1], &[3], Link::DelaysCalls("update_as_primary", FOREVER));
+        cluster.spoil(&[3], &[1], Link::DelaysCalls("fetch_as_owner", FOREVER));
+        // The coordinator gives up the release, and goes on with other transactions.
+        assert_eq!(Resp::new(&stream).receive().unwrap(), "+OK");
+        let spare = [key_of("c", [1, 2, 3]), key_of("d", [2, 1, 3])];
+        assert_eq!(
+            call(1, &format!("MSET {} 1 {} 1", spare[0], spare[1])),
+            "+OK"
+        );
+        // The record becomes due while host 3 cannot read it.
+        cluster.heal();
+        cluster.spoil(&[3], &[1], Link::DelaysCalls("fetch_as_owner", FOREVER));
+        sleep(ms(40_000));
+        cluster.heal();
+        assert_eq!(both(2, &one, &other), "new");
+    });
+}
+
+#[test]
+fn a_slow_round_that_a_reader_has_aborted_cannot_commit() {
+    simulate_seeds(2, |seed| {
+        let (_cluster, one, other) = with_two_keys(["", "--on-split stop"][seed as usize % 2]);
+        // The coordinator stands still at one point of its round after another.
+        for locks in (0..120).step_by(2) {
+            let trap = Trap::set(1, "redis worker", "OwnRecord");
+            let stream = connect(1);
+            (&stream)
+                .write_all(&encode(&format!("MSET {one} {locks} {other} {locks}")))
+                .unwrap();
+            trap.catch();
+            trap.step(locks);
+            sleep(ms(100));
+            call(2, &format!("GET {one}"));
+            drop(trap);
+            if Resp::new(&stream).receive().unwrap() == "+OK" {
+                assert_eq!(both(3, &one, &other), locks.to_string());
+            }
+            both(3, &one, &other);
+        }
+    });
+}
+
+#[test]
+fn a_side_that_only_reads_does_not_tear_a_transaction() {
+    simulate_seeds(amount(6, 12), |seed| {
+        // Each key has two replicas. The first key has both on the side that does not have the coordinator.
+        let cluster = Cluster::of(3, &format!("{OPTIONS} --replicas 2"));
+        let (one, other) = (key_of("a", [2, 3, 1]), key_of("b", [1, 2, 3]));
+        assert_eq!(call(1, &format!("MSET {one} old {other} old")), "+OK");
+        let _stream = begin_locking(&cluster, &one, &other, ms(25));
+        if seed % 2 == 0 {
+            // The round commits on the coordinator's side alone.
+            cluster.spoil(&[1], &[2, 3], Link::DelaysCalls("replicate", FOREVER));
+            while next_call("replicate").0 != 1 {}
+        } else {
+            sleep(up_to(150));
+        }
+        cluster.split(&[1], Link::Drops);
+        for _ in 0..4 {
+            sleep(ms(12_000));
+            for key in [&one, &other] {
+                let reply = call(3, &format!("GET {key}"));
+                assert!(
+                    ["\"old", "\"new"].contains(&&*reply) || reply.starts_with("-TRYAGAIN"),
+                    "{reply}"
+                );
+            }
+        }
+        cluster.heal();
+        cluster.settle();
+        let value = both(1, &one, &other);
+        sleep(ms(40_000));
+        assert_eq!(both(3, &one, &other), value);
+    });
+}
+
+#[test]
+fn nobody_starves_at_busy_keys() {
+    simulate_seeds(2, |seed| {
+        let cluster = cluster_of(3, seed, "");
+        cluster.spoil(&[3], &[1, 2], Link::Delays(ms(2)));
+        let script = eval(
+            "for _, key in ipairs(KEYS) do redis.call('INCR', key) end",
+            "3 x y z",
+        );
+        let (commands, until) = (
+            [&script, "INCR y", "MGET x y z", &script],
+            now() + ms(1_500),
+        );
+        let mut counts = together(12, |number| {
+            let (stream, mut count) = (connect(1 + number as Host % 3), 0);
+            let mut redis = Resp::new(&stream);
+            while now() < until {
+                let (began, reply) = (now(), redis.call(commands[number % 4]));
+                assert!(
+                    !reply.starts_with('-') && now() - began < ms(1_500),
+                    "{reply} after {:?}",
+                    now() - began
+                );
+                count += 1;
+                sleep(ms(1));
+            }
+            (number, count)
+        });
+        counts.sort();
+        let counts = Vec::from_iter(counts.into_iter().map(|(_, count)| count));
+        let total = |kinds: &[usize]| {
+            (0..12)
+                .filter(|it| kinds.contains(&(it % 4)))
+                .map(|it| counts[it])
+                .sum::<u64>()
+        };
+        assert!(counts.iter().all(|count| *count >= 3), "{counts:?}");
+        assert_eq!(
+            call(1, "MGET x y z"),
+            format!("[\"{0}, \"{1}, \"{0}]", total(&[0, 3]), total(&[0, 1, 3]))
+        );
+    });
+}
+
+#[test]
+fn a_resent_transaction_takes_effect_once() {
+    simulate_seeds(amount(4, 8), |seed| {
+        let cluster = cluster_of(3, seed, "");
+        cluster.spoil(&[1, 2, 3], &[kernel::host()], Link::Breaks(3));
+        let store = StoreClient::of(Dialer::default(), [1, 2, 3].map(location).into());
+        for number in 0..20 {
+            let key = format!("key{number}");
+            let mut create = Transaction::new();
+            create
+                .if_version(key.as_bytes(), 0)
+                .put(key.as_bytes(), b"")
+                .put(b"last", key.as_bytes());
+            match store.write_atomically(&create) {
+                Ok(commit) => assert_eq!(commit, Commit::Written),
+                Err(error) => assert!(error.may_have_taken_effect(), "{error}"),
+            }
+        }
+    });
+}
+
+#[test]
+fn a_holder_that_has_lost_its_lock_writes_nothing() {
+    simulate(2, || {
+        let _cluster = Cluster::of(3, "--on-split stop");
+        let store = RingClient::connect(&location(1)).unwrap();
+        let lock = store.lock(b"leader", ms(1_000)).unwrap();
+        let mut write = Transaction::new();
+        write.if_held(&lock).put(b"data", b"1");
+        // The renewals keep changing the lock's version.
+        for _ in 0..30 {
+            assert_eq!(store.write_atomically(&write).unwrap(), Commit::Written);
+            sleep(up_to(100));
+        }
+        store.delete(b"data").unwrap();
+        store.put(b"leader", b"another process").unwrap();
+        assert_eq!(
+            store.write_atomically(&write).unwrap(),
+            Commit::Differs(b"leader".into())
+        );
+        assert_eq!(store.get(b"data").unwrap(), None);
+    });
+}
+
+#[test]
+fn a_snapshot_holds_all_or_nothing_of_each_transaction() {
+    simulate_seeds(amount(3, 6), |seed| {
+        let cluster = cluster_of(3 + seed as Host % 2, seed, "");
+        let (ledger, is_over) = (Ledger::open(&client(1), now), AtomicBool::new(false));
+        // One member hears of each step late.
+        cluster.spoil(
+            &[kernel::host()],
+            &[2],
+            Link::DelaysCalls("take_snapshot", ms(30)),
+        );
+        cluster.spoil(&[kernel::host()], &[3], Link::DelaysCalls("scan", ms(20)));
+        together(7, |number| {
+            if number > 0 {
+                let host = 1 + below(3) as Host;
+                return transact(&ledger, &client(host), host, usize::MAX, || {
+                    !is_over.load(Relaxed)
+                });
+            }
+            let store = RingClient::connect(&location(1)).unwrap();
+            for _ in 0..3 {
+                sleep(ms(200));
+                let mut dump = Vec::new();
+                dump_snapshot(&store, &mut dump, &Progress::of(None)).unwrap();
+                let dump = String::from_utf8(dump).unwrap();
+                assert!(
+                    !dump.contains("@db") && !dump.contains("\\x99"),
+                    "a dump shows the machinery"
+                );
+                Ledger::audit_dump(&dump);
+            }
+            is_over.store(true, Relaxed);
+        });
+        ledger.finish(&client(1));
+    });
+}
+
+#[test]
+fn only_one_of_two_writes_creates_a_key_in_a_failover() {
+    simulate_seeds(amount(6, 12), |seed| {
+        let cluster = cluster_of(3, seed, "");
+        let [primary, next, last] = owners("k");
+        // Only the last replica gets the conditional write, and it cannot pass it on.
+        cluster.spoil(&[primary, last], &[next], NO_REPLICATION);
+        let created = together(2, |number| {
+            let (key, if_version) = (b"k".to_vec(), (number == 0).then_some(0));
+            let write =
+                diststore::Write::new(key.clone(), key, None, false, None, None, if_version, None);
+            if number == 1 {
+                sleep(ms(150));
+                cluster.kill_with_proof(&[primary]);
+            }
+            let results = cluster::call([last, next][number], |node| node.write_many(vec![write]));
+            cluster.heal();
+            let result = results.unwrap().remove(0);
+            result.refused.is_none() && result.differs != Some(true) && result.existed != Some(true)
+        });
+        assert_eq!(created.iter().filter(|it| **it).count(), 1, "{created:?}");
+    });
+}
+
+#[test]
+fn a_snapshot_is_lost_when_a_node_joins_although_it_leaves_again() {
+    simulate_seeds(2, |seed| {
+        let cluster = cluster_of(3, seed, "");
+        let store = RingClient::connect(&location(1)).unwrap();
+        let keys = Vec::from_iter((0..60).map(|number| format!("key{number}")));
+        let set_all = |value: &str| {
+            call(
+                1,
+                &format!("MSET {} {value}", keys.join(&format!(" {value} "))),
+            )
+        };
+        assert_eq!(set_all("old"), "+OK");
+        // The scans arrive when the cluster has its first members again.
+        cluster.spoil(
+            &[kernel::host()],
+            &[1, 2, 3],
+            Link::DelaysCalls("scan", ms(4_000)),
+        );
+        let cluster = Mutex::new(cluster);
+        together(2, |number| {
+            if number == 0 {
+                let mut dump = Vec::new();
+                let result = dump_snapshot(&store, &mut dump, &Progress::of(None));
+                return assert!(
+                    result.is_err() || !String::from_utf8(dump).unwrap().contains("new")
+                );
+            }
+            sleep(ms(200));
+            let mut cluster = cluster.lock().unwrap();
+            cluster.start(4);
+            cluster.settle();
+            assert_eq!(set_all("new"), "+OK");
+            cluster.leave(4);
+            cluster.settle();
+            cluster.heal();
+        });
+    });
+}
+
+#[test]
+fn a_snapshot_does_not_wait_for_the_intents_of_a_host_that_has_died() {
+    simulate(2, || {
+        let (cluster, one, other) = with_two_keys("");
+        let _stream = begin_locking(&cluster, &one, &other, ms(25));
+        cluster.cut_power(1);
+        sleep(ms(25_000));
+        let (store, mut dump) = (RingClient::connect(&location(2)).unwrap(), Vec::new());
+        dump_snapshot(&store, &mut dump, &Progress::of(None)).unwrap();
+        assert_eq!(String::from_utf8(dump).unwrap().matches("\told").count(), 2);
+    });
+}
+
+#[test]
+fn transactions_without_conditions_do_not_mix_their_writes() {
+    simulate_seeds(2, |seed| {
+        let _cluster = cluster_of(3, seed, "");
+        together(6, |number| {
+            let store = client(1 + number as Host % 3);
+            for turn in 0..20 {
+                let (mut write, value) = (Transaction::new(), format!("{number} {turn}"));
+                write
+                    .put(b"x", value.as_bytes())
+                    .put(b"y", value.as_bytes());
+                assert_eq!(store.write_atomically(&write).unwrap(), Commit::Written);
+                let found = store.read_atomically(&["x", "y"]).unwrap();
+                assert!(
+                    found[0].value == found[1].value && found[0].value.as_ref().unwrap().len() < 5,
+                    "{found:?}"
+                );
+            }
+        });
+    });
+}
