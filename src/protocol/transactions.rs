@@ -1,18 +1,18 @@
 //! What a transaction on several keys stores while it commits. `store::transactions` describes the protocol.
 //!
-//! An [`Intent`] takes the place of a key's value. Its numbers are little-endian.
+//! An `Intent` takes the place of a key's value. Its numbers are little-endian.
 //!
 //! | bytes | content |
 //! |---|---|
-//! | 22 | the [header](super::collections) of a value that is not a string, with the type 255 and the encoding 1 |
+//! | 22 | the header of a value that is not a string, with the type 255 and the encoding 1 |
 //! | 24 | the [`Round`]: the coordinator, the name of its record, and the number |
 //! | 8 | the version that the intent has replaced, or 0 if the key had no entry |
-//! | 9 | the old value's [`Tag`], and its expiry |
+//! | 9 | the old value's `Tag`, and its expiry |
 //! | 9 | the same for the new value |
 //! | 4 | the length of the old value |
 //! | the rest | the old value and then the new value, each exactly as it would be stored by itself |
 //!
-//! A [`Record`] is the value of a key with the prefix [`RECORDS`]. It has 8 bytes for its number, and then its keys,
+//! A `Record` is the value of a key with the prefix `RECORDS`. It has 8 bytes for its number, and then its keys,
 //! each after 4 bytes for its length.
 
 use super::collections::{HEADER_LEN, Header, begin_value};

@@ -1,7 +1,7 @@
 //! Exports all key-value pairs of a store. Nodes may join and leave while the export runs.
 //!
 //! Every key that exists for the whole duration of the dump is exported exactly once (see `client::scan`).
-//! A pair that is written during the dump may or may not be included, unless the dump reads a [`Snapshot`]. Keys
+//! A pair that is written during the dump may or may not be included, unless the dump reads a snapshot. Keys
 //! that are stored only on legacy nodes are not included.
 
 use std::io::Write;
