@@ -28,7 +28,7 @@ class LockTest(Case):
     def test_the_recipes_print_their_comments(self) -> None:
         self.start()
         recipes = examples_of("src/guide/recipes.md")
-        self.assertEqual(len(recipes), 6)
+        self.assertEqual(len(recipes), 7)
         runs = [self.spawn(sys.executable, "-c", recipe, peer=self.peer) for recipe in recipes]
         for recipe, (process, output) in zip(recipes, runs):
             status = process.wait(SOON)
