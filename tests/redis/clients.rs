@@ -371,7 +371,8 @@ fn apscheduler_runs_a_job_that_was_added_at_another_node() {
 
 #[test]
 fn cacheops_drops_the_queries_that_a_change_affects() {
-    run("applications.py", "cacheops", "cacheops", DEFAULT);
+    // The package itself cannot be imported before Django has its settings.
+    run("applications.py", "django", "cacheops", DEFAULT);
 }
 
 #[test]
