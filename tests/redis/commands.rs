@@ -121,6 +121,7 @@ fn what_the_store_cannot_do_is_refused_by_name() {
     for (first, second) in [("PING", "SET b 1"), ("WATCH b", "PING"), ("PING", "DBSIZE")] {
         let replies = client.pipeline(&[first, "MULTI", "SET a 1", second, "EXEC"]);
         assert!(replies.concat().contains("--redis-transactions"));
+        assert!(replies.concat().contains("pipeline(transaction=False)"));
         assert!(replies[4].starts_with("-EXECABORT"), "{replies:?}");
     }
     assert_eq!(client.call("EXISTS a b"), ":0");

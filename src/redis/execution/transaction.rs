@@ -22,17 +22,18 @@ use crate::redis::workers::Effort;
 const SEVERAL_KEYS: Reply = Reply::refusal(
     Refusal::Transaction,
     "CROSSSLOT a transaction can touch only one key with --redis-transactions single-key; start the nodes without \
-     that option",
+     that option, or send the commands without MULTI, as pipeline(transaction=False) does in redis-py",
 );
 const UNWATCHED_KEY: Reply = Reply::refusal(
     Refusal::SeveralKeys,
     "CROSSSLOT a transaction with WATCH can watch and touch only one key with this value of --redis-transactions; \
-     start the nodes without that option",
+     start the nodes without that option, or send the other commands without MULTI, as pipeline(transaction=False) \
+     does in redis-py",
 );
 const ALL_KEYS: Reply = Reply::refusal(
     Refusal::SeveralKeys,
     "CROSSSLOT a transaction cannot include a command on all keys with this value of --redis-transactions; start \
-     the nodes without that option",
+     the nodes without that option, or send it without MULTI, as pipeline(transaction=False) does in redis-py",
 );
 
 const NOT_QUEUED: &str = "EXECABORT Transaction discarded because of previous errors.";
