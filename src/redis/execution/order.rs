@@ -77,7 +77,11 @@ impl Commands {
                 |(_, task): &KeyTask| task.operation().is_some_and(Operation::only_reads);
             matches!(stage, Stage::Together(_)) || !tasks.iter().all(only_reads)
         };
-        if apart.iter().filter(is_costly).count() > 1 && can_transact(&self.tasks) {
+        // A script that publishes tends to need a round for itself, because the messages of each key keep their order.
+        let publishes =
+            |(_, task): &&KeyTask| matches!(task, Task::Script(it) if it.cached.may_publish);
+        let rounds = self.tasks.iter().filter(publishes).count().max(1);
+        if apart.iter().filter(is_costly).count() > rounds && can_transact(&self.tasks) {
             return Stages::from_slice(&[Stage::Together(self.tasks.len())]);
         }
         apart
