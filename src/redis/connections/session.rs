@@ -172,7 +172,7 @@ impl Session {
             Purpose::Exec(_, count) => *count,
         };
         self.began.get_or_insert_with(Instant::now);
-        let mut need = batch.advance(&self.client.service, effort, count);
+        let mut need = batch.advance(&self.updater, effort, count);
         while matches!(need, Some(Need::Memory)) {
             match batch.poll_memory() {
                 Poll::Ready(Ok(())) => (),
@@ -182,7 +182,7 @@ impl Session {
                 }
                 _ => break,
             }
-            need = batch.advance(&self.client.service, effort, count);
+            need = batch.advance(&self.updater, effort, count);
         }
         if need.is_none() {
             if effort == Effort::Brief

@@ -1,8 +1,10 @@
 //! `Arrivals`: finds the group for a job, and keeps the job until that group's next round.
 //!
-//! A group is known by the first key of its first job. It also *claims* the other keys of its jobs, so that jobs whose
-//! keys overlap share their rounds. A job whose keys belong to several groups competes with all but one. It joins the
-//! one with the lowest key, so that groups which keep meeting drain into one.
+//! A group is known by the first key of its first job. It also *claims* the keys of its jobs on several keys, so that
+//! jobs whose keys overlap share their rounds instead of competing.
+//!
+//! A job whose keys belong to several groups joins the one with the lowest key. Before its next round, that group
+//! *gives way*: it hands all its jobs to one of the others. A job is handed on only once, so that it cannot starve.
 
 use std::collections::HashMap;
 use std::mem;
@@ -15,8 +17,8 @@ use crate::base::collector::Collector;
 use crate::protocol::placement::KeyBytes;
 use crate::sys::Instant;
 
-/// The most keys that one job claims. Busy keys tend to come in small numbers.
-const MAX_CLAIMS: usize = 64;
+/// The most keys that one job claims, because the claims are renewed under a lock in every round.
+const MAX_CLAIMS: usize = 256;
 
 #[derive(Default)]
 pub(super) struct Arrivals {
@@ -29,24 +31,19 @@ pub(super) struct Arrivals {
 impl Arrivals {
     /// Queues a job, and returns a new group if none has any of its keys.
     pub fn add(&mut self, job: Job, collector: &Collector<Progress>) -> Option<Group> {
-        let found = job
-            .keys()
-            .take(MAX_CLAIMS)
-            .filter_map(|key| self.group_of(key))
-            .min();
-        let (is_new, key) = (found.is_none(), found.unwrap_or(job.key()).clone());
-        self.claim(&job, &key, |_| ());
+        let found = self.groups_of(&job).min().cloned();
         let waiting = Waiting {
             job,
             since: Instant::now(),
+            has_given_way: false,
             progress: collector.add_slot(),
         };
-        if !is_new {
-            self.waiting.entry(key).or_default().push(waiting);
+        if let Some(key) = found {
+            self.queue(waiting, &key);
             return None;
         }
-        let mut group = Group::new(key.clone());
-        self.waiting.insert(key, Vec::new());
+        let mut group = Group::new(waiting.job.key().clone());
+        self.waiting.insert(group.key.clone(), Vec::new());
         group.jobs.push_back(waiting);
         self.renew_claims(&mut group);
         Some(group)
@@ -65,11 +62,41 @@ impl Arrivals {
         !group.jobs.is_empty()
     }
 
-    fn group_of<'a>(&'a self, key: &'a KeyBytes) -> Option<&'a KeyBytes> {
-        if self.waiting.contains_key(key) {
-            return Some(key);
+    /// Hands the jobs of a group that has just been refilled to a group that has one of their keys, if there is one.
+    pub fn give_way(&mut self, group: &mut Group) {
+        if group.jobs.iter().any(|waiting| waiting.has_given_way) {
+            return;
         }
-        self.claims.get(key)
+        let groups = group.jobs.iter().flat_map(|it| self.groups_of(&it.job));
+        let Some(other) = groups.filter(|key| **key != group.key).min().cloned() else {
+            return;
+        };
+        let jobs = mem::take(&mut group.jobs);
+        self.renew_claims(group);
+        for mut waiting in jobs {
+            waiting.has_given_way = true;
+            self.queue(waiting, &other);
+        }
+    }
+
+    pub fn is_claimed(&self, key: &[u8]) -> bool {
+        self.claims.contains_key(key)
+    }
+
+    /// Yields the keys of the groups that have a key of `job`.
+    fn groups_of<'a>(&'a self, job: &'a Job) -> impl Iterator<Item = &'a KeyBytes> {
+        job.keys().take(MAX_CLAIMS).filter_map(|key| {
+            if self.waiting.contains_key(key) {
+                return Some(key);
+            }
+            self.claims.get(key)
+        })
+    }
+
+    fn queue(&mut self, waiting: Waiting, group: &KeyBytes) {
+        self.claim(&waiting.job, group, |_| ());
+        let queue = self.waiting.get_mut(group).expect("the group exists");
+        queue.push(waiting);
     }
 
     /// Limits the claims of a group to the keys of its present jobs. No job may be waiting to join it.
@@ -82,17 +109,18 @@ impl Arrivals {
         }
     }
 
-    /// Claims the keys of `job` that belong to no other group, and passes each to `on_claimed`.
+    /// Claims the keys of `job` that belong to no other group, and passes each to `on_claimed`. A job on one key claims
+    /// nothing, or a busy key would never return to its faster path.
     fn claim(&mut self, job: &Job, group: &KeyBytes, mut on_claimed: impl FnMut(&KeyBytes)) {
+        if job.other_keys.is_empty() {
+            return;
+        }
         for key in job.keys().take(MAX_CLAIMS) {
-            if key != group
-                && !self.waiting.contains_key(key)
-                && self
-                    .claims
-                    .entry(key.clone())
-                    .or_insert_with(|| group.clone())
-                    == group
-            {
+            if key != group && self.waiting.contains_key(key) {
+                continue;
+            }
+            let owner = self.claims.entry(key.clone());
+            if owner.or_insert_with(|| group.clone()) == group {
                 on_claimed(key);
             }
         }

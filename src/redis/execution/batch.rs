@@ -3,7 +3,7 @@
 //!
 //! Again and again, every key takes one of these steps:
 //!
-//! * A **direct write**, if the store has an operation that does the job.
+//! * A **direct write**, if the store has an operation that does the job, and no transaction of this node has the key.
 //! * A **read**, which answers the key's next operations as far as they only read.
 //! * An **update**, in which the `updater` applies the key's tasks between a read and a conditional write.
 //!
@@ -26,6 +26,7 @@ use super::memory::{BatchMemory, Shortfall};
 use super::need::{Answer, MAX_SILENCE, Need, StoreCall};
 use super::order::{Commands, Stage, Stages};
 use super::task::{Interrupt, KeyTask, Progress, Task};
+use super::updater::Updater;
 use super::writes::Direct;
 use crate::base::budget::{Shortage, Use};
 use crate::protocol::placement::KeyBytes;
@@ -39,7 +40,6 @@ use crate::redis::state::service::Service;
 use crate::redis::wire::reply::{Reply, TOO_MUCH_DATA};
 use crate::redis::workers::Effort;
 use crate::store::access::{Found, OPERATION_TIMEOUT, Purpose};
-use crate::store::store::Store;
 use crate::sys::Instant;
 
 /// The most keys that are read or updated at once.
@@ -122,8 +122,8 @@ impl Batch {
     ///
     /// If memory is short or the batch takes long, it returns None as soon as the replies for the next command, which
     /// has `urgent` tasks, can be [taken](Batch::take). [`Need::Memory`] is met by [`poll_memory`](Batch::poll_memory).
-    pub fn advance(&mut self, service: &Service, effort: Effort, urgent: usize) -> Option<Need> {
-        let began = Instant::now();
+    pub fn advance(&mut self, updater: &Updater, effort: Effort, urgent: usize) -> Option<Need> {
+        let (service, began) = (&updater.service, Instant::now());
         self.memory.next_command = self.taken..self.taken + urgent;
         loop {
             if effort == Effort::Brief && self.needs_worker(urgent) {
@@ -162,7 +162,7 @@ impl Batch {
             } else if !self.updating.is_empty() {
                 return Some(Need::Update(self.next_jobs()));
             } else if !self.lanes.is_empty() {
-                let writes = self.plan_steps(&service.store);
+                let writes = self.plan_steps(updater);
                 if !writes.is_empty() {
                     return Some(Need::Store(StoreCall::Write(writes)));
                 }
@@ -374,13 +374,13 @@ impl Batch {
     }
 
     /// Decides the step of each lane, and returns the direct writes.
-    fn plan_steps(&mut self, store: &Store) -> Vec<WriteRequest> {
+    fn plan_steps(&mut self, updater: &Updater) -> Vec<WriteRequest> {
         let (mut writes, lanes) = (Vec::new(), self.lanes.len());
         self.memory.begin_step();
         for lane in mem::take(&mut self.lanes) {
             if self.reads_next(&lane) {
                 self.reading.push(lane);
-            } else if let Some((write, direct)) = self.plan_direct_write(store, &lane) {
+            } else if let Some((write, direct)) = self.plan_direct_write(updater, &lane) {
                 writes.reserve_exact(lanes - writes.len());
                 writes.push(write);
                 self.writing.reserve_exact(lanes - self.writing.len());

@@ -54,6 +54,8 @@ const CONTENDED: Reply =
 pub(crate) struct Waiting {
     pub job: Job,
     pub since: Instant,
+    /// True if it comes from a group that has [given way](super::arrivals).
+    pub has_given_way: bool,
     pub progress: Slot<Progress>,
 }
 
@@ -88,7 +90,7 @@ struct Tentative {
 pub(crate) struct Group {
     /// The key under which the updater knows the group.
     pub key: KeyBytes,
-    /// The further keys whose jobs join the group.
+    /// The keys that the group has claimed.
     pub claimed: Vec<KeyBytes>,
     pub jobs: VecDeque<Waiting>,
     /// How many of the last jobs are late.

@@ -9,6 +9,7 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::{io, mem};
 
 use super::arrivals::Arrivals;
@@ -31,6 +32,8 @@ pub(crate) struct Updater {
     /// The lock is held only to add or take jobs and steps.
     queues: Mutex<Queues>,
     has_steps: Condvar,
+    /// The number of rounds on several keys that are running.
+    transactions: AtomicUsize,
 }
 
 #[derive(Default)]
@@ -61,6 +64,7 @@ impl Updater {
             contention: Contention::default(),
             queues: Mutex::default(),
             has_steps: Condvar::new(),
+            transactions: AtomicUsize::new(0),
         });
         let running = updater.clone();
         thread::Builder::new()
@@ -72,6 +76,12 @@ impl Updater {
     pub fn stop(&self) {
         self.queues.lock().is_stopped = true;
         self.has_steps.notify_one();
+    }
+
+    /// Returns true if `key` belongs to a round on several keys. A direct write would then make that round lose, or
+    /// would have to wait for its intent, so it should join the next round instead.
+    pub fn is_in_transaction(&self, key: &[u8]) -> bool {
+        self.transactions.load(Relaxed) > 0 && self.queues.lock().arrivals.is_claimed(key)
     }
 
     /// Starts the jobs of several connections, and returns a collector for each connection. Never blocks.
@@ -202,13 +212,20 @@ impl Updater {
     }
 
     fn begin(&self, group: &mut Group, effort: Effort) -> Step {
-        self.queues.lock().arrivals.refill(group);
+        let mut queues = self.queues.lock();
+        queues.arrivals.refill(group);
         if group.needs_several_keys() {
-            return match effort {
-                Effort::Brief => Step::MoveToWorker,
-                Effort::Unlimited => self.transact(group),
-            };
+            if effort == Effort::Brief {
+                return Step::MoveToWorker;
+            }
+            queues.arrivals.give_way(group);
+            drop(queues);
+            self.transactions.fetch_add(1, Relaxed);
+            self.transact(group);
+            self.transactions.fetch_sub(1, Relaxed);
+            return Step::End;
         }
+        drop(queues);
         group.turn = self.contention.turn_for(group);
         let Some(turn) = group.turn else {
             return Step::Call(group.read());
@@ -246,7 +263,7 @@ impl Updater {
     }
 
     /// Runs a round on several keys, and repeats it until it has not lost. Blocks.
-    fn transact(&self, group: &mut Group) -> Step {
+    fn transact(&self, group: &mut Group) {
         let service = &self.service;
         let mut transaction = service.store.transaction(group.deadline());
         while !group.jobs.is_empty() {
@@ -270,7 +287,6 @@ impl Updater {
             }
             group.finish(service, result);
         }
-        Step::End
     }
 
     /// Takes the answer to a round's read or write. Blocks only in a round with unlimited effort.
@@ -285,13 +301,13 @@ impl Updater {
                 if let (Some(_), Ok(executed)) = (group.turn, &results[0]) {
                     self.contention.record(group, executed.outcome.version);
                 }
-                let outcome =
-                    results
-                        .swap_remove(0)
-                        .map(|executed| match executed.outcome.is_unmet {
-                            true => Outcome::Conflict,
-                            false => Outcome::Committed,
-                        });
+                let outcome = results.swap_remove(0).map(|executed| {
+                    if executed.outcome.is_unmet {
+                        Outcome::Conflict
+                    } else {
+                        Outcome::Committed
+                    }
+                });
                 group.finish(&self.service, outcome);
             }
             Answer::Updated(_) | Answer::Published(_) => unreachable!("a round reads and writes"),

@@ -8,21 +8,21 @@ use crate::base::refusal::{RefusalKind, StoreError};
 use crate::protocol::request::{Executed, WriteRequest};
 use crate::redis::execution::lanes::Lane;
 use crate::redis::execution::memory::INCLUDED;
+use crate::redis::execution::updater::Updater;
 use crate::redis::execution::writes::{Direct, is_cluster_fault};
-use crate::store::store::Store;
 
 impl Batch {
     pub(super) fn plan_direct_write(
         &self,
-        store: &Store,
+        updater: &Updater,
         lane: &Lane,
     ) -> Option<(WriteRequest, Direct)> {
-        if self.is_together {
+        if self.is_together || updater.is_in_transaction(self.key(lane)) {
             return None;
         }
         let indexes = lane.waiting().iter().take(lane.max_direct);
         Direct::plan(
-            store,
+            &updater.service.store,
             self.key(lane),
             indexes.map(|index| &self.commands.tasks[*index].1),
         )
