@@ -1324,7 +1324,7 @@ service Store extends locator.Locator {
     void mark_committed(1: NodeId primary, 2: i64 finished),
     /**
      * Stops transactions on several keys for some seconds, because a node that does not know them wants to join.
-     * Returns true if this node holds neither an intent nor a commit record.
+     * Returns true if this node holds no intent, commit record or receipt.
      */
     bool pause_transactions(),
 }

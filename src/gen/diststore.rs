@@ -9531,7 +9531,7 @@ pub trait TStoreSyncClient : locator::TLocatorSyncClient {
     Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method mark_committed"))
   }
   /// Stops transactions on several keys for some seconds, because a node that does not know them wants to join.
-  /// Returns true if this node holds neither an intent nor a commit record.
+  /// Returns true if this node holds no intent, commit record or receipt.
   #[allow(unused_variables)]
   fn pause_transactions(&mut self) -> thrift::Result<bool> {
     Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method pause_transactions"))
@@ -11239,7 +11239,7 @@ pub trait StoreSyncHandler : locator::LocatorSyncHandler {
     Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method mark_committed"))
   }
   /// Stops transactions on several keys for some seconds, because a node that does not know them wants to join.
-  /// Returns true if this node holds neither an intent nor a commit record.
+  /// Returns true if this node holds no intent, commit record or receipt.
   #[allow(unused_variables)]
   fn handle_pause_transactions(&self) -> thrift::Result<bool> {
     Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method pause_transactions"))

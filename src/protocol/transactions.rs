@@ -14,6 +14,9 @@
 //!
 //! A `Record` is the value of a key with the prefix `RECORDS`. It has 8 bytes for its number, and then its keys,
 //! each after 4 bytes for its length.
+//!
+//! A *receipt* is a value that expires, under the same prefix. It is empty if a client's transaction has been written,
+//! and otherwise has the position of the comparison that has failed, in decimal digits.
 
 use super::collections::{HEADER_LEN, Header, begin_value};
 use super::lifetime::Lifetime;

@@ -150,7 +150,7 @@ impl Releases {
         Ok(is_retired)
     }
 
-    /// Pauses transactions at all members, and fails unless none of them holds an intent or a commit record.
+    /// Pauses transactions at all members, and fails if one of them still holds anything that they have stored.
     fn pause_transactions(&self, view: &View) -> Result<(), String> {
         let members = Vec::from_iter(view.routing().active_members().cloned());
         let ask = |member: &Location| match self.call(member, |it| it.pause_transactions()) {
@@ -164,7 +164,7 @@ impl Releases {
                 return Ok(());
             }
         }
-        Err("a node of version 0.1.3 can join only when all transactions have ended; try again shortly".into())
+        Err("a node of version 0.1.3 can join only when all transactions have ended; try again for a minute".into())
     }
 
     /// Puts the reason into the peer's log. A retired release logs no failed call, but it does log the name of a

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | 1 | Rows with values, tombstones and expiries. |
 //! | 2 | Nodes with zones in its state. |
-//! | 3 | Rows with the [intents and commit records](crate::protocol::transactions) of transactions. |
+//! | 3 | Rows with the [intents, commit records and receipts](crate::protocol::transactions) of transactions. |
 //!
 //! The file states the lowest format that fits, so that earlier releases can open the directory as long as possible.
 //!
@@ -100,7 +100,7 @@ impl NodeFile {
         Ok(())
     }
 
-    /// Returns true if the rows may include intents or commit records.
+    /// Returns true if the rows may include intents, commit records or receipts.
     pub fn has_transactions(&self) -> bool {
         self.contents.lock().has_transactions
     }

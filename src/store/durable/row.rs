@@ -106,14 +106,14 @@ impl RowWrite {
         key_of(&self.key).unwrap_or(Key::new(&self.key))
     }
 
-    /// Returns true if the row holds an intent or a commit record. Neither has an expiry.
+    /// Returns true if the row holds an intent, which has no expiry, or has the key of a commit record or a receipt.
     pub(crate) fn is_internal(&self) -> bool {
         let Some(row @ [flags, ..]) = self.row.as_deref() else {
             return false;
         };
         let start = if flags & HAS_ID == 0 { HEAD } else { HEAD + ID };
         let value = row.get(start..).unwrap_or_default();
-        flags & (TOMBSTONE | EXPIRES) == 0 && is_internal(self.table_key().bytes, value)
+        flags & TOMBSTONE == 0 && is_internal(self.table_key().bytes, value)
     }
 
     /// Returns true if `row`, a stored row for the same key, has a higher version than this row write.

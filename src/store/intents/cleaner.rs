@@ -48,7 +48,7 @@ impl Cleaner {
 
     /// Removes what is due. Blocks for about ten seconds at most.
     pub fn clean(&self) {
-        if self.storage.table.internal() > 0 || !self.storage.awaited.is_empty() {
+        if self.storage.table.internal.len() > 0 || !self.storage.awaited.is_empty() {
             self.clean_until(call_deadline());
         }
     }
@@ -67,13 +67,13 @@ impl Cleaner {
         {
             return false;
         }
-        while self.storage.table.internal() > 0 {
+        while self.storage.table.internal.len() > 0 {
             self.clean_until(deadline);
-            if self.storage.table.internal() > 0 && !self.view.pause_until(deadline) {
+            if self.storage.table.internal.len() > 0 && !self.view.pause_until(deadline) {
                 return false;
             }
         }
-        true
+        self.storage.table.internal.are_gone(self.view.node.time())
     }
 
     fn clean_until(&self, deadline: Instant) {
@@ -82,7 +82,7 @@ impl Cleaner {
         let awaited = Vec::from_iter(self.storage.awaited.take());
         log_failure(self.free_awaited(&awaited, unless_due(OVERDUE), deadline));
 
-        let (mut intents, keys) = (Vec::new(), self.storage.table.internal_keys());
+        let (mut intents, keys) = (Vec::new(), self.storage.table.internal.keys());
         for key in keys.iter().map(|key| Key::new(key)) {
             if self.view.read_route(key) != ReadRoute::Local || Instant::now() >= deadline {
                 continue;

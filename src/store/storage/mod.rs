@@ -29,7 +29,7 @@ use crate::base::error::Error;
 use crate::base::refusal::StoreError;
 use crate::protocol::limits::StoreLimits;
 use crate::protocol::placement::Key;
-use crate::protocol::transactions::{Intent, is_record};
+use crate::protocol::transactions::{Intent, RecordId, is_record};
 use crate::protocol::versions::Entry;
 use crate::store::durable::committer::{Disk, PATIENCE, Receipt};
 use crate::store::durable::directory::Directory;
@@ -121,18 +121,18 @@ impl Storage {
         self.disk.get().unwrap_or(&NONE)
     }
 
-    /// Returns true if the data directory may hold intents or commit records.
+    /// Returns true if the data directory may hold anything that transactions have stored.
     pub fn has_stored_transactions(&self) -> bool {
         let file = self.node_file.get();
         file.is_some_and(|file| file.has_transactions())
     }
 
     /// Lets earlier releases open the data directory again, if no transaction has left anything in it. Call this only
-    /// when no write is in progress or can begin.
-    pub fn lower_format(&self) {
+    /// when no write is in progress or can begin. `now` is the cluster time.
+    pub fn lower_format(&self, now: i64) {
         if let Some(file) = self.node_file.get()
             && file.has_transactions()
-            && self.table.internal() == 0
+            && self.table.internal.are_gone(now)
             && self.recovered.load().is_none()
             && self.disk().sync()
             && let Err(e) = file.set_has_transactions(false)
@@ -224,6 +224,12 @@ impl Storage {
             // A transaction that has begun must be able to end, and one that deletes is how users free space.
             if is_record(key.bytes) {
                 self.disk().check_room(Need::Deletion)?;
+                let is_new_receipt =
+                    || RecordId::of(key.bytes).is_none() && self.table.version(key).is_none();
+                if self.table.internal.counted_bytes() > 0 && is_new_receipt() {
+                    self.memory
+                        .admit(used, Usage::default(), Usage::of(key, entry))?;
+                }
                 continue;
             }
             let length = match Intent::of(Some(entry)) {
@@ -231,6 +237,7 @@ impl Storage {
                 None => entry.value.as_ref().map(|value| value.len()),
             };
             if let Err(refusal) = self.check_room_for_value(used, key, length) {
+                // The release of an intent needs no more room than the intent has.
                 if Intent::of(self.table.read(key).as_ref()).is_none() {
                     return Err(refusal);
                 }
@@ -291,5 +298,35 @@ impl Storage {
             }
         }
         self.disk().check_room(Need::Page(bytes)).is_ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::transactions::receipt_key;
+    use crate::protocol::versions::Value;
+
+    #[test]
+    fn receipts_beyond_their_allowance_keep_to_the_memory_limit() {
+        let storage = Storage::new(StoreLimits {
+            memory: 1 << 20,
+            ..StoreLimits::default()
+        });
+        let add = |number: &i64| {
+            let key = receipt_key(1, *number);
+            let entry = Entry {
+                version: 1 << 20,
+                value: Some(Value::of(&key, b"").until(Some(60_000))),
+            };
+            let mut used = storage.table.usage();
+            let room = storage.check_room(&mut used, [(Key::new(&key), &entry)]);
+            room.map(|()| storage.keep(Key::new(&key), entry)).is_ok()
+        };
+        let count = (0..200_000).take_while(add).count();
+        assert!((70_000..90_000).contains(&count), "{count}");
+        assert!(storage.full_memory().is_some());
+        let internal = &storage.table.internal;
+        assert!(!internal.are_gone(59_999) && internal.are_gone(60_000));
     }
 }

@@ -9,13 +9,15 @@
 //!
 //! A `stripe` has `rows`, a `point_index` and a `key_index`. Lookups and
 //! `pages` use the first index, and `sorted` pages use the second. Its `census` counts its values. The rows and
-//! the indexes are each packed into an `arena`, so that the memory of a table follows its size.
+//! the indexes are each packed into an `arena`, so that the memory of a table follows its size. `internal_rows`
+//! tracks what transactions have stored.
 
 mod arena;
 mod block;
 mod census;
 mod chunk;
 mod digests;
+mod internal_rows;
 mod key_index;
 mod pages;
 mod point_index;
@@ -28,22 +30,21 @@ mod stripe;
 mod sweep;
 mod writer;
 
-use std::collections::BTreeSet;
 use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32};
 use std::time::Duration;
 
+use self::internal_rows::InternalRows;
 use self::recency::Stamp;
 pub(crate) use self::row::OVERHEAD;
 use self::rows::Slot;
 use self::stripe::Stripe;
 use crate::protocol::databases::DATABASES;
 use crate::protocol::limits::COUNTED;
-use crate::protocol::placement::{Key, KeyBytes, Placement, ProcessId};
+use crate::protocol::placement::{Key, Placement, ProcessId};
 use crate::protocol::stripes::points_of;
-use crate::protocol::transactions::is_record;
 use crate::protocol::versions::{Entry, written_at};
 use crate::sys::{Instant, Mutex, MutexGuard, Recycled};
 
@@ -103,10 +104,7 @@ pub struct Table {
     /// The part of `value_bytes` that was written to expire within [`BRIEF_LIFE`].
     brief_bytes: AtomicI64,
     tombstone_bytes: AtomicI64,
-    /// The keys of the [internal](Row::is_internal) rows. The lock is taken under the lock of a stripe.
-    internal_keys: Mutex<BTreeSet<KeyBytes>>,
-    /// The number of those keys.
-    internal: AtomicI64,
+    pub(crate) internal: InternalRows,
     /// The instant from which the time stamps of the rows count.
     created: Instant,
     /// True if a lookup renews the time stamp of a value.
@@ -128,8 +126,7 @@ impl Default for Table {
             value_bytes: AtomicI64::new(0),
             brief_bytes: AtomicI64::new(0),
             tombstone_bytes: AtomicI64::new(0),
-            internal_keys: Mutex::default(),
-            internal: AtomicI64::new(0),
+            internal: InternalRows::default(),
             created: Instant::now(),
             tracks_reads: AtomicBool::new(false),
             coarse_stamp: AtomicU32::new(0),
@@ -330,16 +327,6 @@ impl Table {
         self.tombstones.load(Relaxed).max(0) as usize
     }
 
-    /// Returns the number of intents and commit records.
-    pub(crate) fn internal(&self) -> usize {
-        self.internal.load(Relaxed).max(0) as usize
-    }
-
-    /// Returns the keys of the intents and commit records, in order.
-    pub(crate) fn internal_keys(&self) -> Vec<KeyBytes> {
-        self.internal_keys.lock().iter().cloned().collect()
-    }
-
     /// Returns true if any value has an expiry time.
     pub(super) fn has_expiring(&self) -> bool {
         self.expiring.load(Relaxed) > 0
@@ -359,7 +346,7 @@ impl Table {
     /// Returns the memory that the values and the tombstones take.
     pub(crate) fn usage(&self) -> Usage {
         Usage {
-            values: self.value_bytes.load(Relaxed).max(0) as usize,
+            values: self.value_bytes.load(Relaxed).max(0) as usize + self.internal.counted_bytes(),
             tombstones: self.tombstone_bytes.load(Relaxed).max(0) as usize,
         }
     }
@@ -379,29 +366,20 @@ impl Table {
             &self.tombstone_bytes,
             &self.expiring,
             &self.brief_bytes,
-            &self.internal,
         ];
         let share = |row: &Row<'_>| {
             let (keys, size) = (row.counts_as_key().into(), row.size() as i64);
             let brief_until = written_at(row.version) + BRIEF_LIFE.as_millis() as i64;
             match row.expires_at() {
-                _ if row.is_tombstone => [0, 0, 1, size, 0, 0, 0],
-                // The receipt of a transaction is a cached result. Users could not free its memory.
-                Some(_) if is_record(row.key().bytes) => [0, 0, 0, 0, 1, 0, 0],
-                Some(time) if time <= brief_until => [keys, size, 0, 0, 1, size, 0],
-                Some(_) => [keys, size, 0, 0, 1, 0, 0],
-                None => [keys, size, 0, 0, 0, 0, row.is_internal().into()],
+                _ if row.is_tombstone => [0, 0, 1, size, 0, 0],
+                Some(_) if row.is_internal() => [0, 0, 0, 0, 1, 0],
+                Some(time) if time <= brief_until => [keys, size, 0, 0, 1, size],
+                Some(_) => [keys, size, 0, 0, 1, 0],
+                None => [keys, size, 0, 0, 0, 0],
             }
         };
-        let row = added.or(removed);
-        let (added, removed) = (added.map_or([0; 7], share), removed.map_or([0; 7], share));
-        match (row, added, removed) {
-            (Some(row), [.., 1], [.., 0]) => {
-                _ = self.internal_keys.lock().insert(row.key().bytes.into())
-            }
-            (Some(row), [.., 0], [.., 1]) => _ = self.internal_keys.lock().remove(row.key().bytes),
-            _ => (),
-        }
+        self.internal.count_change(added, removed);
+        let (added, removed) = (added.map_or([0; 6], share), removed.map_or([0; 6], share));
         for (nth, total) in totals.into_iter().enumerate() {
             // Most writes replace a similar value, and all threads share these counters.
             if added[nth] != removed[nth] {

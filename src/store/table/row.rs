@@ -288,7 +288,7 @@ impl<'a> Row<'a> {
         !self.is_tombstone || self.is_pending
     }
 
-    /// Returns true for an intent or a commit record.
+    /// Returns true for an intent, a commit record or a receipt.
     #[inline]
     pub fn is_internal(&self) -> bool {
         !self.is_tombstone && is_internal(self.key, self.value)

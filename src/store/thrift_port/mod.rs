@@ -241,7 +241,7 @@ impl LocatorHandler for StoreHandler {
                 .finish_begun(Instant::now())
                 .is_some()
         {
-            self.storage.lower_format();
+            self.storage.lower_format(self.view.node.time());
         }
         self.storage.disk().close();
     }

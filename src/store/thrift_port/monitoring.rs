@@ -116,7 +116,7 @@ impl Source for VisibleStore {
             "store_transaction_waits",
             store.resolver.waits.load(Relaxed) + store.storage.awaited.total(),
         );
-        metrics.add("store_transaction_entries", table.internal());
+        metrics.add("store_transaction_entries", table.internal.len());
         metrics.add("store_watch_calls", store.watches.waiting_calls());
         if let Some(disk) = store.storage.disk().stats() {
             metrics.add("store_disk_syncs", disk.syncs);

@@ -74,7 +74,7 @@ impl Transactions {
         if written.iter().any(|key| is_record(key)) {
             return Err(RefusalKind::Invalid.because("a key is reserved for transactions"));
         }
-        let id = id.filter(|_| !writes.is_empty());
+        let id = if writes.is_empty() { None } else { id };
         let receipt = id.map(|id| receipt_key(id.origin, id.number));
         let deadline = call_deadline();
         let mut transaction = Transaction::new(self, deadline);

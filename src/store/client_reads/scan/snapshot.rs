@@ -46,7 +46,7 @@ impl Scanner {
                     .is_some_and(|held| self.resolver.stays_aborted(&held, until) != Ok(true))
         };
         let mut is_quiet = routing.sequence().finish_begun(until).is_some();
-        while is_quiet && table.internal_keys().iter().any(may_commit) {
+        while is_quiet && table.internal.keys().iter().any(may_commit) {
             self.view.rest(INTENT_PAUSE);
             is_quiet = Instant::now() < until;
         }

@@ -159,12 +159,14 @@ impl Primary {
         } else {
             low_version(first, version, &batch.ticket)
         };
-        let low = low.filter(|_| self.may_rank_low(locked.key));
+        let is_low = low.is_some() && self.may_rank_low(locked.key);
 
         let mut own_ttl = None;
         let mut next_write = |request: &WriteRequest, sums: Vec<Sum>| {
-            version =
-                low.unwrap_or_else(|| batch.ticket.sequence().next_version(batch.now, version));
+            version = match low {
+                Some(low) if is_low => low,
+                _ => batch.ticket.sequence().next_version(batch.now, version),
+            };
             let outcome = WriteOutcome {
                 version,
                 existed,

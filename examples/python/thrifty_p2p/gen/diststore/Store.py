@@ -661,7 +661,7 @@ class Iface(thrifty_p2p.gen.locator.Locator.Iface):
     def pause_transactions(self):
         """
         Stops transactions on several keys for some seconds, because a node that does not know them wants to join.
-        Returns true if this node holds neither an intent nor a commit record.
+        Returns true if this node holds no intent, commit record or receipt.
 
         """
         pass
@@ -2671,7 +2671,7 @@ class Client(thrifty_p2p.gen.locator.Locator.Client, Iface):
     def pause_transactions(self):
         """
         Stops transactions on several keys for some seconds, because a node that does not know them wants to join.
-        Returns true if this node holds neither an intent nor a commit record.
+        Returns true if this node holds no intent, commit record or receipt.
 
         """
         self.send_pause_transactions()

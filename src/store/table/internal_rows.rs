@@ -1,0 +1,80 @@
+//! `InternalRows`: keeps track of the rows that transactions have stored in a table.
+//!
+//! Intents and commit records are listed, because a cleaner must find them. Receipts only need to be counted, because
+//! they expire. Users cannot free a receipt, so the first few megabytes of receipts do not count as used memory.
+
+use std::collections::HashSet;
+use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering::Relaxed};
+
+use foldhash::fast::RandomState;
+
+use super::row::Row;
+use crate::protocol::placement::KeyBytes;
+use crate::sys::Mutex;
+
+/// The bytes of receipts that do not count towards the memory limit.
+const RECEIPT_ALLOWANCE: usize = 8 << 20;
+
+/// Shared between threads.
+#[derive(Debug, Default)]
+pub(crate) struct InternalRows {
+    /// The keys of the intents and commit records. The lock is taken under the lock of a stripe.
+    keys: Mutex<HashSet<KeyBytes, RandomState>>,
+    /// The number of those keys.
+    len: AtomicUsize,
+    receipt_bytes: AtomicUsize,
+    /// The cluster time at which the last receipt expires.
+    receipts_until: AtomicI64,
+}
+
+impl InternalRows {
+    /// Returns the number of intents and commit records.
+    pub fn len(&self) -> usize {
+        self.len.load(Relaxed)
+    }
+
+    /// Returns the keys of the intents and commit records, in order.
+    pub fn keys(&self) -> Vec<KeyBytes> {
+        let mut keys = Vec::from_iter(self.keys.lock().iter().cloned());
+        keys.sort_unstable();
+        keys
+    }
+
+    /// Returns true if an earlier release would find nothing of a transaction at the cluster time `now`.
+    pub fn are_gone(&self, now: i64) -> bool {
+        self.len() == 0 && self.receipts_until.load(Relaxed) <= now
+    }
+
+    /// Returns the bytes of receipts that count towards the memory limit.
+    pub fn counted_bytes(&self) -> usize {
+        let bytes = self.receipt_bytes.load(Relaxed);
+        bytes.saturating_sub(RECEIPT_ALLOWANCE)
+    }
+
+    /// Records that a row of any kind is added, is removed, or replaces another.
+    pub(super) fn count_change(&self, added: Option<&Row<'_>>, removed: Option<&Row<'_>>) {
+        let added = added.filter(|row| row.is_internal());
+        let removed = removed.filter(|row| row.is_internal());
+        let is_listed = |row: &&Row<'_>| row.expires_at().is_none();
+        if let Some(receipt) = added
+            && let Some(time) = receipt.expires_at()
+        {
+            self.receipt_bytes.fetch_add(receipt.size(), Relaxed);
+            self.receipts_until.fetch_max(time, Relaxed);
+        }
+        if let Some(receipt) = removed.filter(|row| !is_listed(row)) {
+            self.receipt_bytes.fetch_sub(receipt.size(), Relaxed);
+        }
+        match (added.filter(is_listed), removed.filter(is_listed)) {
+            (Some(row), None) => self.edit_keys(|keys| keys.insert(row.key().bytes.into())),
+            (None, Some(row)) => self.edit_keys(|keys| keys.remove(row.key().bytes)),
+            _ => (),
+        }
+    }
+
+    fn edit_keys(&self, edit: impl FnOnce(&mut HashSet<KeyBytes, RandomState>) -> bool) {
+        let mut keys = self.keys.lock();
+        edit(&mut keys);
+        self.len.store(keys.len(), Relaxed);
+    }
+}
