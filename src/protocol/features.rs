@@ -12,6 +12,17 @@ pub const FEATURE_LEVEL: i32 = 5;
 /// The feature level of version 0.1.3, which is the lowest that this release accepts in a peer.
 pub(crate) const OLDEST_LEVEL: i32 = 4;
 
+/// Returns the level that this node states to its peers. Only in the simulator can it be the [`OLDEST_LEVEL`].
+pub(crate) fn own_level() -> i32 {
+    #[cfg(feature = "testing")]
+    if let Some(kernel) = crate::sys::simulated::kernel::KERNEL.get()
+        && kernel.runs_previous_release()
+    {
+        return OLDEST_LEVEL;
+    }
+    FEATURE_LEVEL
+}
+
 /// A group of operations that legacy nodes and some earlier releases do not support.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Feature {

@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use thrifty_p2p::client::{Commit, StoreClient, Transaction};
 use thrifty_p2p::membership::Rng;
+use thrifty_p2p::sys::Instant;
 
 use self::serializable::Outcome;
 use super::resp::{Resp, encode, eval};
@@ -27,9 +28,11 @@ const NAMES: [&str; 3] = ["name0", "name1", "name2"];
 const TWINS: [&str; 2] = ["twin0", "twin1"];
 
 pub struct Ledger {
-    now: fn() -> Duration,
+    opened: Instant,
     history: Mutex<Vec<serializable::Transaction>>,
     last_number: AtomicU64,
+    /// True if nodes of 0.1.3 may be members. `MGET`, `MSET` and `DEL` are then atomic only within `MULTI`.
+    pub is_for_upgrade: bool,
 }
 
 /// The lists that a transaction reads, and those to which it appends.
@@ -104,12 +107,13 @@ fn some(random: &mut Rng, keys: &[&'static str], count: usize) -> Vec<&'static s
 }
 
 impl Ledger {
-    pub fn open(client: &StoreClient, now: fn() -> Duration) -> Ledger {
+    pub fn open(client: &StoreClient) -> Ledger {
         client.put(NAMES[0].as_bytes(), b"token").unwrap();
         Ledger {
-            now,
+            opened: Instant::now(),
             history: Mutex::default(),
             last_number: AtomicU64::default(),
+            is_for_upgrade: false,
         }
     }
 
@@ -138,10 +142,13 @@ impl Ledger {
             1 => in_script(&transfer, random.below(3)),
             2 => return self.transfer_watching(redis, [from, to]),
             3 => vec![format!("RENAME {}", some(random, &NAMES, 2).join(" "))],
-            4 => vec![format!("MSET {} {amount} {} {amount}", TWINS[0], TWINS[1])],
-            5 => vec![format!("DEL {}", TWINS.join(" "))],
+            4 => self.atomic(format!("MSET {} {amount} {} {amount}", TWINS[0], TWINS[1])),
+            5 => self.atomic(format!("DEL {}", TWINS.join(" "))),
             6 | 7 => {
-                let reply = redis.try_call(&format!("MGET {}", audited_keys().join(" ")))?;
+                let reply = send(
+                    redis,
+                    &self.atomic(format!("MGET {}", audited_keys().join(" "))),
+                )?;
                 if !reply.starts_with('-') {
                     audit(&strings(&reply));
                 }
@@ -150,6 +157,14 @@ impl Ledger {
             _ => return self.use_lists(redis, random),
         };
         send(redis, &commands).map(drop)
+    }
+
+    fn atomic(&self, command: String) -> Vec<String> {
+        if self.is_for_upgrade {
+            in_multi(vec![command])
+        } else {
+            vec![command]
+        }
     }
 
     fn transfer_watching<S: Read + Write>(
@@ -183,7 +198,7 @@ impl Ledger {
         ][random.below(8)];
         Plan {
             number: self.last_number.fetch_add(1, Relaxed) + 1,
-            start: (self.now)(),
+            start: self.opened.elapsed(),
             reads: some(random, &LISTS, reads),
             appends: some(random, &LISTS, appends),
         }
@@ -231,7 +246,11 @@ impl Ledger {
             }
             return;
         }
-        let plan = self.plan(random);
+        let mut plan = self.plan(random);
+        // A receipt keeps nodes of 0.1.3 out for a minute, after which their join would meet no round any more.
+        if self.is_for_upgrade && random.below(50) > 0 {
+            plan.appends.clear();
+        }
         self.run_natively(client, plan);
     }
 
@@ -272,7 +291,7 @@ impl Ledger {
             .push(serializable::Transaction {
                 number: plan.number,
                 start: plan.start,
-                end: (self.now)(),
+                end: self.opened.elapsed(),
                 outcome,
                 reads: reads
                     .map(|(list, value)| (list.to_string(), numbers(*value)))
@@ -301,7 +320,7 @@ impl Ledger {
         let (done, number) = (self.done(), self.last_number.fetch_add(1, Relaxed) + 1);
         let plan = Plan {
             number,
-            start: (self.now)(),
+            start: self.opened.elapsed(),
             reads: LISTS.into(),
             appends: Vec::new(),
         };

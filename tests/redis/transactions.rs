@@ -1,9 +1,7 @@
 //! Tests transactions on several keys with real processes: under kills, at their limits, and as an operator sees them.
 
-use std::sync::LazyLock;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread;
-use std::time::{Duration, Instant};
 
 use thrifty_p2p::client::{StoreClient, Transaction};
 use thrifty_p2p::membership::Rng;
@@ -15,11 +13,6 @@ use crate::resp::eval;
 use crate::transaction_workload::Ledger;
 use crate::{REDIS, connect, connect_to, port_of, start};
 
-fn now() -> Duration {
-    static START: LazyLock<Instant> = LazyLock::new(Instant::now);
-    START.elapsed()
-}
-
 fn printed(command: &str, node: &NodeProcess, options: &[&str]) -> String {
     let output = run(command, &[&["-h", node.at()], options].concat());
     assert!(output.status.success(), "{output:?}");
@@ -29,10 +22,7 @@ fn printed(command: &str, node: &NodeProcess, options: &[&str]) -> String {
 /// Runs `events` while two clients of each node make transactions, and then checks their history. `events` gets a
 /// function that waits for some more transactions.
 fn under_load(mut stores: Stores, events: impl FnOnce(&mut Stores, &dyn Fn())) {
-    let (ledger, is_over) = (
-        Ledger::open(&stores.clients()[0], now),
-        AtomicBool::new(false),
-    );
+    let (ledger, is_over) = (Ledger::open(&stores.clients()[0]), AtomicBool::new(false));
     let nodes = Vec::from_iter(
         stores
             .nodes

@@ -13,6 +13,10 @@ mod common;
 #[path = "../redis/resp.rs"]
 mod resp;
 
+#[path = "../redis/transaction_workload.rs"]
+#[allow(dead_code)] // These tests check no dump.
+mod transaction_workload;
+
 // These programs were written against the releases, `api` against 659c03a. They are never edited, not even formatted.
 #[rustfmt::skip]
 mod api;

@@ -3,12 +3,17 @@
 use std::net::TcpStream;
 use std::path::Path;
 use std::process::Command;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::thread;
+
+use thrifty_p2p::membership::Rng;
 
 use crate::commands::{E285748, released, start, today};
 use crate::common::network::free_port;
-use crate::common::stores::{redis_port, settle};
-use crate::common::{NodeProcess, SOON, ended, eventually, pipe};
-use crate::resp::Resp;
+use crate::common::stores::{SETTLE_TIMEOUT, Stores, redis_port, settle};
+use crate::common::{NodeProcess, SOON, SetOnDrop, ended, eventually, pipe};
+use crate::resp::{Resp, eval};
+use crate::transaction_workload::Ledger;
 
 fn connect(node: &NodeProcess) -> Resp<TcpStream> {
     let stream = TcpStream::connect(("127.0.0.1", redis_port(node))).unwrap();
@@ -86,4 +91,63 @@ fn a_released_node_opens_a_directory_only_without_intents_and_commit_records() {
     let node = start_with(&old, &[&port, &data]);
     settle([&node]);
     assert_eq!(connect(&node).call("KEYS *"), "[\"c]");
+}
+
+#[test]
+fn per_key_transactions_beside_a_released_node_take_scripts_that_declare_several_keys() {
+    let Some(old) = released(E285748) else { return };
+    let first = start_with(
+        today(),
+        &["--port=0", "--bootstrap", "--redis-transactions=per-key"],
+    );
+    let second = start_with(&old, &["--port=0", "-h", first.at()]);
+    settle([&first, &second]);
+    let script = eval("return redis.call('incr', KEYS[1])", "2 a unused");
+    let replies = connect(&first).pipeline(&["MULTI", &script, "INCR b", "EXEC", &script]);
+    assert_eq!(replies[3..], ["[:1, :1]", ":2"]);
+}
+
+#[test]
+fn transactions_are_serializable_during_a_rolling_upgrade() {
+    long_test!();
+    let Some(old) = released(E285748) else { return };
+    for on_split in ["--on-split=continue", "--on-split=stop"] {
+        let mut stores = Stores::default();
+        let add = |stores: &mut Stores, commands: &Path| {
+            let peer = stores
+                .nodes
+                .last()
+                .map(|peer| format!("--host={}", peer.at()));
+            let peer = peer.as_deref().unwrap_or("--bootstrap");
+            stores.admit(start_with(commands, &["--port=0", peer, on_split]));
+            stores.settle();
+        };
+        (0..3).for_each(|_| add(&mut stores, &old));
+        let mut ledger = Ledger::open(&stores.clients()[0]);
+        ledger.is_for_upgrade = true;
+        let is_over = AtomicBool::new(false);
+        thread::scope(|scope| {
+            let _end = SetOnDrop(&is_over);
+            for seed in 0..3 {
+                assert!(stores.interrupt(0).wait().success());
+                add(&mut stores, today());
+                let (mut redis, ledger, is_over) = (connect(&stores.nodes[2]), &ledger, &is_over);
+                scope.spawn(move || {
+                    let mut random = Rng::new(seed);
+                    while !is_over.load(Relaxed) {
+                        ledger.step(&mut redis, &mut random).unwrap();
+                    }
+                });
+            }
+            let mut client = connect(&stores.nodes[0]);
+            eventually("transactions are on", SETTLE_TIMEOUT, || {
+                client.call("MSETNX a 1 b 1") == ":1"
+            });
+            let before = ledger.done();
+            eventually("the clients go on", SETTLE_TIMEOUT, || {
+                ledger.done() > before + 300
+            });
+        });
+        ledger.finish(&stores.clients()[0]);
+    }
 }

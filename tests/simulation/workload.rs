@@ -99,12 +99,15 @@ pub fn transact(
 impl Workload {
     /// Writes some keys and starts the clients. `skew` is by how much clocks will differ.
     pub fn start(cluster: &Cluster, skew: Duration) -> Workload {
+        let (first, mut ledger) = (cluster.running()[0], None);
+        if cluster.has_redis() {
+            let ledger = ledger.insert(Ledger::open(&client(first)));
+            ledger.is_for_upgrade = kernel::is_outdated(first);
+        }
         // A time to live is rounded to milliseconds at each hop.
         let workload = Workload(Arc::new(Shared {
             skew: skew.saturating_add(ms(5)),
-            ledger: cluster
-                .has_redis()
-                .then(|| Ledger::open(&client(cluster.running()[0]), now)),
+            ledger,
             ..Shared::default()
         }));
         workload.learn_nodes(cluster);

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::Duration;
 
-use crate::protocol::features::{FEATURE_LEVEL, OLDEST_LEVEL};
+use crate::protocol::features::{FEATURE_LEVEL, OLDEST_LEVEL, own_level};
 use crate::protocol::placement::ProcessId;
 use crate::store::rebalance::Routing;
 use crate::sys::{Instant, Mutex};
@@ -60,7 +60,7 @@ impl Levels {
         if self.holds(routing, |state| !state.earlier.is_empty()) {
             OLDEST_LEVEL
         } else {
-            FEATURE_LEVEL
+            own_level()
         }
     }
 

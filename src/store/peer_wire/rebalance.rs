@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::diststore as wire;
-use crate::protocol::features::FEATURE_LEVEL;
+use crate::protocol::features::own_level;
 use crate::protocol::placement::{Placement, ProcessId};
 use crate::protocol::stripes::{Cursor, STRIPES};
 use crate::protocol::wire::{DecodeError, MAX_LISTED_NODES, members};
@@ -93,7 +93,7 @@ impl From<&RebalanceStatus> for wire::RebalanceStatus {
             saved: saved(true),
             saved_in_join: saved(false),
             is_forced: Some(status.is_forced),
-            feature_level: Some(FEATURE_LEVEL),
+            feature_level: Some(own_level()),
             holds_store: Some(status.holds_store),
             brings_writes: Some(status.brings_writes),
             recurrences: Some(status.recurrences),

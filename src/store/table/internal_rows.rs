@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering::Relaxed};
 use foldhash::fast::RandomState;
 
 use super::row::Row;
+use crate::protocol::features::{Feature, own_level};
 use crate::protocol::placement::KeyBytes;
 use crate::sys::Mutex;
 
@@ -55,6 +56,10 @@ impl InternalRows {
     pub(super) fn count_change(&self, added: Option<&Row<'_>>, removed: Option<&Row<'_>>) {
         let added = added.filter(|row| row.is_internal());
         let removed = removed.filter(|row| row.is_internal());
+        debug_assert!(
+            added.is_none() || Feature::Transactions.is_in(own_level()),
+            "a node of version 0.1.3 has received a part of a transaction"
+        );
         let is_listed = |row: &&Row<'_>| row.expires_at().is_none();
         if let Some(receipt) = added
             && let Some(time) = receipt.expires_at()

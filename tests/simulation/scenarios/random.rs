@@ -14,7 +14,7 @@ use super::tombstones::A_MINUTE;
 use crate::cluster::{Cluster, DATABASE, client, stats};
 use crate::defect::Defect;
 use crate::kernel::{
-    self, Health, Host, Link, any, below, ms, now, one_in, sleep, up_to, wait_for_call,
+    self, Health, Host, Link, any, below, eventually, ms, now, one_in, sleep, up_to, wait_for_call,
     with_own_stream,
 };
 use crate::long::amount;
@@ -155,6 +155,24 @@ fn run_with_deletions(seed: u64, options: &str, faults: &[Fault]) {
         _ = workload.judge().read(&client(any(&scenario.members)), key);
     }
     workload.finish(&scenario.cluster);
+}
+
+/// Three nodes begin with the previous release, and are upgraded amid faults. A node of that release then joins while
+/// transactions run, and is upgraded too.
+fn run_with_upgrade(seed: u64, options: &str, faults: &[Fault]) {
+    (1..=3).for_each(|host| kernel::set_outdated(host, true));
+    let mut scenario = run_episodes(seed.min(1), options, &[Slow]);
+    for host in 1..=3 {
+        scenario.upgrade(host, faults);
+    }
+    sleep(ms(10_000));
+    scenario.strike(any(faults));
+    sleep(up_to(any(&[30, 1_500])));
+    with_own_stream(|| scenario.repair());
+    let host = scenario.admit_outdated_node();
+    scenario.upgrade(host, faults);
+    sleep(ms(10_000));
+    scenario.workload.finish(&scenario.cluster);
 }
 
 /// Cuts the clients off from `victim` if it stays out of reach. Its link is then so bad that it is a side of a
@@ -472,6 +490,46 @@ impl Scenario {
         self.workload.learn_nodes(&self.cluster);
     }
 
+    /// Restarts the node of a host with today's release, unless it has gone, and inflicts a fault meanwhile.
+    fn upgrade(&mut self, host: Host, faults: &[Fault]) {
+        if self.cluster.end(host).is_some() {
+            return;
+        }
+        self.workload.rush();
+        if self.bears(Kill) && one_in(2) {
+            self.inflict(Kill, host);
+            kernel::set_outdated(host, false);
+        } else {
+            self.cluster.leave(host);
+            kernel::set_outdated(host, false);
+            self.members.retain(|member| *member != host);
+            self.cluster.start(host);
+            self.hit.push((Join, host));
+        }
+        self.strike(any(faults));
+        sleep(up_to(any(&[30, 1_500, 6_000])));
+        with_own_stream(|| self.repair());
+    }
+
+    /// Starts a node of the previous release while transactions run, until it is not refused. Returns its host.
+    fn admit_outdated_node(&mut self) -> Host {
+        let host = self.cluster.new_host();
+        kernel::set_outdated(host, true);
+        self.strike(any(&[Slow, Break]));
+        let is_member = eventually(2 * A_MINUTE, || {
+            self.workload.rush();
+            sleep(up_to(10));
+            if !self.cluster.running().contains(&host) {
+                self.cluster.start(host);
+            }
+            sleep(ms(5_000));
+            stats(host).is_some_and(|it| it.serving == Some(true))
+        });
+        assert!(is_member, "a node of the previous release cannot join");
+        with_own_stream(|| self.repair());
+        host
+    }
+
     /// Now and then starts a node that was killed at another address. Returns its host before.
     fn move_one(&mut self) -> Option<Host> {
         let mut killed = self.hit_by(&[Kill]).into_iter();
@@ -627,6 +685,18 @@ fn transactions_are_serializable_while_anything_happens() {
         }
         let cache = any(&["", "--evict-prefix cache: --max-memory 1M"]);
         run(seed, &format!("{OPTIONS} {mode} {cache}"), &faults)
+    });
+}
+
+#[test]
+fn transactions_are_serializable_during_a_rolling_upgrade() {
+    simulate_seeds(amount(2, 8), |seed| {
+        let mode = MODES[seed as usize % 4];
+        let mut faults = vec![Kill, Hang, Sleep, Swap, Join, Slow, Break, LateClient];
+        if mode.contains("--data") {
+            faults.push(PowerOff);
+        }
+        run_with_upgrade(seed, &format!("{OPTIONS} {mode}"), &faults)
     });
 }
 

@@ -1,7 +1,7 @@
 //! Tests transactions on several keys: under contention, with a coordinator that fails, and beside a partition.
 //! `random` runs them under all faults.
 
-use std::io::Write;
+use std::io::{self, Write};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
@@ -9,7 +9,7 @@ use std::time::Duration;
 use thrifty_p2p::client::bulk::dump::dump_snapshot;
 use thrifty_p2p::client::bulk::progress::Progress;
 use thrifty_p2p::client::{Commit, RingClient, StoreClient, Transaction};
-use thrifty_p2p::diststore::{self, TStoreSyncClient};
+use thrifty_p2p::diststore::{self, SnapshotStep, TStoreSyncClient};
 use thrifty_p2p::rpc::dialer::Dialer;
 use thrifty_p2p::sys::simulated::net::TcpStream;
 
@@ -20,7 +20,7 @@ use super::redis_crowds::{cluster_of, together};
 use crate::cluster::{self, Cluster, client, location};
 use crate::kernel::{self, Host, Link, Trap, any, below, ms, now, sleep, up_to};
 use crate::long::amount;
-use crate::run::{simulate, simulate_seeds};
+use crate::run::{simulate, simulate_seeds, simulate_timed};
 use crate::scene::{NO_REPLICATION, next_call, owners};
 use crate::workload::transact;
 
@@ -70,7 +70,7 @@ fn both(host: Host, one: &str, other: &str) -> String {
 fn transactions_of_rival_nodes_are_serializable() {
     simulate_seeds(amount(6, 12), |seed| {
         let cluster = cluster_of(3 + seed as Host % 3, seed, "");
-        let (ledger, hosts) = (Ledger::open(&client(1), now), cluster.running());
+        let (ledger, hosts) = (Ledger::open(&client(1)), cluster.running());
         cluster.spoil(&[any(&hosts)], &[any(&hosts)], Link::Delays(up_to(3)));
         together(10, |number| {
             let host = hosts[number % hosts.len()];
@@ -300,7 +300,7 @@ fn a_holder_that_has_lost_its_lock_writes_nothing() {
 fn a_snapshot_holds_all_or_nothing_of_each_transaction() {
     simulate_seeds(amount(3, 6), |seed| {
         let cluster = cluster_of(3 + seed as Host % 2, seed, "");
-        let (ledger, is_over) = (Ledger::open(&client(1), now), AtomicBool::new(false));
+        let (ledger, is_over) = (Ledger::open(&client(1)), AtomicBool::new(false));
         // One member hears of each step late.
         cluster.spoil(
             &[kernel::host()],
@@ -429,5 +429,170 @@ fn transactions_without_conditions_do_not_mix_their_writes() {
                 );
             }
         });
+    });
+}
+
+#[test]
+fn an_aborted_round_does_not_undo_the_commit_of_the_round_before_it() {
+    simulate_timed(2, || {
+        let (cluster, one, other) = with_two_keys("");
+        let (slow, compared) = (key_of("c", [1, 2, 3]), key_of("d", [3, 2, 1]));
+        // The second round begins when the first has committed, but has yet to release `one`.
+        let _stream = begin_locking(&cluster, &one, &other, ms(50));
+        sleep(ms(75));
+        cluster.spoil(
+            &[3],
+            &[1],
+            Link::DelaysCalls("update_as_primary", ms(1_500)),
+        );
+        together(2, |number| {
+            if number == 0 {
+                let mut blind = Transaction::new();
+                blind.if_version(compared.as_bytes(), 0);
+                blind.put(one.as_bytes(), b"").put(slow.as_bytes(), b"");
+                let commit = client(3).write_atomically(&blind).unwrap();
+                return assert_eq!(commit, Commit::Differs(compared.clone().into()));
+            }
+            // This makes the second round fail, and gives the first round's record a higher number.
+            sleep(ms(700));
+            assert_eq!(
+                call(
+                    1,
+                    &format!("MSET {compared} 1 {} 1", key_of("e", [3, 2, 1]))
+                ),
+                "+OK"
+            );
+        });
+        cluster.heal();
+        assert_eq!(both(2, &one, &other), "new");
+    });
+}
+
+#[test]
+fn a_round_that_has_outlasted_the_receipt_of_its_retry_does_not_commit() {
+    simulate_seeds(2, |seed| {
+        let _cluster = cluster_of(3, seed, "");
+        let send = |host| {
+            let write = |key: &[u8]| {
+                diststore::Write::new(
+                    key.to_vec(),
+                    b"first".to_vec(),
+                    None,
+                    false,
+                    None,
+                    None,
+                    None,
+                    None,
+                )
+            };
+            let id = diststore::WriteId::new(1, 1, None);
+            cluster::call(host, |node| {
+                node.write_atomically(Vec::new(), vec![write(b"x"), write(b"y")], id)
+            })
+        };
+        let trap = Trap::set(1, "connection", "OwnRecord");
+        assert!(send(1).is_err() && trap.has_caught());
+        send(2).unwrap();
+        assert_eq!(call(2, "MSET x later y later"), "+OK");
+        sleep(ms(70_000));
+        drop(trap);
+        sleep(ms(1_000));
+        assert_eq!(both(3, "x", "y"), "later");
+    });
+}
+
+#[test]
+fn a_refused_transaction_fails_no_other_in_its_round() {
+    simulate_seeds(2, |seed| {
+        let _cluster = cluster_of(3, seed, "--max-memory 100000");
+        together(8, |number| {
+            let stream = connect(1);
+            let length = if number == 0 { 200_000 } else { 1 };
+            let append = format!("SETRANGE own{number} {length} v");
+            for _ in 0..10 {
+                let replies =
+                    Resp::new(&stream).pipeline(&["MULTI", "INCR shared", &append, "EXEC"]);
+                assert_eq!(replies[3].starts_with("-OOM"), number == 0, "{replies:?}");
+            }
+        });
+        assert_eq!(call(2, "GET shared"), "\"70");
+    });
+}
+
+#[test]
+fn a_plain_write_joins_the_round_that_has_its_key() {
+    simulate_timed(2, || {
+        let (cluster, one, other) = with_two_keys("");
+        let _first = begin_locking(&cluster, &one, &other, ms(50));
+        let second = connect(1);
+        (&second)
+            .write_all(&encode(&format!("SET {other} last")))
+            .unwrap();
+        // A write that had met the intent would be retried about every 10 ms.
+        assert_eq!(kernel::wait_for_call("write_as_primary", ms(40)), None);
+        assert_eq!(Resp::new(&second).receive().unwrap(), "+OK");
+        assert_eq!(call(2, &format!("MGET {one} {other}")), "[\"new, \"last]");
+    });
+}
+
+#[test]
+fn the_transactions_of_one_node_wait_for_each_other_instead_of_competing() {
+    simulate_timed(2, || {
+        let cluster = Cluster::of(3, &format!("{OPTIONS} --http 0.0.0.0:8800"));
+        let [fast, near, slow] = [("a", [2, 3, 1]), ("n", [1, 2, 3]), ("z", [3, 2, 1])]
+            .map(|(name, hosts)| key_of(name, hosts));
+        cluster.spoil(&[1], &[2], Link::DelaysCalls("update_as_primary", ms(50)));
+        cluster.spoil(&[1], &[3], Link::DelaysCalls("update_as_primary", ms(400)));
+        // The last command has a key of each earlier one. It joins the first, which ends long before the second.
+        let pairs = [
+            [&fast, &key_of("b", [1, 2, 3])],
+            [&slow, &near],
+            [&fast, &near],
+        ];
+        let streams = pairs.map(|[one, other]| {
+            let stream = connect(1);
+            (&stream)
+                .write_all(&encode(&format!("MSET {one} v {other} v")))
+                .unwrap();
+            sleep(ms(20));
+            stream
+        });
+        for stream in &streams {
+            assert_eq!(Resp::new(stream).receive().unwrap(), "+OK");
+        }
+        let mut http =
+            &TcpStream::connect_timeout(&(kernel::address_of(1), 8800).into(), ms(1_000)).unwrap();
+        http.write_all(b"GET /metrics HTTP/1.1\r\nHost: node\r\nConnection: close\r\n\r\n")
+            .unwrap();
+        let metrics = io::read_to_string(http).unwrap();
+        assert!(
+            metrics.contains("store_transaction_waits_total 0\n"),
+            "{metrics}"
+        );
+    });
+}
+
+#[test]
+fn abandoned_snapshots_make_room_for_a_new_one() {
+    simulate(1, || {
+        let _cluster = Cluster::of(1, "");
+        let placement = cluster::stats(1).unwrap().placement_id;
+        for id in 1..=5 {
+            // A dump that is killed does not drop its snapshot.
+            let take = || {
+                let steps = [SnapshotStep::HOLD, SnapshotStep::KEEP];
+                cluster::call(1, |node| {
+                    steps
+                        .into_iter()
+                        .try_for_each(|step| node.take_snapshot(placement.unwrap(), id, step))
+                })
+            };
+            if id == 5 {
+                assert!(take().is_err());
+                sleep(ms(10_000));
+            }
+            take().unwrap();
+            sleep(ms(1_000));
+        }
     });
 }
