@@ -24,7 +24,7 @@ struct Release {
 /// The directory of a node, and its options.
 type Node = (&'static str, &'static str);
 
-const RELEASES: [Release; 5] = [
+const RELEASES: [Release; 6] = [
     Release {
         commit: "659c03a",
         stopped_at: 1_797_720_060,
@@ -50,6 +50,13 @@ const RELEASES: [Release; 5] = [
         stopped_at: 1_798_793_806,
         clusters: &[(".", WITH_CONSENSUS)],
     },
+    // Format 3, with a receipt and with the intents of a committed and of an undecided round. Its `expected.tsv` has
+    // the pairs that those rounds must leave.
+    Release {
+        commit: "74690698",
+        stopped_at: 1_799_066_717,
+        clusters: &[(".", WITH_PROVENANCE)],
+    },
 ];
 
 /// These nodes were killed at the same time.
@@ -67,6 +74,13 @@ const WITH_CONSENSUS: &[Node] = &[
     ("one", "--port=29400"),
     ("two", "--port=29401"),
     ("three", "--port=29402"),
+];
+
+/// The same, but these directories know that they are copies, and therefore need to be told their peers.
+const WITH_PROVENANCE: &[Node] = &[
+    ("one", "--port=29400 --host=127.0.0.1:29401"),
+    ("two", "--port=29401 --host=127.0.0.1:29400"),
+    ("three", "--port=29402 --host=127.0.0.1:29400"),
 ];
 
 fn sorted(dump: &[u8]) -> Vec<&[u8]> {

@@ -13,7 +13,7 @@ use crate::auth::Right;
 use crate::diststore::BusTopic;
 use crate::protocol::databases::Database;
 use crate::protocol::placement::KeyBytes;
-use crate::redis::scripts::cache::{Cached, Origin, mentions_publish};
+use crate::redis::scripts::cache::{Cached, Origin};
 use crate::redis::scripts::invocation::{Invocation, NO_KEY};
 use crate::redis::scripts::lua::{Script, Sha};
 use crate::redis::state::client::Client;
@@ -48,11 +48,12 @@ const SHORT_SCRIPT: usize = 8 * 1024;
 impl Eval {
     /// Returns true if the script mentions a command that publishes, or if this node does not know the script yet.
     pub fn may_publish(self, service: &Service, arguments: &[&[u8]]) -> bool {
+        let mentions = |source: &[u8]| source.windows("publish".len()).any(|it| is(it, "publish"));
         if !self.by_sha {
-            return mentions_publish(arguments[0]);
+            return mentions(arguments[0]);
         }
         let cached = service.scripts.get(arguments[0]);
-        cached.is_none_or(|cached| cached.may_publish)
+        cached.is_none_or(|cached| mentions(&cached.script.source))
     }
 
     /// Returns the call that the arguments describe, with the stored form of its first key. Only with

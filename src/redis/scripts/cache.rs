@@ -22,7 +22,6 @@ pub(crate) enum Origin {
 /// A script, and what its runs have shown.
 pub(crate) struct Cached {
     pub script: Script,
-    pub may_publish: bool,
     pub has_run: AtomicBool,
     /// True once it has touched a key that was not its first declared key.
     pub has_strayed: AtomicBool,
@@ -33,12 +32,6 @@ impl Cached {
     pub fn is_predictable(&self) -> bool {
         self.has_run.load(Relaxed) && !self.has_strayed.load(Relaxed)
     }
-}
-
-/// Returns true if a source has the name of a command that publishes.
-pub(crate) fn mentions_publish(source: &[u8]) -> bool {
-    let mut words = source.windows("publish".len());
-    words.any(|word| word.eq_ignore_ascii_case(b"publish"))
 }
 
 /// The lock is held only to add or find a script.
@@ -88,7 +81,6 @@ impl ScriptCache {
             Some(known) => known,
             None => Arc::new(Cached {
                 script: Script::new(source)?,
-                may_publish: mentions_publish(source),
                 has_run: AtomicBool::new(false),
                 has_strayed: AtomicBool::new(false),
             }),
