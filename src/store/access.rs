@@ -289,6 +289,11 @@ impl Store {
                 || keys.all(|key| hidden.check_entry(Key::new(key), None).is_ok()))
     }
 
+    pub(crate) fn can_transact_on_all_keys(&self) -> bool {
+        self.view.require(Feature::Transactions).is_ok()
+            && self.guard.hidden.check_all_keys().is_ok()
+    }
+
     /// Checks that a key is short enough to be written.
     pub(crate) fn check_key(&self, key: &[u8]) -> Result<(), StoreError> {
         self.storage.limits.check_sizes(key.len(), 0)

@@ -4,7 +4,8 @@
 //! jobs whose keys overlap share their rounds instead of competing.
 //!
 //! A job whose keys belong to several groups joins the one with the lowest key. Before its next round, that group
-//! *gives way*: it hands all its jobs to one of the others. A job is handed on only once, so that it cannot starve.
+//! *gives way*: it hands all its jobs to one of the others. It does not if one of them has been handed on before,
+//! because that job could otherwise starve.
 
 use std::collections::HashMap;
 use std::mem;

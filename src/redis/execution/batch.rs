@@ -3,7 +3,7 @@
 //!
 //! Again and again, every key takes one of these steps:
 //!
-//! * A **direct write**, if the store has an operation that does the job, and no transaction of this node has the key.
+//! * A **direct write**, if the store has an operation that does the job, unless the key should join a transaction.
 //! * A **read**, which answers the key's next operations as far as they only read.
 //! * An **update**, in which the `updater` applies the key's tasks between a read and a conditional write.
 //!

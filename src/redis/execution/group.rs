@@ -90,7 +90,7 @@ struct Tentative {
 pub(crate) struct Group {
     /// The key under which the updater knows the group.
     pub key: KeyBytes,
-    /// The keys that the group has claimed.
+    /// The keys that the group has claimed. The claims of waiting jobs are added when those jobs join.
     pub claimed: Vec<KeyBytes>,
     pub jobs: VecDeque<Waiting>,
     /// How many of the last jobs are late.

@@ -3,6 +3,7 @@
 //! A batch is cut into *stages* of consecutive tasks, and a stage begins when the one before it has ended. Tasks of one
 //! kind can share a stage in which each key proceeds by itself. If a batch would need several such stages to write, it
 //! runs *together* instead: its tasks keep their order, and share the rounds of a transaction.
+//! That is done only if it saves rounds, and a script that publishes tends to need a round for itself.
 
 use std::ops::Range;
 
@@ -77,10 +78,8 @@ impl Commands {
                 |(_, task): &KeyTask| task.operation().is_some_and(Operation::only_reads);
             matches!(stage, Stage::Together(_)) || !tasks.iter().all(only_reads)
         };
-        // A script that publishes tends to need a round for itself, because the messages of each key keep their order.
-        let publishes =
-            |(_, task): &&KeyTask| matches!(task, Task::Script(it) if it.cached.may_publish);
-        let rounds = self.tasks.iter().filter(publishes).count().max(1);
+        let publishers = self.tasks.iter().filter(|(_, task)| task.has_published());
+        let rounds = publishers.count().max(1);
         if apart.iter().filter(is_costly).count() > rounds && can_transact(&self.tasks) {
             return Stages::from_slice(&[Stage::Together(self.tasks.len())]);
         }

@@ -233,6 +233,7 @@ impl<'w, 'a> ScriptHost<'w, 'a> {
 
     /// Holds a message back, and returns the number of receivers of its channel, or 0 if that is not known yet.
     fn publish(&mut self, kind: Kind, arguments: &[&[u8]]) -> Result<Reply, Failure> {
+        self.invocation.cached.has_published.store(true, Relaxed);
         let receivers = self.receivers.ok_or(Interrupt::TooEarly)?;
         self.require_worker()?;
         let message = pubsub::publication(self.service, kind, arguments)?;

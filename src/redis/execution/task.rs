@@ -1,6 +1,7 @@
 //! `Task`: something that happens at one instant. It is an operation, a script or a transaction.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use super::memory::{JobMemory, Shortfall};
 use crate::diststore::BusMessage;
@@ -50,6 +51,11 @@ impl Task {
                 tasks.iter().map(|(_, task)| task.published_bytes()).sum()
             }
         }
+    }
+
+    /// Returns true if the task is a script that has published in any of its calls.
+    pub fn has_published(&self) -> bool {
+        matches!(self, Task::Script(invocation) if invocation.cached.has_published.load(Relaxed))
     }
 
     /// Returns true unless the task can be expected to use only its first key, which is `key`.

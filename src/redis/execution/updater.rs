@@ -79,9 +79,12 @@ impl Updater {
     }
 
     /// Returns true if `key` belongs to a round on several keys. A direct write would then make that round lose, or
-    /// would have to wait for its intent, so it should join the next round instead.
+    /// would have to wait for its intent, so it should join the next round instead. That does not hold while some keys
+    /// may be unavailable for long, because the write would share their fate.
     pub fn is_in_transaction(&self, key: &[u8]) -> bool {
-        self.transactions.load(Relaxed) > 0 && self.queues.lock().arrivals.is_claimed(key)
+        self.transactions.load(Relaxed) > 0
+            && self.service.store.can_transact_on_all_keys()
+            && self.queues.lock().arrivals.is_claimed(key)
     }
 
     /// Starts the jobs of several connections, and returns a collector for each connection. Never blocks.

@@ -25,6 +25,7 @@ pub(crate) struct Cached {
     pub has_run: AtomicBool,
     /// True once it has touched a key that was not its first declared key.
     pub has_strayed: AtomicBool,
+    pub has_published: AtomicBool,
 }
 
 impl Cached {
@@ -83,6 +84,7 @@ impl ScriptCache {
                 script: Script::new(source)?,
                 has_run: AtomicBool::new(false),
                 has_strayed: AtomicBool::new(false),
+                has_published: AtomicBool::new(false),
             }),
         };
         let mut scripts = self.0.lock();

@@ -11,21 +11,26 @@ use crate::redis::execution::memory::INCLUDED;
 use crate::redis::execution::updater::Updater;
 use crate::redis::execution::writes::{Direct, is_cluster_fault};
 
+/// The most bytes of a write that joins a transaction on its key instead of being direct.
+const MAX_JOINING: usize = 64 * 1024;
+
 impl Batch {
     pub(super) fn plan_direct_write(
         &self,
         updater: &Updater,
         lane: &Lane,
     ) -> Option<(WriteRequest, Direct)> {
-        if self.is_together || updater.is_in_transaction(self.key(lane)) {
+        if self.is_together {
             return None;
         }
-        let indexes = lane.waiting().iter().take(lane.max_direct);
-        Direct::plan(
-            &updater.service.store,
-            self.key(lane),
-            indexes.map(|index| &self.commands.tasks[*index].1),
-        )
+        let (key, indexes) = (self.key(lane), lane.waiting().iter().take(lane.max_direct));
+        let tasks = indexes.map(|index| &self.commands.tasks[*index].1);
+        let (write, direct) = Direct::plan(&updater.service.store, key, tasks)?;
+        // In a round, a large value would take more memory, and deleting an absent key would leave no tombstone.
+        if direct.bytes <= MAX_JOINING && !write.is_deletion() && updater.is_in_transaction(key) {
+            return None;
+        }
+        Some((write, direct))
     }
 
     /// Takes the memory for the planned writes. Parks the lanes that get none, and removes their writes.
