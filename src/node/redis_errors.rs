@@ -50,7 +50,10 @@ impl Refusal {
             ),
             Refusal::OverLimit => ("over_limit", "it exceeds a limit on size or time"),
             Refusal::OutOfSpace => ("out_of_space", "a node's memory or disk is full (OOM)"),
-            Refusal::OlderNodes => ("older_nodes", "the cluster has nodes of an earlier version"),
+            Refusal::OlderNodes => (
+                "older_nodes",
+                "a node of an earlier version is a member or wants to join",
+            ),
         }
     }
 }

@@ -248,7 +248,7 @@ impl Ledger {
         }
         let mut plan = self.plan(random);
         // A receipt keeps nodes of 0.1.3 out for a minute, after which their join would meet no round any more.
-        if self.is_for_upgrade && random.below(50) > 0 {
+        if self.is_for_upgrade {
             plan.appends.clear();
         }
         self.run_natively(client, plan);

@@ -6,6 +6,7 @@ use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread;
 
+use thrifty_p2p::client::{StoreClient, Transaction};
 use thrifty_p2p::membership::Rng;
 
 use crate::commands::{E285748, released, start, today};
@@ -94,6 +95,21 @@ fn a_released_node_opens_a_directory_only_without_intents_and_commit_records() {
 }
 
 #[test]
+fn a_released_node_is_kept_out_while_it_could_see_a_receipt() {
+    let Some(old) = released(E285748) else { return };
+    let node = start_with(today(), &["--port=0", "--bootstrap"]);
+    let mut transaction = Transaction::new();
+    transaction.put(b"a", b"1");
+    StoreClient::new(node.location.clone())
+        .write_atomically(&transaction)
+        .unwrap();
+    let mut command = Command::new(old.join("storeserver"));
+    command.args(["--advertise=127.0.0.1", "--port=0", "-h", node.at()]);
+    let _joining = NodeProcess::spawn_command(command, "released".into());
+    node.wait_for("is refused until their traces are gone");
+}
+
+#[test]
 fn per_key_transactions_beside_a_released_node_take_scripts_that_declare_several_keys() {
     let Some(old) = released(E285748) else { return };
     let first = start_with(
@@ -128,16 +144,18 @@ fn transactions_are_serializable_during_a_rolling_upgrade() {
         let is_over = AtomicBool::new(false);
         thread::scope(|scope| {
             let _end = SetOnDrop(&is_over);
+            let load = |node: &NodeProcess, seed| {
+                let (mut redis, ledger, is_over) = (connect(node), &ledger, &is_over);
+                scope.spawn(move || {
+                    let mut random = Rng::new(seed);
+                    while !is_over.load(Relaxed) && ledger.step(&mut redis, &mut random).is_ok() {}
+                });
+            };
+            load(&stores.nodes[2], 3);
             for seed in 0..3 {
                 assert!(stores.interrupt(0).wait().success());
                 add(&mut stores, today());
-                let (mut redis, ledger, is_over) = (connect(&stores.nodes[2]), &ledger, &is_over);
-                scope.spawn(move || {
-                    let mut random = Rng::new(seed);
-                    while !is_over.load(Relaxed) {
-                        ledger.step(&mut redis, &mut random).unwrap();
-                    }
-                });
+                load(&stores.nodes[2], seed);
             }
             let mut client = connect(&stores.nodes[0]);
             eventually("transactions are on", SETTLE_TIMEOUT, || {

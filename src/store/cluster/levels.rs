@@ -11,20 +11,22 @@ use std::time::Duration;
 use crate::protocol::features::{FEATURE_LEVEL, OLDEST_LEVEL, own_level};
 use crate::protocol::placement::ProcessId;
 use crate::store::rebalance::Routing;
-use crate::sys::{Instant, Mutex};
+use crate::sys::{ArcSwap, Instant, Mutex};
 
 /// The time that an earlier release has to become a member, during which transactions stay paused.
 const PAUSE: Duration = Duration::from_secs(10);
 
-/// How long a peer of an earlier release counts although it is not a member. Its status can arrive before its gossip.
-const GRACE: Duration = Duration::from_secs(1);
-
 #[derive(Default)]
 struct State {
-    /// The peers whose statuses have stated a lower level than this release has.
+    /// The peers whose statuses have stated a lower level than this release has. They need not be members.
     earlier: BTreeSet<ProcessId>,
-    added_at: Option<Instant>,
     paused_at: Option<Instant>,
+}
+
+impl State {
+    fn has_earlier_member(&self, routing: &Routing) -> bool {
+        self.earlier.iter().any(|peer| !routing.is_gone(peer))
+    }
 }
 
 /// Shared between threads. No method blocks.
@@ -39,14 +41,11 @@ pub(crate) struct Levels {
 impl Levels {
     /// Records the level in a status from `peer`.
     pub fn on_status(&self, peer: &ProcessId, level: Option<i32>) {
-        if level >= Some(FEATURE_LEVEL) {
-            return;
+        if level < Some(FEATURE_LEVEL) {
+            let mut state = self.state.lock();
+            state.earlier.insert(peer.clone());
+            self.has_state.store(true, SeqCst);
         }
-        let mut state = self.state.lock();
-        if state.earlier.insert(peer.clone()) {
-            state.added_at = Some(Instant::now());
-        }
-        self.has_state.store(true, SeqCst);
     }
 
     pub fn pause_transactions(&self) {
@@ -55,38 +54,47 @@ impl Levels {
         self.has_state.store(true, SeqCst);
     }
 
-    /// Returns the lowest level among this node and its peers, apart from legacy nodes.
-    pub fn lowest(&self, routing: &Routing) -> i32 {
-        if self.holds(routing, |state| !state.earlier.is_empty()) {
+    /// Returns the lowest level among this node and its recent peers, apart from legacy nodes.
+    pub(super) fn lowest(&self, routing: &ArcSwap<Routing>) -> i32 {
+        if self.holds(routing, |state, _| !state.earlier.is_empty()) {
             OLDEST_LEVEL
         } else {
             own_level()
         }
     }
 
-    pub fn are_transactions_paused(&self, routing: &Routing) -> bool {
-        self.holds(routing, |state| state.paused_at.is_some())
+    /// Returns true if a present member is known to run an earlier release.
+    pub(super) fn has_earlier_member(&self, routing: &ArcSwap<Routing>) -> bool {
+        own_level() < FEATURE_LEVEL || self.holds(routing, State::has_earlier_member)
+    }
+
+    pub(super) fn are_transactions_paused(&self, routing: &ArcSwap<Routing>) -> bool {
+        self.holds(routing, |state, _| state.paused_at.is_some())
     }
 
     /// Brings the state up to date, and returns true if it meets `condition`. An empty state meets none.
-    fn holds(&self, routing: &Routing, condition: impl FnOnce(&State) -> bool) -> bool {
+    fn holds(
+        &self,
+        routing: &ArcSwap<Routing>,
+        condition: impl FnOnce(&State, &Routing) -> bool,
+    ) -> bool {
         if !self.has_state.load(SeqCst) {
             return false;
         }
+        // The routing is loaded under the lock, because an older one could make a new member look gone.
         let mut state = self.state.lock();
+        let routing = routing.load();
         // A node that is not settled may have a peer whose level it does not know yet.
         if routing.is_settled() {
-            if state.added_at.is_none_or(|at| at.elapsed() >= GRACE) {
-                state.earlier.retain(|peer| !routing.is_gone(peer));
-            }
+            state.earlier.retain(|peer| !routing.is_gone(peer));
             // The member for which transactions were paused keeps them off from now on.
-            let has_joined = state.earlier.iter().any(|peer| !routing.is_gone(peer));
+            let has_joined = !state.earlier.is_empty();
             state
                 .paused_at
                 .take_if(|at| has_joined || at.elapsed() >= PAUSE);
         }
         let has_state = !state.earlier.is_empty() || state.paused_at.is_some();
         self.has_state.store(has_state, SeqCst);
-        condition(&state)
+        condition(&state, &routing)
     }
 }

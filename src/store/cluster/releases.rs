@@ -23,7 +23,7 @@ use crate::base::parallel::parallel_map;
 use crate::diststore::{self as wire, NodeStats, StoreSyncClient, TStoreSyncClient};
 use crate::locator::{Gossip, TLocatorSyncClient};
 use crate::node::Screen;
-use crate::protocol::features::{FEATURE_LEVEL, Feature};
+use crate::protocol::features::FEATURE_LEVEL;
 use crate::protocol::types::Client;
 use crate::rpc::dialer::{Dialer, Timeouts};
 use crate::store::rebalance::RebalanceStatus;
@@ -150,8 +150,8 @@ impl Releases {
         Ok(is_retired)
     }
 
-    /// Pauses transactions at all members, and fails if one of them still holds anything that they have stored.
-    fn pause_transactions(&self, view: &View) -> Result<(), String> {
+    /// Pauses transactions at all members, and fails if a member still holds a part of one.
+    fn pause_transactions(&self, view: &View, peer: &Location) -> Result<(), String> {
         let members = Vec::from_iter(view.routing().active_members().cloned());
         let ask = |member: &Location| match self.call(member, |it| it.pause_transactions()) {
             Ok(is_clean) => is_clean,
@@ -164,7 +164,10 @@ impl Releases {
                 return Ok(());
             }
         }
-        Err("a node of version 0.1.3 can join only when all transactions have ended; try again for a minute".into())
+        Err(format!(
+            "transactions on several keys are paused, because {peer} wants to add a node of version 0.1.3. That node \
+             is refused until their traces are gone, which can take a minute. Stop it unless you mean to downgrade"
+        ))
     }
 
     /// Puts the reason into the peer's log. A retired release logs no failed call, but it does log the name of a
@@ -193,19 +196,26 @@ impl Releases {
 impl Screen for Releases {
     fn feature_level(&self) -> i32 {
         let view = self.view.upgrade();
-        view.map_or(FEATURE_LEVEL, |view| view.levels.lowest(&view.routing()))
+        view.map_or(FEATURE_LEVEL, |view| view.lowest_level())
+    }
+
+    fn is_lower(&self, level: Option<i32>) -> bool {
+        level < Some(FEATURE_LEVEL)
     }
 
     fn lower_level(&self, peer: &Location, level: Option<i32>) -> Result<(), String> {
         let Some(view) = self.view.upgrade() else {
             return Ok(());
         };
-        if !Feature::Transactions.is_in(self.feature_level()) {
+        // The cluster has already been prepared for that member.
+        if view.has_earlier_member() {
             return Ok(());
         }
         if view.routing().is_serving() {
-            return self.pause_transactions(&view);
+            return self.pause_transactions(&view, peer);
         }
+        // The newcomer may fail before it has stated its level here, and then still be a member at other nodes.
+        view.levels.pause_transactions();
         // A cluster that runs beside an earlier release has replaced all intents that this directory may hold.
         let is_serving = |stats: NodeStats| stats.serving == Some(true);
         if level.is_some()

@@ -149,11 +149,10 @@ impl View {
         if feature.is_in(OLDEST_LEVEL) {
             return Ok(());
         }
-        let routing = self.routing();
-        if !feature.is_in(self.levels.lowest(&routing)) {
+        if !feature.is_in(self.lowest_level()) {
             return Err(feature.refusal("the cluster has nodes of version 0.1.3"));
         }
-        if self.levels.are_transactions_paused(&routing) {
+        if self.levels.are_transactions_paused(&self.routing) {
             return Err(feature.refusal("a node of version 0.1.3 is joining"));
         }
         Ok(())
@@ -164,8 +163,17 @@ impl View {
         if self.node.has_legacy() {
             0
         } else {
-            self.levels.lowest(&self.routing())
+            self.lowest_level()
         }
+    }
+
+    /// Returns the lowest feature level among the members that are not legacy nodes.
+    pub(super) fn lowest_level(&self) -> i32 {
+        self.levels.lowest(&self.routing)
+    }
+
+    pub(super) fn has_earlier_member(&self) -> bool {
+        self.levels.has_earlier_member(&self.routing)
     }
 
     /// Returns true if a replica may hold a write that this node has never seen, and whose client may still ask for it.

@@ -8,7 +8,7 @@
 
 use crate::protocol::placement::Key;
 use crate::protocol::request::{WriteId, WriteOutcome};
-use crate::protocol::transactions::is_internal;
+use crate::protocol::transactions::{Intent, is_record};
 use crate::protocol::versions::{Entry, Value};
 
 // A released name.
@@ -106,14 +106,17 @@ impl RowWrite {
         key_of(&self.key).unwrap_or(Key::new(&self.key))
     }
 
-    /// Returns true if the row holds an intent, which has no expiry, or has the key of a commit record or a receipt.
+    /// Returns true if the row holds an intent, a commit record or a receipt.
     pub(crate) fn is_internal(&self) -> bool {
         let Some(row @ [flags, ..]) = self.row.as_deref() else {
             return false;
         };
+        if flags & TOMBSTONE != 0 {
+            return false;
+        }
         let start = if flags & HAS_ID == 0 { HEAD } else { HEAD + ID };
-        let value = row.get(start..).unwrap_or_default();
-        flags & TOMBSTONE == 0 && is_internal(self.table_key().bytes, value)
+        let is_intent = flags & EXPIRES == 0 && row.get(start..).and_then(Intent::within).is_some();
+        is_intent || is_record(self.table_key().bytes)
     }
 
     /// Returns true if `row`, a stored row for the same key, has a higher version than this row write.

@@ -29,7 +29,7 @@ use crate::base::error::Error;
 use crate::base::refusal::StoreError;
 use crate::protocol::limits::StoreLimits;
 use crate::protocol::placement::Key;
-use crate::protocol::transactions::{Intent, RecordId, is_record};
+use crate::protocol::transactions::{Intent, is_record};
 use crate::protocol::versions::Entry;
 use crate::store::durable::committer::{Disk, PATIENCE, Receipt};
 use crate::store::durable::directory::Directory;
@@ -127,13 +127,18 @@ impl Storage {
         file.is_some_and(|file| file.has_transactions())
     }
 
+    /// Returns true if this node holds nothing that transactions have stored, at the cluster time `now`.
+    pub fn is_free_of_transactions(&self, now: i64) -> bool {
+        let may_recover_some = self.recovered.load().is_some() && self.has_stored_transactions();
+        self.table.internal.are_gone(now) && !may_recover_some
+    }
+
     /// Lets earlier releases open the data directory again, if no transaction has left anything in it. Call this only
-    /// when no write is in progress or can begin. `now` is the cluster time.
+    /// when no write is in progress or can begin.
     pub fn lower_format(&self, now: i64) {
         if let Some(file) = self.node_file.get()
             && file.has_transactions()
-            && self.table.internal.are_gone(now)
-            && self.recovered.load().is_none()
+            && self.is_free_of_transactions(now)
             && self.disk().sync()
             && let Err(e) = file.set_has_transactions(false)
         {
@@ -224,12 +229,6 @@ impl Storage {
             // A transaction that has begun must be able to end, and one that deletes is how users free space.
             if is_record(key.bytes) {
                 self.disk().check_room(Need::Deletion)?;
-                let is_new_receipt =
-                    || RecordId::of(key.bytes).is_none() && self.table.version(key).is_none();
-                if self.table.internal.counted_bytes() > 0 && is_new_receipt() {
-                    self.memory
-                        .admit(used, Usage::default(), Usage::of(key, entry))?;
-                }
                 continue;
             }
             let length = match Intent::of(Some(entry)) {
@@ -275,6 +274,15 @@ impl Storage {
         Ok(())
     }
 
+    /// Fails if the memory is full and receipts have used up their allowance. The primaries accept every receipt, so
+    /// the coordinators must stop adding them.
+    pub fn check_room_for_receipt(&self) -> Result<(), StoreError> {
+        if self.table.internal.counted_bytes() == 0 {
+            return Ok(());
+        }
+        self.full_memory().map_or(Ok(()), Err)
+    }
+
     /// Returns the refusal that writes receive if the memory is full, or else `None`.
     pub fn full_memory(&self) -> Option<StoreError> {
         self.memory.full(self.table.usage())
@@ -313,19 +321,21 @@ mod tests {
             memory: 1 << 20,
             ..StoreLimits::default()
         });
-        let add = |number: &i64| {
-            let key = receipt_key(1, *number);
-            let entry = Entry {
-                version: 1 << 20,
-                value: Some(Value::of(&key, b"").until(Some(60_000))),
-            };
-            let mut used = storage.table.usage();
-            let room = storage.check_room(&mut used, [(Key::new(&key), &entry)]);
-            room.map(|()| storage.keep(Key::new(&key), entry)).is_ok()
+        let put = |number: i64, version, value: Option<Value>| {
+            storage.keep(Key::new(&receipt_key(1, number)), Entry { version, value });
         };
-        let count = (0..200_000).take_while(add).count();
+        let mut count = 0;
+        while count < 200_000 && storage.check_room_for_receipt().is_ok() {
+            put(
+                count,
+                1 << 20,
+                Some(Value::of(b"", b"").until(Some(60_000))),
+            );
+            count += 1;
+        }
         assert!((70_000..90_000).contains(&count), "{count}");
-        assert!(storage.full_memory().is_some());
+        (0..count).for_each(|number| put(number, 2 << 20, None));
+        assert_eq!(storage.table.usage().values, 0);
         let internal = &storage.table.internal;
         assert!(!internal.are_gone(59_999) && internal.are_gone(60_000));
     }

@@ -60,16 +60,15 @@ impl InternalRows {
             added.is_none() || Feature::Transactions.is_in(own_level()),
             "a node of version 0.1.3 has received a part of a transaction"
         );
-        let is_listed = |row: &&Row<'_>| row.expires_at().is_none();
-        if let Some(receipt) = added
-            && let Some(time) = receipt.expires_at()
-        {
+        if let Some(receipt) = added.filter(|row| row.is_receipt()) {
             self.receipt_bytes.fetch_add(receipt.size(), Relaxed);
-            self.receipts_until.fetch_max(time, Relaxed);
+            self.receipts_until
+                .fetch_max(receipt.expires_at().unwrap_or(0), Relaxed);
         }
-        if let Some(receipt) = removed.filter(|row| !is_listed(row)) {
+        if let Some(receipt) = removed.filter(|row| row.is_receipt()) {
             self.receipt_bytes.fetch_sub(receipt.size(), Relaxed);
         }
+        let is_listed = |row: &&Row<'_>| !row.is_receipt();
         match (added.filter(is_listed), removed.filter(is_listed)) {
             (Some(row), None) => self.edit_keys(|keys| keys.insert(row.key().bytes.into())),
             (None, Some(row)) => self.edit_keys(|keys| keys.remove(row.key().bytes)),

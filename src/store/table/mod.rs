@@ -372,7 +372,7 @@ impl Table {
             let brief_until = written_at(row.version) + BRIEF_LIFE.as_millis() as i64;
             match row.expires_at() {
                 _ if row.is_tombstone => [0, 0, 1, size, 0, 0],
-                Some(_) if row.is_internal() => [0, 0, 0, 0, 1, 0],
+                _ if row.is_receipt() => [0, 0, 0, 0, 1, 0],
                 Some(time) if time <= brief_until => [keys, size, 0, 0, 1, size],
                 Some(_) => [keys, size, 0, 0, 1, 0],
                 None => [keys, size, 0, 0, 0, 0],

@@ -294,6 +294,11 @@ impl<'a> Row<'a> {
         !self.is_tombstone && is_internal(self.key, self.value)
     }
 
+    /// Returns true for a receipt, which is the only internal row that expires.
+    pub(super) fn is_receipt(&self) -> bool {
+        self.expires_at.is_some() && self.is_internal()
+    }
+
     /// Returns true if the row is counted among the keys with a value. An intent counts as its old value.
     pub(super) fn counts_as_key(&self) -> bool {
         match Intent::within(self.value) {

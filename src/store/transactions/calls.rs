@@ -89,6 +89,10 @@ impl Transactions {
             {
                 return Ok(str::from_utf8(&result).ok().and_then(|it| it.parse().ok()));
             }
+            // A full store can still delete.
+            if receipt.is_some() && !writes.iter().all(WriteRequest::is_deletion) {
+                self.storage.check_room_for_receipt()?;
+            }
             let mut attempt =
                 Vec::from_iter(receipt.iter().map(|key| self.receipt(key, differing)));
             if differing.is_some() {

@@ -47,11 +47,13 @@ use super::client_reads::fetch::Fetcher;
 use super::client_reads::turn_taker::TurnTaker;
 use super::cluster::view::View;
 use super::intents::resolver::Resolver;
+use super::storage::Storage;
 use super::writing::writer::Writer;
 
 /// Runs the transactions of this node's clients. Shared between threads.
 pub(crate) struct Transactions {
     view: Arc<View>,
+    storage: Arc<Storage>,
     writer: Arc<Writer>,
     resolver: Arc<Resolver>,
     fetcher: Arc<Fetcher>,
@@ -66,6 +68,7 @@ pub(crate) struct Transactions {
 impl Transactions {
     pub fn new(
         view: &Arc<View>,
+        storage: &Arc<Storage>,
         writer: &Arc<Writer>,
         resolver: &Arc<Resolver>,
         fetcher: &Arc<Fetcher>,
@@ -73,6 +76,7 @@ impl Transactions {
     ) -> Transactions {
         Transactions {
             view: view.clone(),
+            storage: storage.clone(),
             writer: writer.clone(),
             resolver: resolver.clone(),
             fetcher: fetcher.clone(),

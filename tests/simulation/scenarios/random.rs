@@ -157,8 +157,8 @@ fn run_with_deletions(seed: u64, options: &str, faults: &[Fault]) {
     workload.finish(&scenario.cluster);
 }
 
-/// Three nodes begin with the previous release, and are upgraded amid faults. A node of that release then joins while
-/// transactions run, and is upgraded too.
+/// The first three nodes begin with the previous release, and are upgraded amid faults. A node of that release then
+/// joins while transactions run, and is upgraded too.
 fn run_with_upgrade(seed: u64, options: &str, faults: &[Fault]) {
     (1..=3).for_each(|host| kernel::set_outdated(host, true));
     let mut scenario = run_episodes(seed.min(1), options, &[Slow]);

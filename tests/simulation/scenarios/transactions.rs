@@ -596,3 +596,37 @@ fn abandoned_snapshots_make_room_for_a_new_one() {
         }
     });
 }
+
+#[test]
+fn a_node_of_the_previous_release_that_returns_from_a_hang_gets_no_part_of_a_transaction() {
+    simulate(2, || {
+        kernel::set_outdated(3, true);
+        let cluster = Cluster::of(3, OPTIONS);
+        cluster.stop(3);
+        assert!(kernel::eventually(ms(30_000), || call(1, "MSETNX a 1 b 1") == ":1"));
+        // The members learn its level before they learn that it is back.
+        cluster.spoil(
+            &[1, 2, 3],
+            &[1, 2, 3],
+            Link::DelaysCalls("exchange", ms(100)),
+        );
+        cluster.resume(3);
+        cluster.settle();
+        assert_eq!(both(3, "a", "b"), "1");
+    });
+}
+
+#[test]
+fn a_node_of_the_previous_release_joins_while_writes_wait_for_its_rebalance() {
+    simulate(2, || {
+        let (mut cluster, ..) = with_two_keys("");
+        // Host 1 admits the newcomer, and begins writes that the others take only once they have admitted it too.
+        cluster.spoil(&[1, 4], &[2, 3], Link::DelaysCalls("exchange", ms(300)));
+        kernel::set_outdated(4, true);
+        cluster.start_with(4, &format!("-h {}", location(1)));
+        sleep(ms(150));
+        together(12, |number| client(1).put(&[number as u8], b"").unwrap());
+        cluster.heal();
+        cluster.settle();
+    });
+}
