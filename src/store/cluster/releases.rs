@@ -23,7 +23,7 @@ use crate::base::parallel::parallel_map;
 use crate::diststore::{self as wire, NodeStats, StoreSyncClient, TStoreSyncClient};
 use crate::locator::{Gossip, TLocatorSyncClient};
 use crate::node::Screen;
-use crate::protocol::features::FEATURE_LEVEL;
+use crate::protocol::features::{FEATURE_LEVEL, OLDEST_LEVEL};
 use crate::protocol::types::Client;
 use crate::rpc::dialer::{Dialer, Timeouts};
 use crate::store::rebalance::RebalanceStatus;
@@ -150,9 +150,17 @@ impl Releases {
         Ok(is_retired)
     }
 
-    /// Pauses transactions at all members, and fails if a member still holds a part of one.
-    fn pause_transactions(&self, view: &View, peer: &Location) -> Result<(), String> {
-        let members = Vec::from_iter(view.routing().active_members().cloned());
+    /// Pauses transactions at all members, and fails if one of them still holds a part of a transaction. This node is
+    /// asked only if it `is_serving`, because it could otherwise remove nothing.
+    fn pause_transactions(
+        &self,
+        view: &View,
+        peer: &Location,
+        is_serving: bool,
+    ) -> Result<(), String> {
+        view.levels.pause_transactions();
+        let mut members = view.node.snapshot().live;
+        members.retain(|member| is_serving || member.location != self.me);
         let ask = |member: &Location| match self.call(member, |it| it.pause_transactions()) {
             Ok(is_clean) => is_clean,
             Err(e) => e.is_unknown_method(),
@@ -195,8 +203,14 @@ impl Releases {
 
 impl Screen for Releases {
     fn feature_level(&self) -> i32 {
-        let view = self.view.upgrade();
-        view.map_or(FEATURE_LEVEL, |view| view.lowest_level())
+        let Some(view) = self.view.upgrade() else {
+            return FEATURE_LEVEL;
+        };
+        // A node that is joining may have let in an earlier release before it knew the members that it must ask.
+        if !view.routing().is_serving() && view.are_transactions_paused() {
+            return OLDEST_LEVEL;
+        }
+        view.lowest_level()
     }
 
     fn is_lower(&self, level: Option<i32>) -> bool {
@@ -211,19 +225,14 @@ impl Screen for Releases {
         if view.has_earlier_member() {
             return Ok(());
         }
-        if view.routing().is_serving() {
-            return self.pause_transactions(&view, peer);
+        let is_serving = view.routing().is_serving();
+        self.pause_transactions(&view, peer, is_serving)?;
+        if is_serving || level.is_some() || !view.storage.has_stored_transactions() {
+            return Ok(());
         }
-        // The newcomer may fail before it has stated its level here, and then still be a member at other nodes.
-        view.levels.pause_transactions();
         // A cluster that runs beside an earlier release has replaced all intents that this directory may hold.
-        let is_serving = |stats: NodeStats| stats.serving == Some(true);
-        if level.is_some()
-            || !view.storage.has_stored_transactions()
-            || self
-                .call(peer, |client| client.stats(false))
-                .is_ok_and(is_serving)
-        {
+        let stats = self.call(peer, |client| client.stats(false));
+        if stats.is_ok_and(|stats| stats.serving == Some(true)) {
             return Ok(());
         }
         Err(format!(

@@ -513,9 +513,9 @@ impl Scenario {
 
     /// Starts a node of the previous release while transactions run, until it is not refused. Returns its host.
     fn admit_outdated_node(&mut self) -> Host {
+        self.strike(any(&[Slow, Break, Join]));
         let host = self.cluster.new_host();
         kernel::set_outdated(host, true);
-        self.strike(any(&[Slow, Break]));
         let is_member = eventually(2 * A_MINUTE, || {
             self.workload.rush();
             sleep(up_to(10));

@@ -599,18 +599,21 @@ fn abandoned_snapshots_make_room_for_a_new_one() {
 
 #[test]
 fn a_node_of_the_previous_release_that_returns_from_a_hang_gets_no_part_of_a_transaction() {
-    simulate(2, || {
+    simulate_seeds(8, |seed| {
         kernel::set_outdated(3, true);
-        let cluster = Cluster::of(3, OPTIONS);
+        let mut cluster = Cluster::of(3, OPTIONS);
         cluster.stop(3);
         assert!(kernel::eventually(ms(30_000), || call(1, "MSETNX a 1 b 1") == ":1"));
-        // The members learn its level before they learn that it is back.
-        cluster.spoil(
-            &[1, 2, 3],
-            &[1, 2, 3],
-            Link::DelaysCalls("exchange", ms(100)),
-        );
+        // It returns while another node joins. That node hears of it first, or else all get its status first.
+        cluster.spoil(&[4], &[1, 2], Link::DelaysCalls("pull", ms(1_500)));
+        cluster.start_with(4, &format!("-h {}", location(1)));
+        next_call("pull");
+        sleep(ms(200) * (seed % 2) as u32);
+        let (hosts, lag) = [(&[1, 2, 3][..], 300), (&[1, 2, 3, 4], 5)][seed as usize % 2];
+        cluster.spoil(hosts, hosts, Link::DelaysCalls("exchange", ms(lag)));
         cluster.resume(3);
+        sleep(ms(2_000));
+        cluster.heal();
         cluster.settle();
         assert_eq!(both(3, "a", "b"), "1");
     });
@@ -621,7 +624,9 @@ fn a_node_of_the_previous_release_joins_while_writes_wait_for_its_rebalance() {
     simulate(2, || {
         let (mut cluster, ..) = with_two_keys("");
         // Host 1 admits the newcomer, and begins writes that the others take only once they have admitted it too.
-        cluster.spoil(&[1, 4], &[2, 3], Link::DelaysCalls("exchange", ms(300)));
+        let slow = Link::DelaysCalls("exchange", ms(300));
+        cluster.spoil(&[1, 2, 3], &[1, 2, 3, 4], slow);
+        cluster.spoil(&[4], &[2, 3], slow);
         kernel::set_outdated(4, true);
         cluster.start_with(4, &format!("-h {}", location(1)));
         sleep(ms(150));
