@@ -112,7 +112,7 @@ fn a_node_passes_on_what_a_member_that_stopped_during_its_first_join_has_brought
 
 #[test]
 fn a_node_passes_on_the_keys_with_which_a_directory_without_a_base_has_filled_a_gap() {
-    simulate(2, || {
+    simulate(10, || {
         let (mut scene, [joins, first, second, _, late]) =
             Scene::before_join(&format!("--replicas 2 --data {CACHE}"));
         scene.start(joins);
@@ -154,7 +154,7 @@ fn a_directory_that_gives_way_revives_no_key_if_the_power_fails_during_its_switc
 
 #[test]
 fn a_gap_covers_the_writes_of_a_side_whose_clock_was_ahead() {
-    simulate(4, || {
+    simulate(16, || {
         let (mut scene, [lone, one, two]) = Scene::of(&format!("--replicas 1 --data {CACHE}"));
         scene.split(&[lone], Link::Drops);
         sleep(DETECTION);
