@@ -114,7 +114,7 @@ impl<'a> Options<'a> {
 enum Pattern {
     Element,
     Nothing,
-    /// The string in the key whose name has the element between these two parts, or else a field of that key.
+    /// The parts of a key's name before and after the element, and the field to read if the key is a hash.
     Key(Vec<u8>, Vec<u8>, Option<Vec<u8>>),
 }
 

@@ -17,7 +17,7 @@ use crate::redis::state::service::Pipelines;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Stage {
-    /// Of this many tasks, only those of each key keep their order.
+    /// This many tasks keep their order only within each key.
     ByKey(usize),
     /// This many tasks keep their order, and each command takes effect at one instant.
     Together(usize),

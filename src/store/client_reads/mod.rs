@@ -6,7 +6,7 @@
 //! - `walk` goes through all keys with a prefix, for the Redis port.
 //! - `turn_taker` reads a busy key in a turn that its primary grants.
 //!
-//! These modules add two guarantees to `replica_reads`. A client never gets an intent or a value that has expired, and
+//! These modules add guarantees to `replica_reads`. A client never gets an intent or a value that has expired, and
 //! it is never told that a key is missing if the key may exist on the other side of a network partition.
 
 pub(super) mod fetch;

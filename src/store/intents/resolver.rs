@@ -197,7 +197,7 @@ impl Resolver {
         Ok(found)
     }
 
-    /// Releases those of `intents` whose rounds have a verdict, and returns these verdicts. It first aborts the
+    /// Releases the `intents` whose rounds have a verdict, and returns these verdicts. It first aborts the
     /// undecided rounds whose intents are older than `patience`.
     pub(super) fn end(
         &self,

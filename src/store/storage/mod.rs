@@ -58,7 +58,7 @@ pub(crate) struct Storage {
     pub memory: MemoryBudget,
     /// The writer of the data directory. If the node has a data directory, this is set before the node joins.
     disk: OnceLock<Disk>,
-    /// The file that states the format of that directory.
+    /// The file that states the data directory's format.
     node_file: OnceLock<Arc<NodeFile>>,
 }
 

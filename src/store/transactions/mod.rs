@@ -29,7 +29,7 @@
 //! - `transaction` repeats rounds until one succeeds, and takes turns for busy keys.
 //! - `round` takes the four steps.
 //! - `records` keeps the commit records that are not in use.
-//! - `calls` implements the two Thrift methods on top of that.
+//! - `calls` implements the two Thrift methods.
 
 mod calls;
 mod records;
