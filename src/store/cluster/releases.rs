@@ -23,7 +23,7 @@ use crate::base::parallel::parallel_map;
 use crate::diststore::{self as wire, NodeStats, StoreSyncClient, TStoreSyncClient};
 use crate::locator::{Gossip, TLocatorSyncClient};
 use crate::node::Screen;
-use crate::protocol::features::{FEATURE_LEVEL, OLDEST_LEVEL};
+use crate::protocol::features::FEATURE_LEVEL;
 use crate::protocol::types::Client;
 use crate::rpc::dialer::{Dialer, Timeouts};
 use crate::store::rebalance::RebalanceStatus;
@@ -203,14 +203,8 @@ impl Releases {
 
 impl Screen for Releases {
     fn feature_level(&self) -> i32 {
-        let Some(view) = self.view.upgrade() else {
-            return FEATURE_LEVEL;
-        };
-        // A node that is joining may have let in an earlier release before it knew the members that it must ask.
-        if !view.routing().is_serving() && view.are_transactions_paused() {
-            return OLDEST_LEVEL;
-        }
-        view.lowest_level()
+        let view = self.view.upgrade();
+        view.map_or(FEATURE_LEVEL, |view| view.lowest_level())
     }
 
     fn is_lower(&self, level: Option<i32>) -> bool {
