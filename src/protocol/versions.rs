@@ -261,12 +261,9 @@ pub fn just_above(version: i64) -> i64 {
     rollback_of(version) + 1
 }
 
-/// Returns the version above which the release of the intent with `version` ranks if its round has committed.
-///
-/// During a network partition, one side may commit a round while the other side aborts it. Neither release follows the
-/// clock, so both rank below later writes of clients. The abort takes its writer's next version after the intent, and
-/// the commit leaves room for that version and for an expiry just above it, so the commit wins when the sides merge.
-pub(crate) fn above_any_abort(version: i64) -> i64 {
+/// Returns a version above the one that any writer would take next after `version` without its clock, and above the
+/// rollback or the expiry of that write. It still ranks below later writes that follow the clock.
+pub(crate) fn above_next(version: i64) -> i64 {
     version.saturating_add(2 << WRITER_BITS)
 }
 
@@ -355,7 +352,7 @@ mod tests {
         for intent in writers.map(|writer| next_version(1_000, 0, writer)) {
             let aborts = writers.map(|writer| next_version(0, intent, writer));
             for writer in writers {
-                let commit = next_version(0, above_any_abort(intent), writer);
+                let commit = next_version(0, above_next(intent), writer);
                 assert!(aborts.iter().all(|abort| just_above(*abort) < commit));
                 assert_eq!(written_at(commit), 1_000);
             }

@@ -18,7 +18,8 @@
 //! The `resolver` does this for readers. The `cleaner` does it for writers, and for keys that nobody asks for.
 //!
 //! With `--on-split continue`, the other side of a partition may commit a round that this side has aborted. This side
-//! then keeps the intent, and reads its old value, unless a client wants to write the key.
+//! then keeps the intent, and reads its old value, unless a client wants to write the key. When the sides merge, the
+//! commit prevails only if its coordinator has seen it succeed, and has then written it a second time.
 
 pub(super) mod cleaner;
 pub(super) mod resolver;

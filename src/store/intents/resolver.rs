@@ -291,7 +291,7 @@ impl Resolver {
     }
 
     /// Returns true if this node sees every commit, so that a round which it finds aborted is aborted everywhere.
-    fn is_only_side(&self) -> bool {
+    pub fn is_only_side(&self) -> bool {
         let routing = self.view.routing();
         routing.stops_on_split() || (routing.is_settled() && !routing.may_have_other_side())
     }

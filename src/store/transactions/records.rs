@@ -25,7 +25,8 @@ pub(super) struct OwnRecord {
     id: RecordId,
     key: KeyBytes,
     version: i64,
-    written_at: Instant,
+    /// A cleaner tells the age of a record from its version, which a commit may not advance.
+    created: Instant,
     /// The number of the latest round, which may not have committed.
     number: i64,
 }
@@ -69,7 +70,7 @@ impl Records {
         let is_member = routing.current().contains(routing.me());
         while let Some(record) = self.take_idle() {
             if record.id.coordinator == coordinator
-                && record.written_at.elapsed() < RECORD_LIFE / 2
+                && record.created.elapsed() < RECORD_LIFE / 2
                 && (!is_member || is_near(&record.key))
             {
                 return Ok(record);
@@ -86,7 +87,7 @@ impl Records {
             id,
             key: id.key(),
             version: 0,
-            written_at: Instant::now(),
+            created: Instant::now(),
             number: 0,
         };
         self.write(&mut record, Vec::new())?;
@@ -114,7 +115,7 @@ impl Records {
             .swap_remove(0)?
             .outcome;
         if !outcome.is_unmet {
-            (record.version, record.written_at) = (outcome.version, Instant::now());
+            record.version = outcome.version;
         }
         Ok(outcome)
     }

@@ -104,13 +104,9 @@ impl Transactions {
                 }));
             }
         }
-        match self.records.write(&mut record, keys) {
-            Ok(outcome) if !outcome.is_unmet => (),
-            Err(e) if e.may_have_taken_effect() => {
-                return Err(RefusalKind::OutcomeUnknown.because(format!(
-                    "the commit was not confirmed in time; the transaction {MAY_HAVE_TAKEN_EFFECT}, as a whole"
-                )));
-            }
+        match self.records.write(&mut record, keys.clone()) {
+            Ok(outcome) if !outcome.is_unmet => self.confirm(&mut record, keys)?,
+            Err(e) if e.may_have_taken_effect() => return Err(outcome_unknown()),
             failed => {
                 let restored = self.abort(round, &locks, None, next_id);
                 failed?;
@@ -127,6 +123,17 @@ impl Transactions {
             self.records.put_back(record);
         }
         Ok(Ending::Committed)
+    }
+
+    /// Writes a commit again if another side of a partition may have aborted the round, so that the commit prevails.
+    fn confirm(&self, record: &mut OwnRecord, keys: Vec<KeyBytes>) -> Result<(), StoreError> {
+        if self.resolver.is_only_side() {
+            return Ok(());
+        }
+        match self.records.write(record, keys) {
+            Ok(outcome) if !outcome.is_unmet => Ok(()),
+            _ => Err(outcome_unknown()),
+        }
     }
 
     fn check_size(&self, writes: &[WriteRequest]) -> Result<(), StoreError> {
@@ -258,6 +265,12 @@ impl Transactions {
         });
         self.writer.write_all(writes.collect(), CALL_TIMEOUT)
     }
+}
+
+fn outcome_unknown() -> StoreError {
+    RefusalKind::OutcomeUnknown.because(format!(
+        "the commit was not confirmed in time; the transaction {MAY_HAVE_TAKEN_EFFECT}, as a whole"
+    ))
 }
 
 /// Returns the error for a transaction that has failed before its commit, and has therefore changed nothing.

@@ -157,7 +157,7 @@ impl Primary {
         let low = if !existed && only_confirms_absence(first) {
             Some(just_above(version))
         } else {
-            low_version(first, version, &batch.ticket)
+            low_version(first, before.as_ref(), version, &batch.ticket)
         };
         let is_low = low.is_some() && self.may_rank_low(locked.key);
 

@@ -5,7 +5,7 @@ use crate::base::refusal::{RefusalKind, StoreError};
 use crate::protocol::features::Feature;
 use crate::protocol::request::{WriteOutcome, WriteRequest};
 use crate::protocol::transactions::{INTENT_OVERHEAD, Intent, Step, Verdict, is_record};
-use crate::protocol::versions::{Entry, Value, above_any_abort, just_above};
+use crate::protocol::versions::{Entry, Value, above_next};
 use crate::store::rebalance::WriteTicket;
 
 impl Primary {
@@ -100,19 +100,26 @@ impl Primary {
     }
 }
 
-/// Returns the lowest version after `newest` that a step may take, if it only ends what a round has begun. Such a step
-/// must not beat what a client has written on the other side of a network partition.
+/// Returns the version of a step that must not follow the clock, because of what another side of a network partition
+/// may write. `before` is the key's entry, and `newest` is its highest version.
+///
+/// - A release ranks below every later write of a client, and a committed release beats an aborted one.
+/// - In a commit record, an abort beats a commit, which may be a pending write on a node that has only hung. A commit
+///   that has succeeded on its own side is *confirmed* by writing it again, and that version follows the clock.
 pub(super) fn low_version(
     request: &WriteRequest,
+    before: Option<&Entry>,
     newest: i64,
     ticket: &WriteTicket,
 ) -> Option<i64> {
-    let after = |version| Some(ticket.sequence().next_version(0, version));
-    match request.step()? {
-        Step::Release(_, Verdict::Aborted) => after(newest),
-        Step::Release(_, Verdict::Committed) => after(above_any_abort(newest)),
-        Step::Record if request.value.is_none() => Some(just_above(newest)),
-        Step::Record | Step::Lock(_) => None,
+    let next = |version| Some(ticket.sequence().next_version(0, version));
+    let old = before.and_then(|entry| entry.value.as_deref());
+    match (request.step()?, old, request.value.as_deref()) {
+        (Step::Release(_, Verdict::Aborted), ..) => next(newest),
+        (Step::Release(_, Verdict::Committed), ..) => next(above_next(newest)),
+        (Step::Record, _, None) => next(above_next(newest)),
+        (Step::Record, Some(old), Some(new)) if old != new => next(newest),
+        (Step::Record | Step::Lock(_), ..) => None,
     }
 }
 
