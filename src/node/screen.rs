@@ -8,8 +8,8 @@ use crate::locator;
 use crate::membership::{Gossip, Member};
 
 pub(crate) trait Screen: Send + Sync {
-    /// Returns the level that this node states in its gossip.
-    fn feature_level(&self) -> i32;
+    /// Returns the level that this node states in its gossip, if any.
+    fn feature_level(&self) -> Option<i32>;
     /// Returns true if a message that states this level may introduce members that lack some of the service's features.
     fn is_lower(&self, level: Option<i32>) -> bool;
     /// Checks a process whose message states no level. Without a `generation`, the message counts as coming from the

@@ -23,7 +23,8 @@ use crate::base::parallel::parallel_map;
 use crate::diststore::{self as wire, NodeStats, StoreSyncClient, TStoreSyncClient};
 use crate::locator::{Gossip, TLocatorSyncClient};
 use crate::node::Screen;
-use crate::protocol::features::FEATURE_LEVEL;
+use crate::protocol::features::{FEATURE_LEVEL, own_level};
+use crate::protocol::placement::ProcessId;
 use crate::protocol::types::Client;
 use crate::rpc::dialer::{Dialer, Timeouts};
 use crate::store::rebalance::RebalanceStatus;
@@ -202,9 +203,11 @@ impl Releases {
 }
 
 impl Screen for Releases {
-    fn feature_level(&self) -> i32 {
+    fn feature_level(&self) -> Option<i32> {
         let view = self.view.upgrade();
-        view.map_or(FEATURE_LEVEL, |view| view.lowest_level())
+        let lowest = view.map_or(FEATURE_LEVEL, |view| view.lowest_level());
+        // Like version 0.1.3, its stand-in in the simulator states no level.
+        (own_level() == FEATURE_LEVEL).then_some(lowest)
     }
 
     fn is_lower(&self, level: Option<i32>) -> bool {
@@ -221,7 +224,13 @@ impl Screen for Releases {
         }
         let is_serving = view.routing().is_serving();
         self.pause_transactions(&view, peer, is_serving)?;
-        if is_serving || level.is_some() || !view.storage.has_stored_transactions() {
+        if is_serving || level.is_some() {
+            return Ok(());
+        }
+        // This node may not know all members yet. It states the lower level at once, so that they check for themselves.
+        view.levels
+            .on_status(&ProcessId::new(peer.clone(), 0), level);
+        if !view.storage.has_stored_transactions() {
             return Ok(());
         }
         // A cluster that runs beside an earlier release has replaced all intents that this directory may hold.
