@@ -36,6 +36,8 @@ pub(crate) struct Levels {
     state: Mutex<State>,
     /// Spares the callers that lock while there is neither an earlier release nor a pause.
     has_state: AtomicBool,
+    /// True if this primary may be replicating an intent or a commit record. Only a pause can make it false again.
+    pub has_begun_steps: AtomicBool,
 }
 
 impl Levels {

@@ -2,6 +2,7 @@
 //! this node.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use log::debug;
@@ -57,15 +58,20 @@ impl Cleaner {
     pub fn pause_transactions(&self) -> bool {
         self.view.levels.pause_transactions();
         let deadline = Instant::now() + PAUSE_TIMEOUT;
-        // An intent that is being replicated is not in the table of its primary yet.
-        if self
-            .view
-            .routing()
-            .sequence()
-            .finish_begun(deadline)
-            .is_none()
-        {
-            return false;
+        // An intent that is being replicated is not in the table of its primary yet. Later writes are not waited for,
+        // because they may themselves be waiting for the node that wants to join.
+        let has_begun_steps = &self.view.levels.has_begun_steps;
+        if has_begun_steps.load(SeqCst) {
+            if self
+                .view
+                .routing()
+                .sequence()
+                .finish_begun(deadline)
+                .is_none()
+            {
+                return false;
+            }
+            has_begun_steps.store(false, SeqCst);
         }
         while self.storage.table.internal.len() > 0 {
             self.clean_until(deadline);
