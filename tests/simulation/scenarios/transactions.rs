@@ -210,7 +210,7 @@ fn a_side_that_only_reads_does_not_tear_a_transaction() {
 
 #[test]
 fn nobody_starves_at_busy_keys() {
-    simulate_seeds(2, |seed| {
+    simulate_seeds(8, |seed| {
         let cluster = cluster_of(3, seed, "");
         cluster.spoil(&[3], &[1, 2], Link::Delays(ms(2)));
         let script = eval(
