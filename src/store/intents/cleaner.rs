@@ -79,7 +79,7 @@ impl Cleaner {
                 return false;
             }
         }
-        self.storage.is_free_of_transactions(self.view.node.time())
+        self.storage.table.internal.are_gone(self.view.node.time())
     }
 
     fn clean_until(&self, deadline: Instant) {

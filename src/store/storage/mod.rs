@@ -127,18 +127,13 @@ impl Storage {
         file.is_some_and(|file| file.has_transactions())
     }
 
-    /// Returns true if this node holds nothing that transactions have stored, at the cluster time `now`.
-    pub fn is_free_of_transactions(&self, now: i64) -> bool {
-        let may_recover_some = self.recovered.load().is_some() && self.has_stored_transactions();
-        self.table.internal.are_gone(now) && !may_recover_some
-    }
-
     /// Lets earlier releases open the data directory again, if no transaction has left anything in it. Call this only
     /// when no write is in progress or can begin.
     pub fn lower_format(&self, now: i64) {
         if let Some(file) = self.node_file.get()
             && file.has_transactions()
-            && self.is_free_of_transactions(now)
+            && self.table.internal.are_gone(now)
+            && self.recovered.load().is_none()
             && self.disk().sync()
             && let Err(e) = file.set_has_transactions(false)
         {
