@@ -10,6 +10,7 @@ use thrifty_p2p::client::{StoreClient, Transaction};
 use thrifty_p2p::membership::Rng;
 
 use crate::commands::{E285748, released, start, today};
+use crate::common::http::{HTTP, get, http_of, metric};
 use crate::common::network::free_port;
 use crate::common::stores::{SETTLE_TIMEOUT, Stores, redis_port, settle};
 use crate::common::{NodeProcess, SOON, SetOnDrop, ended, eventually, pipe};
@@ -85,8 +86,13 @@ fn a_released_node_opens_a_directory_only_without_intents_and_commit_records() {
     ));
     assert!(status != Some(0) && why.contains("format 3"), "{why}");
 
-    let mut node = start_with(today(), &[&port, &data]);
+    let mut node = start_with(today(), &[&[&*port, &*data], &HTTP[..]].concat());
     settle([&node]);
+    // This is the first step of a downgrade. A node that stops deletes only the commit records of its own process.
+    eventually("the killed process's record is gone", SOON, || {
+        let metrics = get(&http_of(&node), "/metrics").body;
+        metric(&metrics, "thrifty_store_transaction_entries") == 0.0
+    });
     assert_eq!(connect(&node).call("RENAME b c"), "+OK");
     assert!(node.interrupt().success());
     let node = start_with(&old, &[&port, &data]);
