@@ -263,6 +263,12 @@ impl Reservation {
         self.bytes
     }
 
+    /// Returns the size to which this reservation can grow beside the other reservations of its account.
+    pub fn room(&self) -> usize {
+        let others = self.account.bytes.load(Relaxed) - self.bytes;
+        self.budget().claim_with_loan().saturating_sub(others)
+    }
+
     /// Sets the size whether or not the budget has room, and ends any wait. This is for memory that has been freed,
     /// or that is in use already.
     pub fn set(&mut self, bytes: usize) {

@@ -197,13 +197,8 @@ impl Group {
         service: &Service,
         transaction: &Transaction<'_>,
     ) -> Applied {
-        let reader = Reader {
-            transaction,
-            purpose: self.purpose(),
-            deadline: self.deadline(),
-            expected: self.keys().cloned().collect(),
-            added: 0,
-        };
+        let expected = self.keys().cloned().collect();
+        let reader = Reader::new(transaction, self.purpose(), self.deadline(), expected);
         let workspace = Workspace::new(&service.store, Source::Cluster(reader));
         self.apply(service, workspace, self.jobs.len(), Effort::Unlimited)
     }
@@ -438,6 +433,14 @@ impl Group {
             match result {
                 Ok(reply) => replies.push(reply),
                 Err(Interrupt::TooEarly) if has_other_publisher => break,
+                // Each attempt reads the values again, so the task asks for all of them and their replies at once.
+                Err(Interrupt::NeedsMemory(shortfall)) => {
+                    let probable = 2 * evaluation.workspace.length_of_values(task);
+                    return (
+                        replies,
+                        Some(job.memory.foresee(shortfall, probable).into()),
+                    );
+                }
                 Err(interrupt) => return (replies, Some(interrupt)),
             }
             let used = evaluation.workspace.take_last_used().unwrap_or(key);

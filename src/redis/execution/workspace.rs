@@ -4,7 +4,7 @@
 //! it, together with the keys that are expected next. Such reads are not a snapshot, but the round counts only if its
 //! [`Transaction`] finds them unchanged.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::mem;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -13,8 +13,8 @@ use std::time::Duration;
 use foldhash::fast::RandomState;
 use smallvec::SmallVec;
 
-use super::memory::{JobMemory, Shortfall};
-use super::task::Interrupt;
+use super::memory::{JobMemory, Shortfall, StepMemory};
+use super::task::{Interrupt, KeyTask};
 use super::writes::client_write;
 use crate::protocol::collections::Kind;
 use crate::protocol::placement::KeyBytes;
@@ -27,9 +27,11 @@ use crate::store::store::Store;
 use crate::store::work_memory::WRITE_COPIES;
 use crate::sys::Instant;
 
-/// The most keys that are read together, and the most bytes of their values. No job pays for these bytes yet.
+/// The most keys that are read together.
 const READ_AT_ONCE: usize = 1024;
-const MAX_READ_AHEAD: usize = 4 << 20;
+
+/// The bytes of values that may be read together even if the running job has no memory for them.
+const FREE_READ_AHEAD: usize = 4 << 20;
 
 /// The number of keys up to which a search is faster than an index.
 const FEW_KEYS: usize = 8;
@@ -45,13 +47,36 @@ pub(super) enum Source<'a> {
 
 /// Reads keys for a transaction. It blocks.
 pub(super) struct Reader<'a> {
-    pub transaction: &'a Transaction<'a>,
-    pub purpose: Purpose,
-    pub deadline: Instant,
+    transaction: &'a Transaction<'a>,
+    purpose: Purpose,
+    deadline: Instant,
     /// The keys that will probably be needed, in order.
-    pub expected: VecDeque<KeyBytes>,
+    expected: VecDeque<KeyBytes>,
     /// How many of the first of them the latest command has added.
-    pub added: usize,
+    added: usize,
+    /// The memory of the running job.
+    memory: Option<Arc<StepMemory>>,
+    /// The lengths of the values that were read ahead, and dropped for lack of memory.
+    dropped: BTreeMap<KeyBytes, usize>,
+}
+
+impl<'a> Reader<'a> {
+    pub fn new(
+        transaction: &'a Transaction<'a>,
+        purpose: Purpose,
+        deadline: Instant,
+        expected: VecDeque<KeyBytes>,
+    ) -> Reader<'a> {
+        Reader {
+            transaction,
+            purpose,
+            deadline,
+            expected,
+            added: 0,
+            memory: None,
+            dropped: BTreeMap::new(),
+        }
+    }
 }
 
 /// The keys that the next task may use.
@@ -159,6 +184,25 @@ impl<'a> Workspace<'a> {
     pub fn begin_job(&mut self, memory: &JobMemory) {
         self.job += 1;
         memory.begin_run();
+        if let Source::Cluster(reader) = &mut self.source {
+            reader.memory = Some(memory.step.clone());
+        }
+    }
+
+    /// Returns the total length of the values whose keys a task names, as far as they have been read.
+    pub fn length_of_values(&self, (key, task): &KeyTask) -> usize {
+        let Source::Cluster(reader) = &self.source else {
+            return 0;
+        };
+        let mut lengths = BTreeMap::new();
+        task.visit_keys(key, &mut |key| {
+            let length = match self.position_of(key) {
+                Some(position) => self.state(position).len(),
+                None => reader.dropped.get(key).copied().unwrap_or(0),
+            };
+            lengths.insert(KeyBytes::from(key), length);
+        });
+        lengths.values().sum()
     }
 
     /// Says that these keys will be needed next. They replace the keys of the previous call.
@@ -377,30 +421,11 @@ impl<'a> Workspace<'a> {
 
     /// Reads `key`, and as many of the expected keys as can be read with it. Returns the position of its slot.
     fn read(&mut self, key: &[u8]) -> Result<usize, Interrupt> {
-        let Source::Cluster(reader) = &mut self.source else {
+        let Source::Cluster(reader) = &self.source else {
             unreachable!("only a round on several keys reads");
         };
         let (began, purpose, deadline) = (Instant::now(), reader.purpose, reader.deadline);
-        let mut keys = Vec::from_iter(
-            reader
-                .expected
-                .drain(..reader.expected.len().min(READ_AT_ONCE)),
-        );
-        reader.added = reader.added.saturating_sub(keys.len());
-        keys.retain(|expected| self.position_of(expected).is_none());
-        if !keys.is_empty() {
-            keys.sort_unstable();
-            keys.dedup();
-            let taken = Arc::new(AtomicUsize::new(0));
-            let has_room =
-                move |length| taken.fetch_add(length, Relaxed) + length <= MAX_READ_AHEAD;
-            let found = self.store.try_read(&keys, purpose, has_room);
-            for (key, found) in keys.into_iter().zip(found) {
-                if let Some(Found::Entry(entry)) = found {
-                    self.add(key, entry);
-                }
-            }
-        }
+        self.read_ahead();
         let position = match self.position_of(key) {
             Some(position) => Ok(position),
             None => self
@@ -410,5 +435,37 @@ impl<'a> Workspace<'a> {
         };
         self.waiting_time += began.elapsed();
         position.map_err(|error| Interrupt::Failed(error.into()))
+    }
+
+    /// Makes one attempt to read the next expected keys.
+    fn read_ahead(&mut self) {
+        let Source::Cluster(reader) = &mut self.source else {
+            return;
+        };
+        let count = reader.expected.len().min(READ_AT_ONCE);
+        let mut keys = Vec::from_iter(reader.expected.drain(..count));
+        reader.added = reader.added.saturating_sub(count);
+        let (purpose, memory) = (reader.purpose, reader.memory.clone());
+        keys.retain(|expected| self.position_of(expected).is_none());
+        if keys.is_empty() {
+            return;
+        }
+        keys.sort_unstable();
+        keys.dedup();
+        let taken = Arc::new(AtomicUsize::new(0));
+        let has_room = move |length| {
+            let total = taken.fetch_add(length, Relaxed) + length;
+            total <= FREE_READ_AHEAD || memory.as_ref().is_some_and(|it| it.try_reserve(total))
+        };
+        let found = self.store.try_read(&keys, purpose, has_room);
+        for (key, found) in keys.into_iter().zip(found) {
+            match (found, &mut self.source) {
+                (Some(Found::Entry(entry)), _) => _ = self.add(key, entry),
+                (Some(Found::Dropped(length)), Source::Cluster(reader)) => {
+                    reader.dropped.insert(key, length);
+                }
+                _ => (),
+            }
+        }
     }
 }

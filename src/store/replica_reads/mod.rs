@@ -132,7 +132,8 @@ impl Lookup {
             let mut entries: Vec<_> = results.iter().map_while(Answer::clone).collect();
             let answered = entries.len();
             cut_to_reply(&mut entries);
-            if answered == results.len() || entries.len() < answered {
+            let bytes: usize = entries.iter().flatten().map(Entry::value_len).sum();
+            if answered == results.len() || entries.len() < answered || bytes >= MAX_REPLY {
                 return Ok(entries);
             }
             if remote.is_empty() || Instant::now() >= deadline {

@@ -2,6 +2,7 @@
 //! `random` runs them under all faults.
 
 use std::io::{self, Write};
+use std::iter;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
@@ -657,5 +658,26 @@ fn a_pending_commit_on_a_replica_that_has_hung_does_not_replace_an_abort() {
             call(3, &format!("MGET {one} {other}")),
             "[\"between, \"old]"
         );
+    });
+}
+
+#[test]
+fn a_transaction_that_waits_for_memory_repeats_its_reads_only_once() {
+    simulate_timed(2, || {
+        let options = "--replicas 2 --max-work-memory 67108864 --max-value 2097152";
+        let _cluster = Cluster::of(3, &format!("{OPTIONS} {options}"));
+        let keys = Vec::from_iter((0..6).map(|number| key_of(&format!("k{number}."), [2, 3, 1])));
+        for key in &keys {
+            assert_eq!(call(2, &format!("SETRANGE {key} 2097151 v")), ":2097152");
+        }
+        let stream = connect(1);
+        (&stream)
+            .write_all(&encode(&format!("MGET {}", keys.join(" "))))
+            .unwrap();
+        // Each value takes a call in both attempts and in the validation. The first attempt may read one value twice.
+        let calls = iter::from_fn(|| kernel::wait_for_call("fetch_as_owner", ms(1_000))).count();
+        assert!((6..=3 * 6 + 1).contains(&calls), "{calls} calls");
+        let reply = Resp::new(&stream).receive().unwrap();
+        assert_eq!(reply.len(), 6 * (2097152 + 3));
     });
 }
