@@ -6288,6 +6288,8 @@ pub struct RebalanceStatus {
   pub recurrences: Option<i64>,
   /// The sender's `--cluster-size`, or 0.
   pub cluster_size: Option<i32>,
+  /// True if the sender has paused transactions for a node of version 0.1.3. A receiver that is joining does so too.
+  pub pauses_transactions: Option<bool>,
 }
 
 impl RebalanceStatus {
@@ -6318,6 +6320,7 @@ impl RebalanceStatus {
       older_members: None,
       recurrences: None,
       cluster_size: None,
+      pauses_transactions: None,
     }
   }
 }
@@ -6350,6 +6353,7 @@ impl TSerializable for RebalanceStatus {
     let mut f_23: Option<Vec<NodeId>> = None;
     let mut f_24: Option<i64> = None;
     let mut f_25: Option<i32> = None;
+    let mut f_26: Option<bool> = None;
     loop {
       let field_ident = i_prot.read_field_begin()?;
       if field_ident.field_type == TType::Stop {
@@ -6481,6 +6485,10 @@ impl TSerializable for RebalanceStatus {
           let val = i_prot.read_i32()?;
           f_25 = Some(val);
         },
+        26 => {
+          let val = i_prot.read_bool()?;
+          f_26 = Some(val);
+        },
         _ => {
           i_prot.skip(field_ident.field_type)?;
         },
@@ -6514,6 +6522,7 @@ impl TSerializable for RebalanceStatus {
       older_members: f_23,
       recurrences: f_24,
       cluster_size: f_25,
+      pauses_transactions: f_26,
     };
     Ok(ret)
   }
@@ -6661,6 +6670,11 @@ impl TSerializable for RebalanceStatus {
       o_prot.write_i32(fld_var)?;
       o_prot.write_field_end()?
     }
+    if let Some(fld_var) = self.pauses_transactions {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 26))?;
+      o_prot.write_bool(fld_var)?;
+      o_prot.write_field_end()?
+    }
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
   }
@@ -6694,6 +6708,7 @@ impl Default for RebalanceStatus {
       older_members: Some(Vec::new()),
       recurrences: Some(0),
       cluster_size: Some(0),
+      pauses_transactions: Some(false),
     }
   }
 }

@@ -152,7 +152,7 @@ impl View {
         if !feature.is_in(self.lowest_level()) {
             return Err(feature.refusal("the cluster has nodes of version 0.1.3"));
         }
-        if self.levels.are_transactions_paused(&self.routing) {
+        if self.are_transactions_paused() {
             return Err(feature.refusal("a node of version 0.1.3 is joining"));
         }
         Ok(())
@@ -170,6 +170,10 @@ impl View {
     /// Returns the lowest feature level among the members that are not legacy nodes.
     pub(super) fn lowest_level(&self) -> i32 {
         self.levels.lowest(&self.routing)
+    }
+
+    pub fn are_transactions_paused(&self) -> bool {
+        self.levels.are_transactions_paused(&self.routing)
     }
 
     pub(super) fn has_earlier_member(&self) -> bool {

@@ -94,6 +94,7 @@ impl From<&RebalanceStatus> for wire::RebalanceStatus {
             saved_in_join: saved(false),
             is_forced: Some(status.is_forced),
             feature_level: Some(own_level()),
+            pauses_transactions: None,
             holds_store: Some(status.holds_store),
             brings_writes: Some(status.brings_writes),
             recurrences: Some(status.recurrences),

@@ -115,13 +115,13 @@ impl StatusExchange {
         status: wire::RebalanceStatus,
         wants_history: bool,
     ) -> thrift::Result<wire::StatusReply> {
-        let level = status.feature_level;
+        let (level, is_paused) = (status.feature_level, status.pauses_transactions);
         let status = RebalanceStatus::try_from(status).map_err(invalid)?;
         if level < Some(OLDEST_LEVEL) {
             return self.reply_to_retired(&status);
         }
         let sender = status.sender.clone();
-        self.view.levels.on_status(&sender, level);
+        self.note_level(&sender, level, is_paused);
         self.view.node.report_call(&sender.location);
         // The rebalance must first catch up with the latest membership changes. Otherwise the reply could
         // confirm a process that this node has already declared down.
@@ -152,9 +152,25 @@ impl StatusExchange {
             reply.seen_generation = None;
         }
         Ok(wire::StatusReply::new(
-            wire::RebalanceStatus::from(&reply),
+            self.encode(&reply),
             history.as_ref().map(Into::into),
         ))
+    }
+
+    fn encode(&self, status: &RebalanceStatus) -> wire::RebalanceStatus {
+        wire::RebalanceStatus {
+            pauses_transactions: self.view.are_transactions_paused().then_some(true),
+            ..status.into()
+        }
+    }
+
+    /// Records what a status says about releases. A node that joins during a pause has not been asked to pause, but it
+    /// needs a status from every member before it serves.
+    fn note_level(&self, peer: &ProcessId, level: Option<i32>, is_paused: Option<bool>) {
+        self.view.levels.on_status(peer, level);
+        if is_paused == Some(true) && !self.view.routing().is_serving() {
+            self.view.levels.pause_transactions();
+        }
     }
 
     /// Ends the retired sender of `status` or this node, provided that one of them can exit without losing keys.
@@ -208,7 +224,7 @@ impl StatusExchange {
             (status, rebalance.wants_history(), rebalance.isolations())
         };
         let reply = self.peers.call(peer, |client| {
-            client.rebalance_status((&status).into(), wants_history)
+            client.rebalance_status(self.encode(&status), wants_history)
         });
         let reply = reply.map_err(|e| e.to_string());
         match reply.and_then(|reply| self.decode_reply(reply)) {
@@ -223,12 +239,12 @@ impl StatusExchange {
         reply: wire::StatusReply,
     ) -> Result<(RebalanceStatus, Option<PlacementHistory>), String> {
         let status = reply.status.unwrap_or_default();
-        let level = status.feature_level;
+        let (level, is_paused) = (status.feature_level, status.pauses_transactions);
         if level < Some(OLDEST_LEVEL) {
             return Err("the peer runs a retired release".into());
         }
         let status = RebalanceStatus::try_from(status)?;
-        self.view.levels.on_status(&status.sender, level);
+        self.note_level(&status.sender, level, is_paused);
         let history = reply.history.map(PlacementHistory::try_from);
         Ok((status, history.transpose()?))
     }

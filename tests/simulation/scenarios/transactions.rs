@@ -681,3 +681,36 @@ fn a_transaction_that_waits_for_memory_repeats_its_reads_only_once() {
         assert_eq!(reply.len(), 6 * (2097152 + 3));
     });
 }
+
+#[test]
+fn a_node_that_joins_together_with_one_of_the_previous_release_begins_no_transaction() {
+    simulate_seeds(4, |seed| {
+        let mut cluster = cluster_of(3, seed, "");
+        // Host 4 joins while host 1 is waiting for the members to pause, and learns late which release host 5 runs.
+        cluster.spoil(&[1], &[2], Link::DelaysCalls("pause_transactions", ms(450)));
+        cluster.spoil(
+            &[1, 2, 3, 4],
+            &[5],
+            Link::DelaysCalls("rebalance_status", ms(300)),
+        );
+        cluster.spoil(
+            &[5],
+            &[1, 2, 3, 4],
+            Link::DelaysCalls("rebalance_status", ms(300)),
+        );
+        kernel::set_outdated(5, true);
+        cluster.start_with(5, &format!("-h {}", location(1)));
+        next_call("pause_transactions");
+        cluster.start_with(4, &format!("-h {}", location(3)));
+        sleep(ms(460));
+        let (one, other) = (key_of("a", [4, 1, 2, 3]), key_of("b", [4, 1, 2, 3]));
+        let stream = connect(4);
+        let until = now() + ms(1_000);
+        while now() < until {
+            Resp::new(&stream).call(&format!("MSET {one} new {other} new"));
+        }
+        cluster.heal();
+        cluster.settle();
+        assert_eq!(both(5, &one, &other), "new");
+    });
+}

@@ -831,6 +831,8 @@ struct RebalanceStatus {
     24: optional i64 recurrences,
     /** The sender's `--cluster-size`, or 0. */
     25: optional i32 cluster_size,
+    /** True if the sender has paused transactions for a node of version 0.1.3. A receiver that is joining does so too. */
+    26: optional bool pauses_transactions,
 }
 
 /** How far a node has finished the writes that it coordinates. */

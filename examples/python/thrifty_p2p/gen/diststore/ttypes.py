@@ -1612,6 +1612,7 @@ class RebalanceStatus(TBase):
      - recurrences: A logical clock that advances when an earlier placement returns. A receiver whose clock is behind adopts this
     value and restarts its phases.
      - cluster_size: The sender's `--cluster-size`, or 0.
+     - pauses_transactions: True if the sender has paused transactions for a node of version 0.1.3. A receiver that is joining does so too.
 
     """
 
@@ -1641,10 +1642,11 @@ class RebalanceStatus(TBase):
         'older_members',
         'recurrences',
         'cluster_size',
+        'pauses_transactions',
     )
 
 
-    def __init__(self, sender=None, placement_id=None, phase=None, admitted=None, read_placement_id=None, placement_ids=None, seen_generation=None, replicas=None, sequence=None, gave_up=None, stops_on_split=None, settlement=None, saved=None, is_forced=None, saved_in_join=None, feature_level=None, holds_store=None, brings_writes=None, synced_as=None, node_id=None, missing_directories=None, report=None, older_members=None, recurrences=None, cluster_size=None,):
+    def __init__(self, sender=None, placement_id=None, phase=None, admitted=None, read_placement_id=None, placement_ids=None, seen_generation=None, replicas=None, sequence=None, gave_up=None, stops_on_split=None, settlement=None, saved=None, is_forced=None, saved_in_join=None, feature_level=None, holds_store=None, brings_writes=None, synced_as=None, node_id=None, missing_directories=None, report=None, older_members=None, recurrences=None, cluster_size=None, pauses_transactions=None,):
         self.sender = sender
         self.placement_id = placement_id
         self.phase = phase
@@ -1670,6 +1672,7 @@ class RebalanceStatus(TBase):
         self.older_members = older_members
         self.recurrences = recurrences
         self.cluster_size = cluster_size
+        self.pauses_transactions = pauses_transactions
 
 
 class FinishedWrites(TBase):
@@ -2671,6 +2674,7 @@ RebalanceStatus.thrift_spec = (
     (23, TType.LIST, 'older_members', (TType.STRUCT, [NodeId, None], False), None, ),  # 23
     (24, TType.I64, 'recurrences', None, None, ),  # 24
     (25, TType.I32, 'cluster_size', None, None, ),  # 25
+    (26, TType.BOOL, 'pauses_transactions', None, None, ),  # 26
 )
 all_structs.append(FinishedWrites)
 FinishedWrites.thrift_spec = (
