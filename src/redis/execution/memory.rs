@@ -112,7 +112,8 @@ impl BatchMemory {
             // A task that keeps growing would otherwise start again for every few bytes. So would the tasks of a job,
             // each of which makes the value a little longer.
             let growth = if purpose == Use::Step { bytes / 8 } else { 0 };
-            let most = self.step.0.lock().reservation.budget().claim_with_loan();
+            let room = self.step.0.lock().reservation.room();
+            let most = room.saturating_sub(self.reply_bytes);
             *wanted = bytes + growth.max(*wanted).min(most.saturating_sub(bytes) / 8);
         }
     }

@@ -30,7 +30,7 @@ use crate::sys::Instant;
 /// The most keys that are read together.
 const READ_AT_ONCE: usize = 1024;
 
-/// The bytes of values that may be read together even if the running job has no memory for them.
+/// The bytes of values that may be read ahead even if the running job has no memory for them.
 const FREE_READ_AHEAD: usize = 4 << 20;
 
 /// The number of keys up to which a search is faster than an index.
@@ -142,6 +142,8 @@ pub(super) struct Workspace<'a> {
     savepoints: SmallVec<[Savepoint; 1]>,
     /// The number of the job that is running.
     job: usize,
+    /// The bytes of the values that no task has used, and that no job has paid for.
+    unused_bytes: usize,
 }
 
 impl<'a> Workspace<'a> {
@@ -158,6 +160,7 @@ impl<'a> Workspace<'a> {
             index: None,
             savepoints: SmallVec::new(),
             job: 0,
+            unused_bytes: 0,
         }
     }
 
@@ -231,7 +234,11 @@ impl<'a> Workspace<'a> {
             (None, Source::Cluster(_)) => self.read(key)?,
             (None, _) => return Err(Interrupt::OtherKey),
         };
-        (self.slots[position].is_used, self.last_used) = (true, Some(position));
+        let slot = &mut self.slots[position];
+        if !mem::replace(&mut slot.is_used, true) {
+            self.unused_bytes -= slot.state.len();
+        }
+        self.last_used = Some(position);
         Ok(position)
     }
 
@@ -407,6 +414,7 @@ impl<'a> Workspace<'a> {
                 .get_or_insert_with(|| keys.zip(0..).collect())
                 .insert(key.clone(), position);
         }
+        self.unused_bytes += state.len();
         self.slots.push(Slot {
             key,
             had_value: state.exists(),
@@ -452,7 +460,7 @@ impl<'a> Workspace<'a> {
         }
         keys.sort_unstable();
         keys.dedup();
-        let taken = Arc::new(AtomicUsize::new(0));
+        let taken = Arc::new(AtomicUsize::new(self.unused_bytes));
         let has_room = move |length| {
             let total = taken.fetch_add(length, Relaxed) + length;
             total <= FREE_READ_AHEAD || memory.as_ref().is_some_and(|it| it.try_reserve(total))
