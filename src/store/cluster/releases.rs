@@ -175,7 +175,27 @@ impl Releases {
         }
         Err(format!(
             "transactions on several keys are paused, because {peer} wants to add a node of version 0.1.3. That node \
-             is refused until their traces are gone, which can take a minute. Stop it unless you mean to downgrade"
+             is refused until their traces are gone at all members, which can take a minute. Unless you mean to \
+             downgrade, stop the node of 0.1.3"
+        ))
+    }
+
+    /// Fails if this node may yet restore parts of transactions from its data directory, beside the node of 0.1.3 that
+    /// `peer` has named. A cluster that serves beside such a node has replaced them already.
+    fn check_directory(&self, view: &View, peer: &Location) -> Result<(), String> {
+        let is_serving = |stats: NodeStats| stats.serving == Some(true);
+        if !view.storage.has_stored_transactions()
+            || self
+                .call(peer, |client| client.stats(false))
+                .is_ok_and(is_serving)
+        {
+            return Ok(());
+        }
+        Err(format!(
+            "the data directory of {} may hold unfinished transactions, but {peer} runs version 0.1.3 or has met a \
+             node that does; stop all nodes, and start them with version {}",
+            self.me,
+            env!("CARGO_PKG_VERSION")
         ))
     }
 
@@ -224,26 +244,16 @@ impl Screen for Releases {
         }
         let is_serving = view.routing().is_serving();
         self.pause_transactions(&view, peer, is_serving)?;
-        if is_serving || level.is_some() {
+        if is_serving {
             return Ok(());
         }
+        self.check_directory(&view, peer)?;
         // This node may not know all members yet. It states the lower level at once, so that they check for themselves.
-        view.levels
-            .on_status(&ProcessId::new(peer.clone(), 0), level);
-        if !view.storage.has_stored_transactions() {
-            return Ok(());
+        if level.is_none() {
+            view.levels
+                .on_status(&ProcessId::new(peer.clone(), 0), level);
         }
-        // A cluster that runs beside an earlier release has replaced all intents that this directory may hold.
-        let stats = self.call(peer, |client| client.stats(false));
-        if stats.is_ok_and(|stats| stats.serving == Some(true)) {
-            return Ok(());
-        }
-        Err(format!(
-            "the data directory of {} may hold unfinished transactions, which version 0.1.3 at {peer} would not \
-             understand; start all nodes with version {} first",
-            self.me,
-            env!("CARGO_PKG_VERSION")
-        ))
+        Ok(())
     }
 
     fn check_peer(&self, peer: &Location, generation: Option<i64>) -> Result<(), String> {
