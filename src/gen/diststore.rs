@@ -144,6 +144,8 @@ impl UpdateKind {
   pub const RELEASE_OLD: UpdateKind = UpdateKind(7);
   /// Writes or deletes a commit record, or writes the receipt of `write_atomically`.
   pub const RECORD: UpdateKind = UpdateKind(8);
+  /// Writes a commit record again, with a version just above an abort on another side of a partition.
+  pub const CONFIRM: UpdateKind = UpdateKind(9);
   pub const ENUM_VALUES: &'static [Self] = &[
     Self::PLAIN,
     Self::INCREMENT,
@@ -153,6 +155,7 @@ impl UpdateKind {
     Self::RELEASE_NEW,
     Self::RELEASE_OLD,
     Self::RECORD,
+    Self::CONFIRM,
   ];
 }
 
@@ -178,6 +181,7 @@ impl From<i32> for UpdateKind {
       6 => UpdateKind::RELEASE_NEW,
       7 => UpdateKind::RELEASE_OLD,
       8 => UpdateKind::RECORD,
+      9 => UpdateKind::CONFIRM,
       _ => UpdateKind(i)
     }
   }

@@ -11,7 +11,7 @@ use super::resolver::{Asker, Held, OVERDUE, Resolver};
 use crate::base::refusal::StoreError;
 use crate::protocol::features::Feature;
 use crate::protocol::placement::{Key, KeyBytes};
-use crate::protocol::transactions::{Record, RecordId, Round, Step, Verdict};
+use crate::protocol::transactions::{Record, RecordId, Round};
 use crate::protocol::types::call_deadline;
 use crate::store::cluster::view::View;
 use crate::store::rebalance::ReadRoute;
@@ -109,7 +109,13 @@ impl Cleaner {
                 intents.push(held);
             }
         }
-        self.end_each_round(intents, Duration::ZERO, Asker::Reader, deadline);
+        // An earlier release that waits to join may itself be the other side for which a reader leaves intents in place.
+        let asker = if is_all_due {
+            Asker::Writer
+        } else {
+            Asker::Reader
+        };
+        self.end_each_round(intents, Duration::ZERO, asker, deadline);
     }
 
     /// Ends the rounds whose intents have kept writes of `keys` waiting.
@@ -159,9 +165,14 @@ impl Cleaner {
             return Ok(());
         };
         let Record { number, keys } = Record::decode(value).unwrap_or_default();
-        let step = Step::Release(Round { record: id, number }, Verdict::Committed);
-        let steps = keys.iter().map(|key| (&key[..], step));
-        self.resolver.release(steps, deadline)?;
+        let (round, mut intents) = (Round { record: id, number }, Vec::new());
+        let keys = Vec::from_iter(keys.iter().map(|key| Key::new(key)));
+        self.resolver
+            .read_each(&keys, Purpose::Value, deadline, |nth, entry| {
+                intents.extend(Held::of(keys[nth], entry.as_ref()).filter(|it| it.round == round));
+            })?;
+        self.resolver
+            .end(&intents, OVERDUE, Asker::Reader, deadline)?;
         self.resolver.delete_record(id, entry.version, deadline)
     }
 }

@@ -19,7 +19,7 @@
 //!
 //! With `--on-split continue`, the other side of a partition may commit a round that this side has aborted. This side
 //! then keeps the intent, and reads its old value, unless a client wants to write the key. When the sides merge, the
-//! commit prevails only if its coordinator has seen it succeed, and has then written it a second time.
+//! commit prevails only if it has been confirmed by a second write. No node acts on a commit before that.
 
 pub(super) mod cleaner;
 pub(super) mod resolver;

@@ -228,7 +228,7 @@ impl Resolver {
     }
 
     /// Takes these steps, and fails unless the intents are gone afterwards.
-    pub(super) fn release<'k>(
+    fn release<'k>(
         &self,
         steps: impl Iterator<Item = (&'k [u8], Step)>,
         deadline: Instant,
@@ -239,8 +239,9 @@ impl Resolver {
         results.try_for_each(|result| result.map(drop).map_err(not_ended))
     }
 
-    /// Returns the verdict of `round`, or None if it is undecided. If `may_abort` is true, it gets one.
-    fn verdict(
+    /// Returns the verdict of `round`, or None if it is undecided. If `may_abort` is true, it gets one. Beside another
+    /// side, a commit is confirmed, so that the caller may act on it.
+    pub fn verdict(
         &self,
         round: Round,
         may_abort: bool,
@@ -248,16 +249,21 @@ impl Resolver {
     ) -> Result<Option<Verdict>, StoreError> {
         let key = round.record.key();
         loop {
+            let was_only_side = self.is_only_side();
             let entry = self.read(Key::new(&key), deadline)?.unwrap_or_default();
-            match entry.value.as_deref().and_then(Record::number_of) {
-                Some(number) if number == round.number => return Ok(Some(Verdict::Committed)),
-                Some(number) if number < round.number => (),
-                _ => return Ok(Some(Verdict::Aborted)),
-            }
-            if !may_abort {
+            let number = entry.value.as_deref().and_then(Record::number_of);
+            if number == Some(round.number) {
+                let is_final = was_only_side && self.is_only_side();
+                if is_final || self.rewrite(Step::Confirm, &key, entry, deadline)? {
+                    return Ok(Some(Verdict::Committed));
+                }
+            } else if number.is_none_or(|number| number > round.number) {
+                return Ok(Some(Verdict::Aborted));
+            } else if may_abort {
+                self.delete_record(round.record, entry.version, deadline)?;
+            } else {
                 return Ok(None);
             }
-            self.delete_record(round.record, entry.version, deadline)?;
         }
     }
 
@@ -268,12 +274,23 @@ impl Resolver {
         version: i64,
         deadline: Instant,
     ) -> Result<(), StoreError> {
-        let write = self
-            .writer
-            .step(Step::Record, &record.key(), None, Some(version));
+        let (key, value) = (record.key(), None);
+        self.rewrite(Step::Record, &key, Entry { version, value }, deadline)
+            .map(drop)
+    }
+
+    /// Writes the value of `entry` to a commit record. Returns false if the record no longer has the entry's version.
+    fn rewrite(
+        &self,
+        step: Step,
+        key: &[u8],
+        Entry { version, value }: Entry,
+        deadline: Instant,
+    ) -> Result<bool, StoreError> {
+        let write = self.writer.step(step, key, value, Some(version));
         let time = deadline.saturating_duration_since(Instant::now());
         let result = self.writer.write_all(vec![write], time).swap_remove(0);
-        result.map(drop).map_err(not_ended)
+        Ok(!result.map_err(not_ended)?.outcome.is_unmet)
     }
 
     /// Returns true if an intent is older than `age`, or its coordinator is gone.

@@ -104,8 +104,13 @@ impl Transactions {
                 }));
             }
         }
+        let was_only_side = self.resolver.is_only_side();
         match self.records.write(&mut record, keys.clone()) {
-            Ok(outcome) if !outcome.is_unmet => self.confirm(&mut record, keys)?,
+            Ok(outcome) if !outcome.is_unmet => {
+                if !(was_only_side && self.resolver.is_only_side()) {
+                    self.confirm(round, &mut record, keys)?;
+                }
+            }
             Err(e) if e.may_have_taken_effect() => return Err(outcome_unknown()),
             failed => {
                 let restored = self.abort(round, &locks, None, next_id);
@@ -125,15 +130,18 @@ impl Transactions {
         Ok(Ending::Committed)
     }
 
-    /// Writes a commit again if another side of a partition may have aborted the round, so that the commit prevails.
-    fn confirm(&self, record: &mut OwnRecord, keys: Vec<KeyBytes>) -> Result<(), StoreError> {
-        if self.resolver.is_only_side() {
-            return Ok(());
-        }
-        match self.records.write(record, keys) {
-            Ok(outcome) if !outcome.is_unmet => Ok(()),
-            _ => Err(outcome_unknown()),
-        }
+    /// Writes a commit again, so that it prevails over an abort on another side of a partition.
+    fn confirm(
+        &self,
+        round: Round,
+        record: &mut OwnRecord,
+        keys: Vec<KeyBytes>,
+    ) -> Result<(), StoreError> {
+        let written = self.records.write(record, keys);
+        // The write also fails if another node has confirmed the commit first, or if transactions have been paused.
+        let is_confirmed = written.is_ok_and(|outcome| !outcome.is_unmet)
+            || self.resolver.verdict(round, false, call_deadline()) == Ok(Some(Verdict::Committed));
+        is_confirmed.then_some(()).ok_or_else(outcome_unknown)
     }
 
     fn check_size(&self, writes: &[WriteRequest]) -> Result<(), StoreError> {
@@ -269,7 +277,7 @@ impl Transactions {
 
 fn outcome_unknown() -> StoreError {
     RefusalKind::OutcomeUnknown.because(format!(
-        "the commit was not confirmed in time; the transaction {MAY_HAVE_TAKEN_EFFECT}, as a whole"
+        "the result of the commit is unknown; the transaction {MAY_HAVE_TAKEN_EFFECT}, as a whole"
     ))
 }
 

@@ -714,3 +714,67 @@ fn a_node_that_joins_together_with_one_of_the_previous_release_begins_no_transac
         assert_eq!(both(5, &one, &other), "new");
     });
 }
+
+#[test]
+fn a_commit_that_one_side_has_acted_on_prevails_although_its_coordinator_has_died() {
+    simulate_seeds(8, |seed| {
+        let cluster = Cluster::of(5, OPTIONS);
+        let (one, other) = (key_of("a", [2, 3, 4, 5, 1]), key_of("b", [4, 5, 2, 3, 1]));
+        // The record is either new or has committed a round before.
+        let writer = 1 + seed as Host % 2;
+        assert_eq!(call(writer, &format!("MSET {one} old {other} old")), "+OK");
+        let _stream = begin_locking(&cluster, &one, &other, ms(25));
+        // At most host 3 gets the commit. It has no replica of the second key.
+        cluster.spoil(&[1], &[2, 4, 5], Link::DelaysCalls("replicate", FOREVER));
+        while next_call("replicate").0 != 1 {}
+        sleep(ms(100));
+        cluster.cut_power(1);
+        cluster.split(&[3], Link::Drops);
+        sleep(ms(30_000));
+        call(3, &format!("GET {one}"));
+        assert_eq!(call(2, &format!("GET {other}")), "\"old");
+        cluster.heal();
+        cluster.settle();
+        both(2, &one, &other);
+    });
+}
+
+#[test]
+fn a_dead_coordinator_can_return_with_the_previous_release() {
+    simulate(2, || {
+        let (mut cluster, one, other) = with_two_keys("");
+        let _stream = begin_locking(&cluster, &one, &other, ms(25));
+        cluster.cut_power(1);
+        cluster.heal();
+        // The intents stay in place, because host 1 may be another side.
+        assert_eq!(both(2, &one, &other), "old");
+        kernel::set_outdated(1, true);
+        cluster.start(1);
+        cluster.settle();
+        assert_eq!(both(1, &one, &other), "old");
+    });
+}
+
+#[test]
+fn no_intent_is_restored_beside_a_node_of_the_previous_release() {
+    simulate(8, || {
+        let mut cluster = Cluster::of(4, &format!("{OPTIONS} --replicas 2 --data"));
+        let (one, other) = (key_of("a", [2, 1, 4, 3]), key_of("b", [1, 2, 4, 3]));
+        let _stream = begin_locking(&cluster, &one, &other, ms(25));
+        sleep(ms(5));
+        (1..=4).for_each(|host| cluster.cut_power(host));
+        cluster.heal();
+        // Host 3 has no reason to refuse host 4, unless it has the commit record.
+        kernel::set_outdated(4, true);
+        for host in [3, 4, 1, 2] {
+            cluster.start_with(host, &format!("-h {}", location(3)));
+            sleep(ms(2_000));
+        }
+        sleep(ms(20_000));
+        (1..=4).for_each(|host| cluster.cut_power(host));
+        kernel::set_outdated(4, false);
+        (1..=4).for_each(|host| cluster.start(host));
+        cluster.settle();
+        assert_eq!(call(4, &format!("EXISTS {one} {other}")), ":0");
+    });
+}

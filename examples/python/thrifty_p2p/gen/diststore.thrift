@@ -140,6 +140,8 @@ enum UpdateKind {
     RELEASE_OLD = 7,
     /** Writes or deletes a commit record, or writes the receipt of `write_atomically`. */
     RECORD = 8,
+    /** Writes a commit record again, with a version just above an abort on another side of a partition. */
+    CONFIRM = 9,
 }
 
 /** One attempt to commit a transaction. */

@@ -79,6 +79,7 @@ class UpdateKind(TBase):
     RELEASE_NEW = 6
     RELEASE_OLD = 7
     RECORD = 8
+    CONFIRM = 9
 
     _VALUES_TO_NAMES = {
         1: "PLAIN",
@@ -89,6 +90,7 @@ class UpdateKind(TBase):
         6: "RELEASE_NEW",
         7: "RELEASE_OLD",
         8: "RECORD",
+        9: "CONFIRM",
     }
 
     _NAMES_TO_VALUES = {
@@ -100,6 +102,7 @@ class UpdateKind(TBase):
         "RELEASE_NEW": 6,
         "RELEASE_OLD": 7,
         "RECORD": 8,
+        "CONFIRM": 9,
     }
 
 
