@@ -81,10 +81,12 @@ impl Snapshots {
     /// Begins to hold writes for the snapshot `id`, and returns when the hold expires.
     pub fn hold(&self, id: i64) -> Result<Instant, StoreError> {
         let (mut state, now) = (self.state.lock(), Instant::now());
-        if state.snapshots.len() >= MAX_SNAPSHOTS {
-            state
-                .snapshots
-                .retain(|_, snapshot| snapshot.read_at.elapsed() < MAX_IDLE_WHEN_FULL);
+        if state.snapshots.len() >= MAX_SNAPSHOTS
+            && let Some((&idlest, snapshot)) =
+                state.snapshots.iter().min_by_key(|(_, it)| it.read_at)
+            && snapshot.read_at.elapsed() >= MAX_IDLE_WHEN_FULL
+        {
+            state.snapshots.remove(&idlest);
         }
         let is_resting = |hold: &Hold| now < hold.until + (hold.until - hold.began) * REST_FACTOR;
         if state.hold.as_ref().is_some_and(is_resting) || state.snapshots.len() >= MAX_SNAPSHOTS {
@@ -189,7 +191,8 @@ impl Snapshots {
     ) -> Result<(), &'static str> {
         let mut state = self.state.lock();
         let snapshot = state.snapshots.get_mut(&id).ok_or(
-            "the snapshot is lost, because the members have changed or it was not read for too long",
+            "the snapshot is lost, because the members have changed, or because it was idle and has expired or made \
+             room for another",
         )?;
         snapshot.read_at = Instant::now();
         let kept = snapshot.kept.as_ref();
