@@ -41,6 +41,11 @@ const ROUND_TIME: Duration = Duration::from_millis(10);
 const BYTES_PER_ROUND: usize = 64 * 1024 * 1024;
 const KEYS_PER_ROUND: usize = 8 * 1024;
 
+/// A command such as `MSET` with more keys than this goes key by key if it loses a round after waiting for so long.
+/// On a slow host, it could otherwise keep losing to clients that have waited too long for its keys.
+const BULK_KEYS: usize = 8 * 1024;
+const BULK_PATIENCE: Duration = Duration::from_secs(3);
+
 /// The jobs fail once this many rounds in a row are lost and their time is up. That takes a primary without turns.
 const MAX_LOSSES: u32 = 16;
 
@@ -277,9 +282,20 @@ impl Group {
             announcement.withdraw();
         }
         match result {
+            Ok(_) if self.has_overdue_bulk(&round) => self.on_refused(
+                round,
+                RefusalKind::OverLimit.because("the command takes too long to be atomic"),
+            ),
             Ok(_) => self.lose(),
             Err(error) => self.on_refused(round, error),
         }
+    }
+
+    fn has_overdue_bulk(&self, round: &Tentative) -> bool {
+        let is_bulk = |(_, task): &KeyTask| matches!(task, Task::Transaction(tasks, Scope::Command) if tasks.len() > BULK_KEYS);
+        let mut jobs = self.jobs.iter().take(round.progress.len());
+        round.is_on_several_keys
+            && jobs.any(|it| it.since.elapsed() > BULK_PATIENCE && it.job.tasks.iter().any(is_bulk))
     }
 
     fn on_refused(&mut self, round: Tentative, error: StoreError) {

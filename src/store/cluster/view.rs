@@ -153,7 +153,7 @@ impl View {
             return Err(feature.refusal("the cluster has nodes of version 0.1.3"));
         }
         if self.are_transactions_paused() {
-            return Err(feature.refusal("a node of version 0.1.3 is joining"));
+            return Err(feature.refusal("a node of version 0.1.3 is joining or has just left"));
         }
         Ok(())
     }

@@ -595,6 +595,25 @@ fn abandoned_snapshots_make_room_for_a_new_one() {
             take().unwrap();
             sleep(ms(1_000));
         }
+        let is_kept = |id| {
+            let range = diststore::KeyRange {
+                snapshot: Some(id),
+                ..Default::default()
+            };
+            cluster::call(1, |node| {
+                node.scan(
+                    placement.unwrap(),
+                    diststore::Cursor::new(0, None),
+                    range,
+                    true,
+                )
+            })
+            .is_ok()
+        };
+        assert_eq!(
+            [1, 2, 3, 4, 5].map(is_kept),
+            [false, true, true, true, true]
+        );
     });
 }
 
@@ -776,5 +795,34 @@ fn no_intent_is_restored_beside_a_node_of_the_previous_release() {
         (1..=4).for_each(|host| cluster.start(host));
         cluster.settle();
         assert_eq!(call(4, &format!("EXISTS {one} {other}")), ":0");
+    });
+}
+
+#[test]
+fn a_huge_mset_succeeds_although_readers_abort_each_of_its_rounds() {
+    simulate_seeds(2, |seed| {
+        let cluster = cluster_of(3, seed, "");
+        let read = key_of("a", [1, 2, 3]);
+        let keys = Vec::from_iter((0..8_192).map(|number| format!("k{number}")));
+        cluster.spoil(
+            &[1],
+            &[2, 3],
+            Link::DelaysCalls("update_as_primary", ms(2_000)),
+        );
+        let is_over = AtomicBool::new(false);
+        together(2, |number| {
+            if number == 0 {
+                assert_eq!(
+                    call(1, &format!("MSET {read} v {} v", keys.join(" v "))),
+                    "+OK"
+                );
+                is_over.store(true, Relaxed);
+            }
+            while !is_over.load(Relaxed) {
+                call(3, &format!("GET {read}"));
+                sleep(ms(100));
+            }
+        });
+        assert_eq!(call(2, "DBSIZE"), ":8193");
     });
 }
