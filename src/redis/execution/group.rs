@@ -292,7 +292,10 @@ impl Group {
     }
 
     fn has_overdue_bulk(&self, round: &Tentative) -> bool {
-        let is_bulk = |(_, task): &KeyTask| matches!(task, Task::Transaction(tasks, Scope::Command) if tasks.len() > BULK_KEYS);
+        let is_bulk = |(_, task): &KeyTask| match task {
+            Task::Transaction(tasks, Scope::Command) => tasks.len() > BULK_KEYS,
+            _ => false,
+        };
         let mut jobs = self.jobs.iter().take(round.progress.len());
         round.is_on_several_keys
             && jobs.any(|it| it.since.elapsed() > BULK_PATIENCE && it.job.tasks.iter().any(is_bulk))

@@ -109,7 +109,7 @@ impl Cleaner {
                 intents.push(held);
             }
         }
-        // An earlier release that waits to join may itself be the other side for which a reader leaves intents in place.
+        // A node of 0.1.3 that waits to join may be the very side for which a reader leaves intents in place.
         let asker = if is_all_due {
             Asker::Writer
         } else {
