@@ -33,10 +33,12 @@ impl Node {
     }
 
     /// Applies [`Screen::lower_level`] if a message states a [lower](Screen::is_lower) level, and would add members.
-    /// The live `processes` that the message names are given by their locations and generations.
+    /// The sender and the live `processes` that the message names are given by their locations and generations.
+    ///
+    /// A member has screened its newcomers itself. Doing so again could wait for the rebalance that they have begun.
     pub(crate) fn screen_newcomers<'a>(
         &self,
-        sender: &Location,
+        sender: (&'a Location, i64),
         level: Option<i32>,
         mut processes: impl Iterator<Item = (&'a Location, i64)>,
     ) -> Result<(), String> {
@@ -49,10 +51,10 @@ impl Node {
                 |it: &Member| it.location == *location && it.generation >= generation;
             location == self.location() || members.live.iter().any(is_same_or_later)
         };
-        if processes.all(is_member) {
+        if is_member(sender) || processes.all(is_member) {
             return Ok(());
         }
-        screen.lower_level(sender, level)
+        screen.lower_level(sender.0, level)
     }
 
     /// Decodes a peer's gossip. An error says why it must not be merged.
@@ -67,21 +69,21 @@ impl Node {
         if !is_lower || !self.read(|membership| membership.fits_network(&gossip.network)) {
             return Ok(gossip);
         }
-        if level.is_none() {
-            self.screen_sender(&gossip)?;
-        }
-        let live = gossip.members.iter().filter(|it| it.status.is_live());
-        let processes = live.map(|it| (&it.location, it.generation));
-        self.screen_newcomers(&gossip.sender, level, processes)?;
-        Ok(gossip)
-    }
-
-    fn screen_sender(&self, gossip: &Gossip) -> Result<(), String> {
         let own = gossip
             .members
             .iter()
             .find(|it| it.location == gossip.sender);
         let generation = own.map(|it| it.generation);
+        if level.is_none() {
+            self.screen_sender(&gossip, generation)?;
+        }
+        let live = gossip.members.iter().filter(|it| it.status.is_live());
+        let processes = live.map(|it| (&it.location, it.generation));
+        self.screen_newcomers((&gossip.sender, generation.unwrap_or(0)), level, processes)?;
+        Ok(gossip)
+    }
+
+    fn screen_sender(&self, gossip: &Gossip, generation: Option<i64>) -> Result<(), String> {
         let is_sender = |member: &Member| {
             member.location == gossip.sender && generation.is_none_or(|it| it == member.generation)
         };

@@ -179,7 +179,7 @@ impl Consensus {
             self.node.screen(peer, Some(generation))?;
         }
         self.node
-            .screen_newcomers(peer, level, [(peer, generation)].into_iter())?;
+            .screen_newcomers((peer, generation), level, [(peer, generation)].into_iter())?;
         // The era of a new store ranks above the saved era, and would replace the votes of this node's own store.
         let is_other_era =
             |own: Arc<LeaseStatus>| own.configuration.id.founder != report.configuration_id.founder;

@@ -765,7 +765,8 @@ fn a_dead_coordinator_can_return_with_the_previous_release() {
         let _stream = begin_locking(&cluster, &one, &other, ms(25));
         cluster.cut_power(1);
         cluster.heal();
-        // The intents stay in place, because host 1 may be another side.
+        cluster.settle();
+        // The intents stay in place, because host 1 is now silent and may be another side.
         assert_eq!(both(2, &one, &other), "old");
         kernel::set_outdated(1, true);
         cluster.start(1);
@@ -824,5 +825,25 @@ fn a_huge_mset_succeeds_although_readers_abort_each_of_its_rounds() {
             }
         });
         assert_eq!(call(2, "DBSIZE"), ":8193");
+    });
+}
+
+#[test]
+fn a_join_completes_while_a_node_of_the_previous_release_is_refused() {
+    simulate(4, || {
+        kernel::set_outdated(3, true);
+        let mut cluster = Cluster::of(3, OPTIONS);
+        cluster.stop(3);
+        assert!(kernel::eventually(ms(30_000), || call(1, "MSETNX a 1 b 1") == ":1"));
+        // Host 2 hears of host 4 only when the others have met host 3. Until then, the commit record cannot be deleted.
+        cluster.spoil(&[1, 4], &[2], Link::Rejects);
+        cluster.spoil(&[2], &[1, 4], Link::Rejects);
+        cluster.start_with(4, &format!("-h {}", location(1)));
+        sleep(ms(20));
+        cluster.resume(3);
+        sleep(ms(100));
+        cluster.heal();
+        cluster.settle();
+        assert_eq!(both(3, "a", "b"), "1");
     });
 }
