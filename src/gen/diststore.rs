@@ -6292,7 +6292,7 @@ pub struct RebalanceStatus {
   pub recurrences: Option<i64>,
   /// The sender's `--cluster-size`, or 0.
   pub cluster_size: Option<i32>,
-  /// True if the sender has paused transactions for a node of version 0.1.3. A receiver that is joining does so too.
+  /// True if the sender has paused transactions for a node of version 0.1.3. A joining receiver does so too.
   pub pauses_transactions: Option<bool>,
 }
 

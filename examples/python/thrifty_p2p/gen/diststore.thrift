@@ -833,7 +833,7 @@ struct RebalanceStatus {
     24: optional i64 recurrences,
     /** The sender's `--cluster-size`, or 0. */
     25: optional i32 cluster_size,
-    /** True if the sender has paused transactions for a node of version 0.1.3. A receiver that is joining does so too. */
+    /** True if the sender has paused transactions for a node of version 0.1.3. A joining receiver does so too. */
     26: optional bool pauses_transactions,
 }
 

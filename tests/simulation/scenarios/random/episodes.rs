@@ -312,7 +312,9 @@ impl Scenario {
             let host = any(&fit);
             crashed.retain(|other| *other != host);
             let may_lose = self.cluster.has_disks() && !self.has_had(&[Blackout]);
-            if self.hit.contains(&(FailDisk, host)) || (may_lose && one_in(4)) {
+            // A node whose disk has stalled may have gone out of service, which leaves its keys with one replica less.
+            let has_copy = self.replicas > 2 || !self.has_had(&[StallDisk]);
+            if self.hit.contains(&(FailDisk, host)) || (may_lose && one_in(4) && has_copy) {
                 self.lose_disk(host);
             }
             self.cluster.start(host);

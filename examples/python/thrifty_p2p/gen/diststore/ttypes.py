@@ -1615,7 +1615,7 @@ class RebalanceStatus(TBase):
      - recurrences: A logical clock that advances when an earlier placement returns. A receiver whose clock is behind adopts this
     value and restarts its phases.
      - cluster_size: The sender's `--cluster-size`, or 0.
-     - pauses_transactions: True if the sender has paused transactions for a node of version 0.1.3. A receiver that is joining does so too.
+     - pauses_transactions: True if the sender has paused transactions for a node of version 0.1.3. A joining receiver does so too.
 
     """
 
