@@ -15,6 +15,7 @@ use std::time::Duration;
 use smallvec::SmallVec;
 
 use super::evaluation::Evaluation;
+use super::memory::Shortfall;
 use super::need::StoreCall;
 use super::outbox::Outbox;
 use super::task::{Interrupt, Job, KeyTask, Progress, Scope, Task};
@@ -453,12 +454,13 @@ impl Group {
                 Ok(reply) => replies.push(reply),
                 Err(Interrupt::TooEarly) if has_other_publisher => break,
                 // Each attempt reads the values again, so the task asks for all of them and their replies at once.
-                Err(Interrupt::NeedsMemory(shortfall)) => {
-                    let probable = 2 * evaluation.workspace.length_of_values(task);
-                    return (
-                        replies,
-                        Some(job.memory.foresee(shortfall, probable).into()),
-                    );
+                Err(Interrupt::NeedsMemory(Shortfall(mut needed))) => {
+                    let values = evaluation.workspace.length_of_values(task);
+                    // A command is certain to use all its keys.
+                    if matches!(own, Task::Transaction(_, Scope::Command)) {
+                        needed = needed.max(values);
+                    }
+                    return (replies, Some(job.memory.foresee(needed, 2 * values).into()));
                 }
                 Err(interrupt) => return (replies, Some(interrupt)),
             }

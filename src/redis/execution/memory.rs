@@ -180,29 +180,18 @@ struct Usage {
     ceiling: usize,
 }
 
-impl Usage {
-    fn try_reserve(&mut self, bytes: usize, purpose: Use) -> bool {
-        let total = self.replies + self.taken + bytes;
-        total <= self.ceiling && self.reservation.try_cover(total, purpose)
-    }
-}
-
 impl StepMemory {
     /// Forgets what a failed attempt at the step has taken.
     pub fn restart(&self) {
         self.0.lock().taken = 0;
     }
 
-    /// Reserves memory that will be [taken](StepMemory::take) later, and returns true if there is room at once.
-    pub fn try_reserve(&self, bytes: usize) -> bool {
-        self.0.lock().try_reserve(bytes, Use::Step)
-    }
-
     /// Takes memory if there is room at once.
     pub fn take(&self, bytes: usize, purpose: Use) -> Result<(), Shortfall> {
         if bytes > INCLUDED {
             let mut usage = self.0.lock();
-            if !usage.try_reserve(bytes, purpose) {
+            let total = usage.replies + usage.taken + bytes;
+            if total > usage.ceiling || !usage.reservation.try_cover(total, purpose) {
                 return Err(Shortfall(bytes));
             }
             usage.taken += bytes;
@@ -213,7 +202,7 @@ impl StepMemory {
 
 /// What one job has taken from its step. A job that runs again after a lost round uses the same memory.
 pub(crate) struct JobMemory {
-    pub step: Arc<StepMemory>,
+    step: Arc<StepMemory>,
     paid: Cell<usize>,
     /// The bytes of the values, replies and scripts in this run.
     kept: Cell<usize>,
@@ -239,8 +228,8 @@ impl JobMemory {
         Ok(())
     }
 
-    /// Raises a shortfall to the bytes that the job will probably need in the end, but not so far that it is refused.
-    pub fn foresee(&self, Shortfall(needed): Shortfall, probable: usize) -> Shortfall {
+    /// Returns a shortfall of the `needed` bytes, raised to the `probable` need as far as that risks no refusal.
+    pub fn foresee(&self, needed: usize, probable: usize) -> Shortfall {
         let usage = self.step.0.lock();
         let room = usage.reservation.room().saturating_sub(usage.replies);
         Shortfall(needed.max(probable.min(room - room / 8)))

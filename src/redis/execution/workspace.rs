@@ -13,7 +13,7 @@ use std::time::Duration;
 use foldhash::fast::RandomState;
 use smallvec::SmallVec;
 
-use super::memory::{JobMemory, Shortfall, StepMemory};
+use super::memory::{JobMemory, Shortfall};
 use super::task::{Interrupt, KeyTask};
 use super::writes::client_write;
 use crate::protocol::collections::Kind;
@@ -27,11 +27,9 @@ use crate::store::store::Store;
 use crate::store::work_memory::WRITE_COPIES;
 use crate::sys::Instant;
 
-/// The most keys that are read together.
+/// The most keys that are read together, and the most bytes of their values. No job pays for these bytes yet.
 const READ_AT_ONCE: usize = 1024;
-
-/// The bytes of values that may be read ahead even if the running job has no memory for them.
-const FREE_READ_AHEAD: usize = 4 << 20;
+const MAX_READ_AHEAD: usize = 4 << 20;
 
 /// The number of keys up to which a search is faster than an index.
 const FEW_KEYS: usize = 8;
@@ -54,8 +52,6 @@ pub(super) struct Reader<'a> {
     expected: VecDeque<KeyBytes>,
     /// How many of the first of them the latest command has added.
     added: usize,
-    /// The memory of the running job.
-    memory: Option<Arc<StepMemory>>,
     /// The lengths of the values that were read ahead, and dropped for lack of memory.
     dropped: BTreeMap<KeyBytes, usize>,
 }
@@ -73,7 +69,6 @@ impl<'a> Reader<'a> {
             deadline,
             expected,
             added: 0,
-            memory: None,
             dropped: BTreeMap::new(),
         }
     }
@@ -142,8 +137,6 @@ pub(super) struct Workspace<'a> {
     savepoints: SmallVec<[Savepoint; 1]>,
     /// The number of the job that is running.
     job: usize,
-    /// The bytes of the values that no task has used, and that no job has paid for.
-    unused_bytes: usize,
 }
 
 impl<'a> Workspace<'a> {
@@ -160,7 +153,6 @@ impl<'a> Workspace<'a> {
             index: None,
             savepoints: SmallVec::new(),
             job: 0,
-            unused_bytes: 0,
         }
     }
 
@@ -187,9 +179,6 @@ impl<'a> Workspace<'a> {
     pub fn begin_job(&mut self, memory: &JobMemory) {
         self.job += 1;
         memory.begin_run();
-        if let Source::Cluster(reader) = &mut self.source {
-            reader.memory = Some(memory.step.clone());
-        }
     }
 
     /// Returns the total length of the values whose keys a task names, as far as they have been read.
@@ -234,11 +223,7 @@ impl<'a> Workspace<'a> {
             (None, Source::Cluster(_)) => self.read(key)?,
             (None, _) => return Err(Interrupt::OtherKey),
         };
-        let slot = &mut self.slots[position];
-        if !mem::replace(&mut slot.is_used, true) {
-            self.unused_bytes -= slot.state.len();
-        }
-        self.last_used = Some(position);
+        (self.slots[position].is_used, self.last_used) = (true, Some(position));
         Ok(position)
     }
 
@@ -414,7 +399,6 @@ impl<'a> Workspace<'a> {
                 .get_or_insert_with(|| keys.zip(0..).collect())
                 .insert(key.clone(), position);
         }
-        self.unused_bytes += state.len();
         self.slots.push(Slot {
             key,
             had_value: state.exists(),
@@ -453,18 +437,15 @@ impl<'a> Workspace<'a> {
         let count = reader.expected.len().min(READ_AT_ONCE);
         let mut keys = Vec::from_iter(reader.expected.drain(..count));
         reader.added = reader.added.saturating_sub(count);
-        let (purpose, memory) = (reader.purpose, reader.memory.clone());
+        let purpose = reader.purpose;
         keys.retain(|expected| self.position_of(expected).is_none());
         if keys.is_empty() {
             return;
         }
         keys.sort_unstable();
         keys.dedup();
-        let taken = Arc::new(AtomicUsize::new(self.unused_bytes));
-        let has_room = move |length| {
-            let total = taken.fetch_add(length, Relaxed) + length;
-            total <= FREE_READ_AHEAD || memory.as_ref().is_some_and(|it| it.try_reserve(total))
-        };
+        let taken = Arc::new(AtomicUsize::new(0));
+        let has_room = move |length| taken.fetch_add(length, Relaxed) + length <= MAX_READ_AHEAD;
         let found = self.store.try_read(&keys, purpose, has_room);
         for (key, found) in keys.into_iter().zip(found) {
             match (found, &mut self.source) {

@@ -693,9 +693,9 @@ fn a_transaction_that_waits_for_memory_repeats_its_reads_only_once() {
         (&stream)
             .write_all(&encode(&format!("MGET {}", keys.join(" "))))
             .unwrap();
-        // Each value takes a call in both attempts and in the validation. The first attempt may read one value twice.
+        // Each value takes a call in both attempts and in the validation. One that is not kept at once takes another.
         let calls = iter::from_fn(|| kernel::wait_for_call("fetch_as_owner", ms(1_000))).count();
-        assert!((6..=3 * 6 + 1).contains(&calls), "{calls} calls");
+        assert!((6..=4 * 6).contains(&calls), "{calls} calls");
         let reply = Resp::new(&stream).receive().unwrap();
         assert_eq!(reply.len(), 6 * (2097152 + 3));
     });
