@@ -169,10 +169,11 @@ def cases() -> list[tuple[str, str, Side, Side]]:
             Side(with_keys(it), workload) for it in (start_secure_store, start_secure_redis)
         )
         rows.append((name, "Valkey, the same", ours_secure, theirs_secure))
-    alone = ["--keys=100", "--connections=1"]
+    alone, pairs = ["--keys=100", "--connections=1"], [writes, "--batch=2", "--atomic"]
     for name, count, round_trip, options in [
         ("Thrift writes, synced", 30_000, 0, [writes]),
-        ("Thrift transactions on two keys, synced", 30_000, 0, [writes, "--batch=2", "--atomic"]),
+        ("Thrift transactions on two keys, synced", 30_000, 0, pairs),
+        ("The same with receipts, shared client", 30_000, 0, [*pairs, "--routing=shared"]),
         ("Thrift reads", 50_000, 0, ["--keys=100"]),
         ("Thrift writes, synced, one connection", 2_000, 0, [writes, *alone]),
         ("Thrift reads, one connection", 10_000, 0, alone),
