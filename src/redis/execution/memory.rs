@@ -228,7 +228,7 @@ impl JobMemory {
         Ok(())
     }
 
-    /// Returns a shortfall of the `needed` bytes, raised to the `probable` need as far as that risks no refusal.
+    /// Returns what the job should wait for. That is `probable` if it fits with a margin, and never less than `needed`.
     pub fn foresee(&self, needed: usize, probable: usize) -> Shortfall {
         let usage = self.step.0.lock();
         let room = usage.reservation.room().saturating_sub(usage.replies);

@@ -109,7 +109,8 @@ impl Cleaner {
                 intents.push(held);
             }
         }
-        // A node of 0.1.3 that waits to join may be the very side for which a reader leaves intents in place.
+        // A reader keeps aborted intents while a member is silent. If that member runs 0.1.3, it cannot return until
+        // they are gone.
         let asker = if is_all_due {
             Asker::Writer
         } else {
