@@ -3,14 +3,11 @@
 
 use std::io::{self, Write};
 use std::iter;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
-use thrifty_p2p::client::bulk::dump::dump_snapshot;
-use thrifty_p2p::client::bulk::progress::Progress;
 use thrifty_p2p::client::{Commit, RingClient, StoreClient, Transaction};
-use thrifty_p2p::diststore::{self, SnapshotStep, TStoreSyncClient};
+use thrifty_p2p::diststore::{self, TStoreSyncClient};
 use thrifty_p2p::rpc::dialer::Dialer;
 use thrifty_p2p::sys::simulated::net::TcpStream;
 
@@ -19,7 +16,7 @@ use super::redis::transaction_workload::Ledger;
 use super::redis::{OPTIONS, connect};
 use super::redis_crowds::{cluster_of, together};
 use crate::cluster::{self, Cluster, client, location};
-use crate::kernel::{self, Host, Link, Trap, any, below, ms, now, sleep, up_to};
+use crate::kernel::{self, Host, Link, Trap, any, ms, now, sleep, up_to};
 use crate::long::amount;
 use crate::run::{simulate, simulate_seeds, simulate_timed};
 use crate::scene::{NO_REPLICATION, next_call, owners};
@@ -28,17 +25,17 @@ use crate::workload::transact;
 const FOREVER: Duration = Duration::from_secs(1_000);
 
 /// Returns a key whose replicas are these hosts, in this order.
-fn key_of<const N: usize>(name: &str, hosts: [Host; N]) -> String {
+pub(super) fn key_of<const N: usize>(name: &str, hosts: [Host; N]) -> String {
     let mut keys = (0..).map(|number| format!("{name}{number}"));
     keys.find(|key| owners::<N>(key) == hosts).unwrap()
 }
 
-fn call(host: Host, command: &str) -> String {
+pub(super) fn call(host: Host, command: &str) -> String {
     Resp::new(&connect(host)).call(command)
 }
 
 /// Starts three nodes with two old values. Host 1 is the primary of neither key.
-fn with_two_keys(options: &str) -> (Cluster, String, String) {
+pub(super) fn with_two_keys(options: &str) -> (Cluster, String, String) {
     let cluster = Cluster::of(3, &format!("{OPTIONS} {options}"));
     let (one, other) = (key_of("a", [2, 3, 1]), key_of("b", [3, 2, 1]));
     assert_eq!(call(1, &format!("MSET {one} old {other} old")), "+OK");
@@ -46,7 +43,7 @@ fn with_two_keys(options: &str) -> (Cluster, String, String) {
 }
 
 /// Sends an `MSET` of two new values to host 1. Returns when that has sent its locks, and `lag` before host 2 gets its.
-fn begin_locking(cluster: &Cluster, one: &str, other: &str, lag: Duration) -> TcpStream {
+pub(super) fn begin_locking(cluster: &Cluster, one: &str, other: &str, lag: Duration) -> TcpStream {
     cluster.spoil(&[1], &[2], Link::Delays(2 * lag));
     let stream = connect(1);
     (&stream)
@@ -58,7 +55,7 @@ fn begin_locking(cluster: &Cluster, one: &str, other: &str, lag: Duration) -> Tc
 }
 
 /// Returns the value that both keys have.
-fn both(host: Host, one: &str, other: &str) -> String {
+pub(super) fn both(host: Host, one: &str, other: &str) -> String {
     let values = [one, other].map(|key| call(host, &format!("GET {key}")));
     assert!(
         values[0] == values[1] && values[0].starts_with('"'),
@@ -298,43 +295,6 @@ fn a_holder_that_has_lost_its_lock_writes_nothing() {
 }
 
 #[test]
-fn a_snapshot_holds_all_or_nothing_of_each_transaction() {
-    simulate_seeds(amount(3, 6), |seed| {
-        let cluster = cluster_of(3 + seed as Host % 2, seed, "");
-        let (ledger, is_over) = (Ledger::open(&client(1)), AtomicBool::new(false));
-        // One member hears of each step late.
-        cluster.spoil(
-            &[kernel::host()],
-            &[2],
-            Link::DelaysCalls("take_snapshot", ms(30)),
-        );
-        cluster.spoil(&[kernel::host()], &[3], Link::DelaysCalls("scan", ms(20)));
-        together(7, |number| {
-            if number > 0 {
-                let host = 1 + below(3) as Host;
-                return transact(&ledger, &client(host), host, usize::MAX, || {
-                    !is_over.load(Relaxed)
-                });
-            }
-            let store = RingClient::connect(&location(1)).unwrap();
-            for _ in 0..3 {
-                sleep(ms(200));
-                let mut dump = Vec::new();
-                dump_snapshot(&store, &mut dump, &Progress::of(None)).unwrap();
-                let dump = String::from_utf8(dump).unwrap();
-                assert!(
-                    !dump.contains("@db") && !dump.contains("\\x99"),
-                    "a dump shows the machinery"
-                );
-                Ledger::audit_dump(&dump);
-            }
-            is_over.store(true, Relaxed);
-        });
-        ledger.finish(&client(1));
-    });
-}
-
-#[test]
 fn only_one_of_two_writes_creates_a_key_in_a_failover() {
     simulate_seeds(amount(6, 12), |seed| {
         let cluster = cluster_of(3, seed, "");
@@ -355,59 +315,6 @@ fn only_one_of_two_writes_creates_a_key_in_a_failover() {
             result.refused.is_none() && result.differs != Some(true) && result.existed != Some(true)
         });
         assert_eq!(created.iter().filter(|it| **it).count(), 1, "{created:?}");
-    });
-}
-
-#[test]
-fn a_snapshot_is_lost_when_a_node_joins_although_it_leaves_again() {
-    simulate_seeds(2, |seed| {
-        let cluster = cluster_of(3, seed, "");
-        let store = RingClient::connect(&location(1)).unwrap();
-        let keys = Vec::from_iter((0..60).map(|number| format!("key{number}")));
-        let set_all = |value: &str| {
-            call(
-                1,
-                &format!("MSET {} {value}", keys.join(&format!(" {value} "))),
-            )
-        };
-        assert_eq!(set_all("old"), "+OK");
-        // The scans arrive when the cluster has its first members again.
-        cluster.spoil(
-            &[kernel::host()],
-            &[1, 2, 3],
-            Link::DelaysCalls("scan", ms(4_000)),
-        );
-        let cluster = Mutex::new(cluster);
-        together(2, |number| {
-            if number == 0 {
-                let mut dump = Vec::new();
-                let result = dump_snapshot(&store, &mut dump, &Progress::of(None));
-                return assert!(
-                    result.is_err() || !String::from_utf8(dump).unwrap().contains("new")
-                );
-            }
-            sleep(ms(200));
-            let mut cluster = cluster.lock().unwrap();
-            cluster.start(4);
-            cluster.settle();
-            assert_eq!(set_all("new"), "+OK");
-            cluster.leave(4);
-            cluster.settle();
-            cluster.heal();
-        });
-    });
-}
-
-#[test]
-fn a_snapshot_does_not_wait_for_the_intents_of_a_host_that_has_died() {
-    simulate(2, || {
-        let (cluster, one, other) = with_two_keys("");
-        let _stream = begin_locking(&cluster, &one, &other, ms(25));
-        cluster.cut_power(1);
-        sleep(ms(25_000));
-        let (store, mut dump) = (RingClient::connect(&location(2)).unwrap(), Vec::new());
-        dump_snapshot(&store, &mut dump, &Progress::of(None)).unwrap();
-        assert_eq!(String::from_utf8(dump).unwrap().matches("\told").count(), 2);
     });
 }
 
@@ -574,89 +481,6 @@ fn the_transactions_of_one_node_wait_for_each_other_instead_of_competing() {
 }
 
 #[test]
-fn abandoned_snapshots_make_room_for_a_new_one() {
-    simulate(1, || {
-        let _cluster = Cluster::of(1, "");
-        let placement = cluster::stats(1).unwrap().placement_id;
-        for id in 1..=5 {
-            // A dump that is killed does not drop its snapshot.
-            let take = || {
-                let steps = [SnapshotStep::HOLD, SnapshotStep::KEEP];
-                cluster::call(1, |node| {
-                    steps
-                        .into_iter()
-                        .try_for_each(|step| node.take_snapshot(placement.unwrap(), id, step))
-                })
-            };
-            if id == 5 {
-                assert!(take().is_err());
-                sleep(ms(10_000));
-            }
-            take().unwrap();
-            sleep(ms(1_000));
-        }
-        let is_kept = |id| {
-            let range = diststore::KeyRange {
-                snapshot: Some(id),
-                ..Default::default()
-            };
-            cluster::call(1, |node| {
-                node.scan(
-                    placement.unwrap(),
-                    diststore::Cursor::new(0, None),
-                    range,
-                    true,
-                )
-            })
-            .is_ok()
-        };
-        assert_eq!(
-            [1, 2, 3, 4, 5].map(is_kept),
-            [false, true, true, true, true]
-        );
-    });
-}
-
-#[test]
-fn a_node_of_the_previous_release_that_returns_from_a_hang_gets_no_part_of_a_transaction() {
-    simulate_seeds(8, |seed| {
-        kernel::set_outdated(3, true);
-        let mut cluster = Cluster::of(3, OPTIONS);
-        cluster.stop(3);
-        assert!(kernel::eventually(ms(30_000), || call(1, "MSETNX a 1 b 1") == ":1"));
-        // It returns while another node joins. That node hears of it first, or else all get its status first.
-        cluster.spoil(&[4], &[1, 2], Link::DelaysCalls("pull", ms(1_500)));
-        cluster.start_with(4, &format!("-h {}", location(1)));
-        next_call("pull");
-        sleep(ms(200) * (seed % 2) as u32);
-        let (hosts, lag) = [(&[1, 2, 3][..], 300), (&[1, 2, 3, 4], 5)][seed as usize % 2];
-        cluster.spoil(hosts, hosts, Link::DelaysCalls("exchange", ms(lag)));
-        cluster.resume(3);
-        sleep(ms(2_000));
-        cluster.heal();
-        cluster.settle();
-        assert_eq!(both(3, "a", "b"), "1");
-    });
-}
-
-#[test]
-fn a_node_of_the_previous_release_joins_while_writes_wait_for_its_rebalance() {
-    simulate(2, || {
-        let (mut cluster, ..) = with_two_keys("");
-        // Host 1 admits the newcomer, and begins writes that the others take only once they have admitted it too.
-        let slow = Link::DelaysCalls("exchange", ms(300));
-        cluster.spoil(&[1, 2, 3], &[1, 2, 3, 4], slow);
-        cluster.spoil(&[4], &[2, 3], slow);
-        kernel::set_outdated(4, true);
-        cluster.start_with(4, &format!("-h {}", location(1)));
-        sleep(ms(150));
-        together(12, |number| client(1).put(&[number as u8], b"").unwrap());
-        cluster.heal();
-        cluster.settle();
-    });
-}
-
-#[test]
 fn a_pending_commit_on_a_replica_that_has_hung_does_not_replace_an_abort() {
     simulate_seeds(2, |seed| {
         let (mut cluster, one, other) = with_two_keys(["", "--data"][seed as usize % 2]);
@@ -702,39 +526,6 @@ fn a_transaction_that_waits_for_memory_repeats_its_reads_only_once() {
 }
 
 #[test]
-fn a_node_that_joins_together_with_one_of_the_previous_release_begins_no_transaction() {
-    simulate_seeds(4, |seed| {
-        let mut cluster = cluster_of(3, seed, "");
-        // Host 4 joins while host 1 is waiting for the members to pause, and learns late which release host 5 runs.
-        cluster.spoil(&[1], &[2], Link::DelaysCalls("pause_transactions", ms(450)));
-        cluster.spoil(
-            &[1, 2, 3, 4],
-            &[5],
-            Link::DelaysCalls("rebalance_status", ms(300)),
-        );
-        cluster.spoil(
-            &[5],
-            &[1, 2, 3, 4],
-            Link::DelaysCalls("rebalance_status", ms(300)),
-        );
-        kernel::set_outdated(5, true);
-        cluster.start_with(5, &format!("-h {}", location(1)));
-        next_call("pause_transactions");
-        cluster.start_with(4, &format!("-h {}", location(3)));
-        sleep(ms(460));
-        let (one, other) = (key_of("a", [4, 1, 2, 3]), key_of("b", [4, 1, 2, 3]));
-        let stream = connect(4);
-        let until = now() + ms(1_000);
-        while now() < until {
-            Resp::new(&stream).call(&format!("MSET {one} new {other} new"));
-        }
-        cluster.heal();
-        cluster.settle();
-        assert_eq!(both(5, &one, &other), "new");
-    });
-}
-
-#[test]
 fn a_commit_that_one_side_has_acted_on_prevails_although_its_coordinator_has_died() {
     simulate_seeds(8, |seed| {
         let cluster = Cluster::of(5, OPTIONS);
@@ -755,47 +546,6 @@ fn a_commit_that_one_side_has_acted_on_prevails_although_its_coordinator_has_die
         cluster.heal();
         cluster.settle();
         both(2, &one, &other);
-    });
-}
-
-#[test]
-fn a_dead_coordinator_can_return_with_the_previous_release() {
-    simulate(2, || {
-        let (mut cluster, one, other) = with_two_keys("");
-        let _stream = begin_locking(&cluster, &one, &other, ms(25));
-        cluster.cut_power(1);
-        cluster.heal();
-        cluster.settle();
-        // The intents stay in place, because host 1 is now silent and may be another side.
-        assert_eq!(both(2, &one, &other), "old");
-        kernel::set_outdated(1, true);
-        cluster.start(1);
-        cluster.settle();
-        assert_eq!(both(1, &one, &other), "old");
-    });
-}
-
-#[test]
-fn no_intent_is_restored_beside_a_node_of_the_previous_release() {
-    simulate(8, || {
-        let mut cluster = Cluster::of(4, &format!("{OPTIONS} --replicas 2 --data"));
-        let (one, other) = (key_of("a", [2, 1, 4, 3]), key_of("b", [1, 2, 4, 3]));
-        let _stream = begin_locking(&cluster, &one, &other, ms(25));
-        sleep(ms(5));
-        (1..=4).for_each(|host| cluster.cut_power(host));
-        cluster.heal();
-        // Host 3 has no reason to refuse host 4, unless it has the commit record.
-        kernel::set_outdated(4, true);
-        for host in [3, 4, 1, 2] {
-            cluster.start_with(host, &format!("-h {}", location(3)));
-            sleep(ms(2_000));
-        }
-        sleep(ms(20_000));
-        (1..=4).for_each(|host| cluster.cut_power(host));
-        kernel::set_outdated(4, false);
-        (1..=4).for_each(|host| cluster.start(host));
-        cluster.settle();
-        assert_eq!(call(4, &format!("EXISTS {one} {other}")), ":0");
     });
 }
 
@@ -825,25 +575,5 @@ fn a_huge_mset_succeeds_although_readers_abort_each_of_its_rounds() {
             }
         });
         assert_eq!(call(2, "DBSIZE"), ":8193");
-    });
-}
-
-#[test]
-fn a_join_completes_while_a_node_of_the_previous_release_is_refused() {
-    simulate(4, || {
-        kernel::set_outdated(3, true);
-        let mut cluster = Cluster::of(3, OPTIONS);
-        cluster.stop(3);
-        assert!(kernel::eventually(ms(30_000), || call(1, "MSETNX a 1 b 1") == ":1"));
-        // Host 2 hears of host 4 only when the others have met host 3. Until then, the commit record cannot be deleted.
-        cluster.spoil(&[1, 4], &[2], Link::Rejects);
-        cluster.spoil(&[2], &[1, 4], Link::Rejects);
-        cluster.start_with(4, &format!("-h {}", location(1)));
-        sleep(ms(20));
-        cluster.resume(3);
-        sleep(ms(100));
-        cluster.heal();
-        cluster.settle();
-        assert_eq!(both(3, "a", "b"), "1");
     });
 }

@@ -1,0 +1,144 @@
+//! Tests that a node of the previous release can join, and never gets a part of a transaction. Its stand-in panics if
+//! it does.
+
+use super::redis::resp::Resp;
+use super::redis::{OPTIONS, connect};
+use super::redis_crowds::{cluster_of, together};
+use super::transactions::{begin_locking, both, call, key_of, with_two_keys};
+use crate::cluster::{Cluster, client, location};
+use crate::kernel::{self, Link, ms, now, sleep};
+use crate::run::{simulate, simulate_seeds};
+use crate::scene::next_call;
+
+#[test]
+fn a_node_of_the_previous_release_that_returns_from_a_hang_gets_no_part_of_a_transaction() {
+    simulate_seeds(8, |seed| {
+        kernel::set_outdated(3, true);
+        let mut cluster = Cluster::of(3, OPTIONS);
+        cluster.stop(3);
+        assert!(kernel::eventually(ms(30_000), || call(1, "MSETNX a 1 b 1") == ":1"));
+        // It returns while another node joins. That node hears of it first, or else all get its status first.
+        cluster.spoil(&[4], &[1, 2], Link::DelaysCalls("pull", ms(1_500)));
+        cluster.start_with(4, &format!("-h {}", location(1)));
+        next_call("pull");
+        sleep(ms(200) * (seed % 2) as u32);
+        let (hosts, lag) = [(&[1, 2, 3][..], 300), (&[1, 2, 3, 4], 5)][seed as usize % 2];
+        cluster.spoil(hosts, hosts, Link::DelaysCalls("exchange", ms(lag)));
+        cluster.resume(3);
+        sleep(ms(2_000));
+        cluster.heal();
+        cluster.settle();
+        assert_eq!(both(3, "a", "b"), "1");
+    });
+}
+
+#[test]
+fn a_node_of_the_previous_release_joins_while_writes_wait_for_its_rebalance() {
+    simulate(2, || {
+        let (mut cluster, ..) = with_two_keys("");
+        // Host 1 admits the newcomer, and begins writes that the others take only once they have admitted it too.
+        let slow = Link::DelaysCalls("exchange", ms(300));
+        cluster.spoil(&[1, 2, 3], &[1, 2, 3, 4], slow);
+        cluster.spoil(&[4], &[2, 3], slow);
+        kernel::set_outdated(4, true);
+        cluster.start_with(4, &format!("-h {}", location(1)));
+        sleep(ms(150));
+        together(12, |number| client(1).put(&[number as u8], b"").unwrap());
+        cluster.heal();
+        cluster.settle();
+    });
+}
+
+#[test]
+fn a_node_that_joins_together_with_one_of_the_previous_release_begins_no_transaction() {
+    simulate_seeds(4, |seed| {
+        let mut cluster = cluster_of(3, seed, "");
+        // Host 4 joins while host 1 is waiting for the members to pause, and learns late which release host 5 runs.
+        cluster.spoil(&[1], &[2], Link::DelaysCalls("pause_transactions", ms(450)));
+        cluster.spoil(
+            &[1, 2, 3, 4],
+            &[5],
+            Link::DelaysCalls("rebalance_status", ms(300)),
+        );
+        cluster.spoil(
+            &[5],
+            &[1, 2, 3, 4],
+            Link::DelaysCalls("rebalance_status", ms(300)),
+        );
+        kernel::set_outdated(5, true);
+        cluster.start_with(5, &format!("-h {}", location(1)));
+        next_call("pause_transactions");
+        cluster.start_with(4, &format!("-h {}", location(3)));
+        sleep(ms(460));
+        let (one, other) = (key_of("a", [4, 1, 2, 3]), key_of("b", [4, 1, 2, 3]));
+        let stream = connect(4);
+        let until = now() + ms(1_000);
+        while now() < until {
+            Resp::new(&stream).call(&format!("MSET {one} new {other} new"));
+        }
+        cluster.heal();
+        cluster.settle();
+        assert_eq!(both(5, &one, &other), "new");
+    });
+}
+
+#[test]
+fn a_dead_coordinator_can_return_with_the_previous_release() {
+    simulate(2, || {
+        let (mut cluster, one, other) = with_two_keys("");
+        let _stream = begin_locking(&cluster, &one, &other, ms(25));
+        cluster.cut_power(1);
+        cluster.heal();
+        cluster.settle();
+        // The intents stay in place, because host 1 is now silent and may be another side.
+        assert_eq!(both(2, &one, &other), "old");
+        kernel::set_outdated(1, true);
+        cluster.start(1);
+        cluster.settle();
+        assert_eq!(both(1, &one, &other), "old");
+    });
+}
+
+#[test]
+fn no_intent_is_restored_beside_a_node_of_the_previous_release() {
+    simulate(8, || {
+        let mut cluster = Cluster::of(4, &format!("{OPTIONS} --replicas 2 --data"));
+        let (one, other) = (key_of("a", [2, 1, 4, 3]), key_of("b", [1, 2, 4, 3]));
+        let _stream = begin_locking(&cluster, &one, &other, ms(25));
+        sleep(ms(5));
+        (1..=4).for_each(|host| cluster.cut_power(host));
+        cluster.heal();
+        // Host 3 has no reason to refuse host 4, unless it has the commit record.
+        kernel::set_outdated(4, true);
+        for host in [3, 4, 1, 2] {
+            cluster.start_with(host, &format!("-h {}", location(3)));
+            sleep(ms(2_000));
+        }
+        sleep(ms(20_000));
+        (1..=4).for_each(|host| cluster.cut_power(host));
+        kernel::set_outdated(4, false);
+        (1..=4).for_each(|host| cluster.start(host));
+        cluster.settle();
+        assert_eq!(call(4, &format!("EXISTS {one} {other}")), ":0");
+    });
+}
+
+#[test]
+fn a_join_completes_while_a_node_of_the_previous_release_is_refused() {
+    simulate(4, || {
+        kernel::set_outdated(3, true);
+        let mut cluster = Cluster::of(3, OPTIONS);
+        cluster.stop(3);
+        assert!(kernel::eventually(ms(30_000), || call(1, "MSETNX a 1 b 1") == ":1"));
+        // Host 2 hears of host 4 only when the others have met host 3. Until then, the commit record cannot be deleted.
+        cluster.spoil(&[1, 4], &[2], Link::Rejects);
+        cluster.spoil(&[2], &[1, 4], Link::Rejects);
+        cluster.start_with(4, &format!("-h {}", location(1)));
+        sleep(ms(20));
+        cluster.resume(3);
+        sleep(ms(100));
+        cluster.heal();
+        cluster.settle();
+        assert_eq!(both(3, "a", "b"), "1");
+    });
+}
