@@ -1,6 +1,7 @@
 //! `Cleaner`: removes the intents and commit records that rounds have left behind, for the keys whose first replica is
 //! this node.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
@@ -11,13 +12,13 @@ use super::resolver::{Asker, Held, OVERDUE, Resolver};
 use crate::base::refusal::StoreError;
 use crate::protocol::features::Feature;
 use crate::protocol::placement::{Key, KeyBytes};
-use crate::protocol::transactions::{Record, RecordId, Round};
+use crate::protocol::transactions::{Intent, Record, RecordId, Round};
 use crate::protocol::types::call_deadline;
 use crate::store::cluster::view::View;
 use crate::store::rebalance::ReadRoute;
 use crate::store::replica_reads::Purpose;
 use crate::store::storage::Storage;
-use crate::sys::Instant;
+use crate::sys::{Instant, Mutex};
 
 /// The age at which an intent is removed although nobody waits for it. Its round has timed out by then.
 const INTENT_LIFE: Duration = Duration::from_secs(15);
@@ -36,6 +37,9 @@ pub(crate) struct Cleaner {
     view: Arc<View>,
     storage: Arc<Storage>,
     resolver: Arc<Resolver>,
+    /// For the records that are due, how many of their keys are known to hold no intent. Reading all keys of a large
+    /// round can take several passes. The lock is held only briefly.
+    cleared: Mutex<BTreeMap<Round, usize>>,
 }
 
 impl Cleaner {
@@ -44,6 +48,7 @@ impl Cleaner {
             view: view.clone(),
             storage: storage.clone(),
             resolver: resolver.clone(),
+            cleared: Mutex::default(),
         }
     }
 
@@ -89,6 +94,8 @@ impl Cleaner {
         log_failure(self.free_awaited(&awaited, unless_due(OVERDUE), deadline));
 
         let (mut intents, keys) = (Vec::new(), self.storage.table.internal.keys());
+        let is_stored = |round: &Round| keys.binary_search(&round.record.key()).is_ok();
+        self.cleared.lock().retain(|round, _| is_stored(round));
         for key in keys.iter().map(|key| Key::new(key)) {
             if self.view.read_route(key) != ReadRoute::Local || Instant::now() >= deadline {
                 continue;
@@ -156,7 +163,8 @@ impl Cleaner {
         }
     }
 
-    /// Deletes a commit record, once no intent is left that needs it to prove a commit.
+    /// Deletes a commit record, unless an intent still needs it to prove a commit. The first replica of that intent
+    /// releases it.
     fn remove_record(&self, id: RecordId, deadline: Instant) -> Result<(), StoreError> {
         let entry = self
             .resolver
@@ -166,14 +174,20 @@ impl Cleaner {
             return Ok(());
         };
         let Record { number, keys } = Record::decode(value).unwrap_or_default();
-        let (round, mut intents) = (Round { record: id, number }, Vec::new());
-        let keys = Vec::from_iter(keys.iter().map(|key| Key::new(key)));
-        self.resolver
-            .read_each(&keys, Purpose::Value, deadline, |nth, entry| {
-                intents.extend(Held::of(keys[nth], entry.as_ref()).filter(|it| it.round == round));
-            })?;
-        self.resolver
-            .end(&intents, OVERDUE, Asker::Reader, deadline)?;
+        let round = Round { record: id, number };
+        let mut cleared = self.cleared.lock().get(&round).copied().unwrap_or(0);
+        let rest = Vec::from_iter(keys[cleared..].iter().map(|key| Key::new(key)));
+        let mut is_needed = false;
+        let read = self
+            .resolver
+            .read_each(&rest, Purpose::Value, deadline, |_, entry| {
+                is_needed |= Intent::of(entry.as_ref()).is_some_and(|it| it.round == round);
+                cleared += usize::from(!is_needed);
+            });
+        self.cleared.lock().insert(round, cleared);
+        if cleared < keys.len() {
+            return read;
+        }
         self.resolver.delete_record(id, entry.version, deadline)
     }
 }

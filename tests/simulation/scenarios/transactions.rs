@@ -64,6 +64,20 @@ pub(super) fn both(host: Host, one: &str, other: &str) -> String {
     values[0][1..].to_owned()
 }
 
+/// Returns the value of a metric. The node must have `--http 0.0.0.0:8800`.
+pub(super) fn metric(host: Host, name: &str) -> String {
+    let address = (kernel::address_of(host), 8800).into();
+    let mut http = &TcpStream::connect_timeout(&address, ms(1_000)).unwrap();
+    http.write_all(b"GET /metrics HTTP/1.1\r\nHost: node\r\nConnection: close\r\n\r\n")
+        .unwrap();
+    let (metrics, start) = (
+        io::read_to_string(http).unwrap(),
+        format!("thrifty_{name} "),
+    );
+    let value = metrics.lines().find_map(|line| line.strip_prefix(&start));
+    value.unwrap().to_owned()
+}
+
 #[test]
 fn transactions_of_rival_nodes_are_serializable() {
     simulate_seeds(amount(6, 12), |seed| {
@@ -145,6 +159,19 @@ fn a_record_is_not_used_again_while_an_intent_needs_it() {
         sleep(ms(40_000));
         cluster.heal();
         assert_eq!(both(2, &one, &other), "new");
+    });
+}
+
+#[test]
+fn a_record_is_removed_although_its_keys_take_long_to_read() {
+    simulate_seeds(2, |seed| {
+        let cluster = cluster_of(3, seed, "--replicas 2 --http 0.0.0.0:8800");
+        let keys = Vec::from_iter((0..4_100).map(|number| format!("k{number}")));
+        assert_eq!(call(1, &format!("MSET {} v", keys.join(" v "))), "+OK");
+        assert_eq!(metric(1, "store_transaction_entries"), "1");
+        cluster.spoil(&[1], &[2, 3], Link::DelaysCalls("fetch_as_owner", ms(600)));
+        sleep(ms(50_000));
+        assert_eq!(metric(1, "store_transaction_entries"), "0");
     });
 }
 
@@ -468,15 +495,7 @@ fn the_transactions_of_one_node_wait_for_each_other_instead_of_competing() {
         for stream in &streams {
             assert_eq!(Resp::new(stream).receive().unwrap(), "+OK");
         }
-        let mut http =
-            &TcpStream::connect_timeout(&(kernel::address_of(1), 8800).into(), ms(1_000)).unwrap();
-        http.write_all(b"GET /metrics HTTP/1.1\r\nHost: node\r\nConnection: close\r\n\r\n")
-            .unwrap();
-        let metrics = io::read_to_string(http).unwrap();
-        assert!(
-            metrics.contains("store_transaction_waits_total 0\n"),
-            "{metrics}"
-        );
+        assert_eq!(metric(1, "store_transaction_waits_total"), "0");
     });
 }
 
