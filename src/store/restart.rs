@@ -15,6 +15,7 @@
 
 use std::collections::BTreeSet;
 use std::io;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 
 use log::{info, warn};
@@ -33,8 +34,9 @@ use crate::base::location::Location;
 use crate::base::parallel::parallel_map;
 use crate::base::plural::counted;
 use crate::protocol::placement::{Key, Placement};
+use crate::protocol::transactions::is_internal;
 use crate::protocol::updates::parse_number;
-use crate::protocol::versions::written_at;
+use crate::protocol::versions::{Entry, written_at};
 use crate::store::durable::provenance::Origin;
 use crate::store::replicated_write::Sum;
 use crate::sys::{Instant, random_bits};
@@ -263,17 +265,16 @@ impl Restart {
     }
 
     /// Performs the next rebalance step that involves the disk, which is either reloading recovered entries
-    /// or saving the rebalance state. Returns false if no such step is due. If the disk cannot be read, the store
-    /// shuts down.
+    /// or saving the rebalance state. Returns false if no such step is due. If the entries cannot be loaded, the
+    /// store shuts down.
     pub fn recover_step(&self) -> bool {
         self.try_recover_step().unwrap_or_else(|e| {
-            self.view
-                .fail(Error::Data(format!("cannot load the data directory: {e}")));
+            self.view.fail(e);
             true
         })
     }
 
-    fn try_recover_step(&self) -> io::Result<bool> {
+    fn try_recover_step(&self) -> Result<bool, Error> {
         // Requests also take the rebalance lock, so it is released before the slow work on tables and disks.
         let (must_reload, wanted) = {
             let rebalance = self.view.rebalance();
@@ -321,7 +322,7 @@ impl Restart {
                 }
                 // Stale entries are removed first, because saving the state marks the directory as up to date. In
                 // the opposite order, a power failure between the two steps could bring deleted keys back.
-                self.remove_unconfirmed(wanted)?;
+                self.remove_unconfirmed(wanted).map_err(unreadable)?;
                 self.dedup.confirm_recovered_writes();
                 if self.write_state(wanted) {
                     self.view.rebalance().on_saved(wanted.clone());
@@ -342,26 +343,17 @@ impl Restart {
     }
 
     /// Loads all recovered entries into the table.
-    fn reload_all(&self) -> io::Result<()> {
-        if let Some(recovered) = self.storage.recovered.load_full() {
-            // A pending write with the same version must stay pending.
-            let table = &self.storage.table;
-            recovered.restore(&self.storage, |key, entry| {
-                table.version(key) < Some(entry.version)
-            })?;
-            self.storage.recovered.store(None);
-        }
+    fn reload_all(&self) -> Result<(), Error> {
+        // A pending write with the same version must stay pending.
+        self.reload(|key, entry| self.storage.table.version(key) < Some(entry.version))?;
+        self.storage.recovered.store(None);
         Ok(())
     }
 
     /// Loads the recovered entries in the `gaps` into the table. Returns the number that the table accepted.
-    fn reload_lost(&self, gaps: &[Gap]) -> io::Result<usize> {
-        let Some(recovered) = self.storage.recovered.load_full() else {
-            return Ok(0);
-        };
+    fn reload_lost(&self, gaps: &[Gap]) -> Result<usize, Error> {
         let replicas = self.view.routing().replicas().unwrap_or(1);
-        let is_lost = |key: Key<'_>| gaps.iter().any(|gap| gap.contains(key, replicas));
-        let found = recovered.restore(&self.storage, |key, _| is_lost(key))?;
+        let found = self.reload(|key, _| gaps.iter().any(|gap| gap.contains(key, replicas)))?;
         if found > 0 {
             let keys = counted(found, "key");
             info!(
@@ -369,6 +361,34 @@ impl Restart {
             );
         }
         Ok(found)
+    }
+
+    /// Loads the recovered entries that `wanted` selects. Returns the number that the table accepted.
+    ///
+    /// # Errors
+    /// Fails if the disk cannot be read, or if parts of transactions could now reach a node of version 0.1.3.
+    fn reload(&self, wanted: impl Fn(Key<'_>, &Entry) -> bool + Sync) -> Result<usize, Error> {
+        let Some(recovered) = self.storage.recovered.load_full() else {
+            return Ok(0);
+        };
+        let (now, has_transactions) = (self.view.node.time(), AtomicBool::new(false));
+        let accepted = recovered.restore(&self.storage, |key, entry| {
+            let is_wanted = wanted(key, entry);
+            let value = entry.value.as_deref().filter(|_| !entry.has_expired(now));
+            if is_wanted && value.is_some_and(|value| is_internal(key.bytes, value)) {
+                has_transactions.store(true, Relaxed);
+            }
+            is_wanted
+        });
+        // This comes last, because a node that joins later is refused for what the table holds.
+        if has_transactions.into_inner() && self.view.may_have_earlier_release() {
+            return Err(Error::Usage(format!(
+                "the data directory holds unfinished transactions, but the cluster has or is getting a node of \
+                 version 0.1.3; upgrade all such nodes to version {}, and start this node again",
+                env!("CARGO_PKG_VERSION")
+            )));
+        }
+        accepted.map_err(unreadable)
     }
 
     /// Removes from the disk the recovered entries that the running cluster did not send, except for
@@ -423,4 +443,8 @@ impl Restart {
         self.view
             .check_saved(directory.path(), directory.save(&state))
     }
+}
+
+fn unreadable(error: io::Error) -> Error {
+    Error::Data(format!("cannot load the data directory: {error}"))
 }

@@ -151,17 +151,10 @@ impl Releases {
         Ok(is_retired)
     }
 
-    /// Pauses transactions at all members, and fails if one of them still holds a part of a transaction. This node is
-    /// asked only if it `is_serving`, because it could otherwise remove nothing.
-    fn pause_transactions(
-        &self,
-        view: &View,
-        peer: &Location,
-        is_serving: bool,
-    ) -> Result<(), String> {
+    /// Pauses transactions at all members, and fails if one of them still holds a part of a transaction.
+    fn pause_transactions(&self, view: &View, peer: &Location) -> Result<(), String> {
         view.levels.pause_transactions();
-        let mut members = view.node.snapshot().live;
-        members.retain(|member| is_serving || member.location != self.me);
+        let members = view.node.snapshot().live;
         let ask = |member: &Location| match self.call(member, |it| it.pause_transactions()) {
             Ok(is_clean) => is_clean,
             Err(e) => e.is_unknown_method(),
@@ -177,25 +170,6 @@ impl Releases {
             "transactions on several keys are paused, because {peer} wants to add a node of version 0.1.3. That node \
              is refused until their traces are gone at all members, which can take a minute. Unless you mean to \
              downgrade, stop the node of 0.1.3"
-        ))
-    }
-
-    /// Fails if this node may yet restore parts of transactions from its data directory, beside the node of 0.1.3 that
-    /// `peer` has named. A cluster that serves beside such a node has replaced them already.
-    fn check_directory(&self, view: &View, peer: &Location) -> Result<(), String> {
-        let is_serving = |stats: NodeStats| stats.serving == Some(true);
-        if !view.storage.has_stored_transactions()
-            || self
-                .call(peer, |client| client.stats(false))
-                .is_ok_and(is_serving)
-        {
-            return Ok(());
-        }
-        Err(format!(
-            "the data directory of {} may hold unfinished transactions, but {peer} runs version 0.1.3 or has met a \
-             node that does; stop all nodes, and start them with version {}",
-            self.me,
-            env!("CARGO_PKG_VERSION")
         ))
     }
 
@@ -242,14 +216,10 @@ impl Screen for Releases {
         if view.has_earlier_member() {
             return Ok(());
         }
-        let is_serving = view.routing().is_serving();
-        self.pause_transactions(&view, peer, is_serving)?;
-        if is_serving {
-            return Ok(());
-        }
-        self.check_directory(&view, peer)?;
-        // This node may not know all members yet. It states the lower level at once, so that they check for themselves.
-        if level.is_none() {
+        self.pause_transactions(&view, peer)?;
+        // A joining node may not know all members yet. It states the lower level at once, so that they check for
+        // themselves.
+        if level.is_none() && !view.routing().is_serving() {
             view.levels
                 .on_status(&ProcessId::new(peer.clone(), 0), level);
         }

@@ -172,6 +172,11 @@ impl View {
         self.levels.lowest(&self.routing)
     }
 
+    /// Returns true if a node of version 0.1.3 is a member, or may have been allowed to become one.
+    pub fn may_have_earlier_release(&self) -> bool {
+        self.has_earlier_member() || self.are_transactions_paused()
+    }
+
     pub fn are_transactions_paused(&self) -> bool {
         self.levels.are_transactions_paused(&self.routing)
     }

@@ -4,7 +4,7 @@
 use super::redis::resp::Resp;
 use super::redis::{OPTIONS, connect};
 use super::redis_crowds::{cluster_of, together};
-use super::transactions::{begin_locking, both, call, key_of, with_two_keys};
+use super::transactions::{begin_locking, both, call, key_of, metric, with_two_keys};
 use crate::cluster::{Cluster, client, location};
 use crate::kernel::{self, Link, ms, now, sleep};
 use crate::run::{simulate, simulate_seeds};
@@ -101,25 +101,31 @@ fn a_dead_coordinator_can_return_with_the_previous_release() {
 
 #[test]
 fn no_intent_is_restored_beside_a_node_of_the_previous_release() {
-    simulate(8, || {
-        let mut cluster = Cluster::of(4, &format!("{OPTIONS} --replicas 2 --data"));
+    simulate_seeds(8, |seed| {
+        let mut cluster = cluster_of(4, seed, "--replicas 2 --data --http 0.0.0.0:8800");
         let (one, other) = (key_of("a", [2, 1, 4, 3]), key_of("b", [1, 2, 4, 3]));
+        assert_eq!(call(1, &format!("MSET {one} old {other} old")), "+OK");
         let _stream = begin_locking(&cluster, &one, &other, ms(25));
         sleep(ms(5));
+        // Version 0.1.3 cannot open a directory that has the commit record.
+        let has_record = metric(4, "store_transaction_entries") != "0";
+        let (first, outdated) = if has_record { (4, 3) } else { (3, 4) };
         (1..=4).for_each(|host| cluster.cut_power(host));
         cluster.heal();
-        // Host 3 has no reason to refuse host 4, unless it has the commit record.
-        kernel::set_outdated(4, true);
-        for host in [3, 4, 1, 2] {
-            cluster.start_with(host, &format!("-h {}", location(3)));
+        kernel::set_outdated(outdated, true);
+        for host in [first, outdated, 1, 2] {
+            cluster.start_with(host, &format!("-h {}", location(first)));
             sleep(ms(2_000));
         }
+        assert_eq!(cluster.wait_for_end(1), 2);
         sleep(ms(20_000));
         (1..=4).for_each(|host| cluster.cut_power(host));
-        kernel::set_outdated(4, false);
-        (1..=4).for_each(|host| cluster.start(host));
+        kernel::set_outdated(outdated, false);
+        for host in 1..=4 {
+            cluster.start_with(host, &format!("-h {}", location(first)));
+        }
         cluster.settle();
-        assert_eq!(call(4, &format!("EXISTS {one} {other}")), ":0");
+        assert_eq!(both(4, &one, &other), "old");
     });
 }
 
@@ -140,5 +146,34 @@ fn a_join_completes_while_a_node_of_the_previous_release_is_refused() {
         cluster.heal();
         cluster.settle();
         assert_eq!(both(3, "a", "b"), "1");
+    });
+}
+
+#[test]
+fn a_member_does_not_bring_an_intent_back_beside_the_previous_release() {
+    simulate_seeds(4, |seed| {
+        let mut cluster = cluster_of(3, seed, "--replicas 1 --data");
+        let (one, other) = (key_of("a", [2, 1, 3, 4]), key_of("b", [4, 3, 1, 2]));
+        assert_eq!(call(1, &format!("MSET {one} old {other} old")), "+OK");
+        let _stream = begin_locking(&cluster, &one, &other, ms(25));
+        cluster.cut_power(3);
+        cluster.heal();
+        sleep(ms(60_000));
+        cluster.declare_gone(3);
+        kernel::set_outdated(4, true);
+        cluster.start(4);
+        cluster.settle();
+        // The second key would move from host 3 to host 4.
+        cluster.start(3);
+        assert_eq!(cluster.wait_for_end(3), 2);
+        cluster.settle();
+        cluster.leave(4);
+        kernel::set_outdated(4, false);
+        cluster.start(4);
+        cluster.settle();
+        sleep(ms(10_000));
+        cluster.start(3);
+        cluster.settle();
+        assert_eq!(both(4, &one, &other), "old");
     });
 }
