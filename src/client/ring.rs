@@ -9,8 +9,8 @@
 //! threads are batched too ([`Batcher`]), so share one client between threads instead of creating several.
 
 use std::cell::Cell;
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use super::by_node;
@@ -35,7 +35,7 @@ use crate::protocol::write_queue::WriteQueue;
 use crate::rpc::batcher::Batcher;
 use crate::rpc::dialer::Dialer;
 use crate::rpc::pool::Pool;
-use crate::sys::{Instant, Mutex};
+use crate::sys::{Instant, Mutex, random_bits};
 
 pub use super::values::Mutation;
 
@@ -50,6 +50,9 @@ pub struct RingClient {
     reads: Batcher<Vec<u8>, ReadResult>,
     writes: WriteQueue,
     ids: WriteIds,
+    /// A random key whose primary coordinates this client's transactions. Rounds share their messages and disk syncs
+    /// best if they start at one node, and different clients still choose different nodes.
+    coordinator_key: LazyLock<[u8; 16]>,
     /// True once a lock has found out what the cluster does during a network partition.
     pub(super) knows_split_mode: AtomicBool,
 }
@@ -98,6 +101,7 @@ impl RingClient {
             writes: WriteQueue::new(WriteForwarder::new(primaries, on_failed)),
             router,
             ids: WriteIds::default(),
+            coordinator_key: LazyLock::new(|| random_bits().to_le_bytes()),
             knows_split_mode: AtomicBool::new(false),
         }
     }
@@ -411,7 +415,6 @@ impl RingClient {
 impl Coordinated for RingClient {
     fn at_coordinator<T: Send>(
         &self,
-        key: &[u8],
         attempt: impl Fn(&Attempt<'_, T>) -> Result<T, Error> + Sync,
     ) -> Result<T, Error> {
         self.require(Feature::Transactions)?;
@@ -421,9 +424,10 @@ impl Coordinated for RingClient {
             let result = attempt(&|body| proxies.call(node, |(client, _)| body(client)))?;
             Ok(vec![Some(result)])
         };
+        let keys = [Key::new(&*self.coordinator_key)];
         let (mut results, failure) =
             self.router
-                .retry_until_done(&[Key::new(key)], Access::Read, |_| 0, call)?;
+                .retry_until_done(&keys, Access::Read, |_| 0, call)?;
         results
             .pop()
             .flatten()

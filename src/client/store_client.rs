@@ -329,7 +329,6 @@ impl StoreClient {
 impl Coordinated for StoreClient {
     fn at_coordinator<T: Send>(
         &self,
-        _: &[u8],
         attempt: impl Fn(&Attempt<'_, T>) -> Result<T, Error> + Sync,
     ) -> Result<T, Error> {
         self.at_any(|node| attempt(&|body| self.pool.call(node, |(client, _)| body(client))))

@@ -112,7 +112,7 @@ impl Transaction {
         self
     }
 
-    /// Yields each key with the value that is sent for it, the written keys first.
+    /// Yields each key with the value that is sent for it.
     fn pairs(&self) -> impl Iterator<Item = (&[u8], Option<&[u8]>)> {
         let written = self.writes.iter();
         let written =
@@ -126,10 +126,9 @@ impl Transaction {
 
 /// How a client reaches a node that coordinates a transaction.
 pub(super) trait Coordinated {
-    /// Makes a call at the primary of `key` or at any other node, and repeats it while nodes are unavailable.
+    /// Makes a call at any node, and repeats it while nodes are unavailable.
     fn at_coordinator<T: Send>(
         &self,
-        key: &[u8],
         attempt: impl Fn(&Attempt<'_, T>) -> Result<T, Error> + Sync,
     ) -> Result<T, Error>;
 
@@ -148,8 +147,7 @@ pub(super) fn write_atomically(
     check_sizes(transaction.pairs())?;
     let comparisons = Vec::from_iter(transaction.comparisons.iter().map(wire::Comparison::from));
     let (id, is_in_doubt) = (WriteIds::default().next(), AtomicBool::new(false));
-    let (first_key, _) = transaction.pairs().next().unwrap_or_default();
-    let result = client.at_coordinator(first_key, |attempt| {
+    let result = client.at_coordinator(|attempt| {
         let sent = Cell::new(0);
         let result = attempt(&|node| {
             sent.set(sent.get() + 1);
@@ -178,10 +176,8 @@ pub(super) fn read_atomically(
     keys: Vec<Vec<u8>>,
 ) -> Result<Vec<Versioned>, Error> {
     check_sizes(keys.iter().map(|key| (&key[..], None)))?;
-    let first_key = keys.first().map_or(&[][..], Vec::as_slice);
-    let results = client.at_coordinator(first_key, |attempt| {
-        attempt(&|node| node.fetch_atomically(keys.clone()))
-    });
+    let results =
+        client.at_coordinator(|attempt| attempt(&|node| node.fetch_atomically(keys.clone())));
     let results = results.map_err(|error| unless_unknown(client, error))?;
     Ok(results.into_iter().map(Versioned::from).collect())
 }
