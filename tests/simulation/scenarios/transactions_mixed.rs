@@ -152,10 +152,11 @@ fn a_join_completes_while_a_node_of_the_previous_release_is_refused() {
 #[test]
 fn a_member_does_not_bring_an_intent_back_beside_the_previous_release() {
     simulate_seeds(4, |seed| {
-        let mut cluster = cluster_of(3, seed, "--replicas 1 --data");
+        let mut cluster = cluster_of(3, seed, "--replicas 1 --data --http 0.0.0.0:8800");
         let (one, other) = (key_of("a", [2, 1, 3, 4]), key_of("b", [4, 3, 1, 2]));
         assert_eq!(call(1, &format!("MSET {one} old {other} old")), "+OK");
-        let _stream = begin_locking(&cluster, &one, &other, ms(25));
+        let _stream = begin_locking(&cluster, &one, &other, ms(200));
+        assert_eq!(metric(3, "store_transaction_entries"), "1");
         cluster.cut_power(3);
         cluster.heal();
         sleep(ms(60_000));
