@@ -9,8 +9,8 @@
 //! threads are batched too ([`Batcher`]), so share one client between threads instead of creating several.
 
 use std::cell::Cell;
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use super::by_node;
@@ -51,8 +51,8 @@ pub struct RingClient {
     writes: WriteQueue,
     ids: WriteIds,
     /// A random key whose primary coordinates this client's transactions. Rounds share their messages and disk syncs
-    /// best if they start at one node, and different clients still choose different nodes.
-    coordinator_key: LazyLock<[u8; 16]>,
+    /// best if they start at one node, and different clients still choose different nodes. A failure draws a new key.
+    coordinator_key: Mutex<Option<u128>>,
     /// True once a lock has found out what the cluster does during a network partition.
     pub(super) knows_split_mode: AtomicBool,
 }
@@ -101,7 +101,7 @@ impl RingClient {
             writes: WriteQueue::new(WriteForwarder::new(primaries, on_failed)),
             router,
             ids: WriteIds::default(),
-            coordinator_key: LazyLock::new(|| random_bits().to_le_bytes()),
+            coordinator_key: Mutex::default(),
             knows_split_mode: AtomicBool::new(false),
         }
     }
@@ -421,13 +421,20 @@ impl Coordinated for RingClient {
         // These connections wait for as long as a node may take to coordinate.
         let call = |batch: &KeyBatch<'_>| {
             let (proxies, node) = (&self.router.proxies, batch.target.location());
-            let result = attempt(&|body| proxies.call(node, |(client, _)| body(client)))?;
-            Ok(vec![Some(result)])
+            let result = attempt(&|body| proxies.call(node, |(client, _)| body(client)));
+            if result.is_err() {
+                *self.coordinator_key.lock() = None;
+            }
+            Ok(vec![Some(result?)])
         };
-        let keys = [Key::new(&*self.coordinator_key)];
+        let key = self
+            .coordinator_key
+            .lock()
+            .get_or_insert_with(random_bits)
+            .to_le_bytes();
         let (mut results, failure) =
             self.router
-                .retry_until_done(&keys, Access::Read, |_| 0, call)?;
+                .retry_until_done(&[Key::new(&key)], Access::Read, |_| 0, call)?;
         results
             .pop()
             .flatten()

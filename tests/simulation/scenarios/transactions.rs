@@ -299,6 +299,21 @@ fn a_resent_transaction_takes_effect_once() {
 }
 
 #[test]
+fn a_client_does_not_stay_with_a_coordinator_that_refuses_it() {
+    simulate_seeds(2, |seed| {
+        let mut cluster = cluster_of(2, seed, "--replicas 2");
+        cluster.start_with(3, &format!("-h {} --max-value 1024", location(1)));
+        cluster.settle();
+        let mut transaction = Transaction::new();
+        transaction.put(key_of("a", [1, 2, 3]).as_bytes(), &[0; 2048]);
+        for _ in 0..10 {
+            let store = RingClient::connect(&location(1)).unwrap();
+            assert!((0..20).any(|_| store.write_atomically(&transaction).is_ok()));
+        }
+    });
+}
+
+#[test]
 fn a_holder_that_has_lost_its_lock_writes_nothing() {
     simulate(2, || {
         let _cluster = Cluster::of(3, "--on-split stop");
