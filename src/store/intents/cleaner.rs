@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use log::debug;
 
-use super::resolver::{Asker, Held, OVERDUE, Resolver};
+use super::resolver::{Asker, Held, OVERDUE, READ_AT_ONCE, Resolver};
 use crate::base::refusal::StoreError;
 use crate::protocol::features::Feature;
 use crate::protocol::placement::{Key, KeyBytes};
@@ -93,11 +93,12 @@ impl Cleaner {
         let awaited = Vec::from_iter(self.storage.awaited.take());
         log_failure(self.free_awaited(&awaited, unless_due(OVERDUE), deadline));
 
-        let (mut intents, keys) = (Vec::new(), self.storage.table.internal.keys());
+        let (mut intents, mut records) = (Vec::new(), Vec::new());
+        let keys = self.storage.table.internal.keys();
         let is_stored = |round: &Round| keys.binary_search(&round.record.key()).is_ok();
         self.cleared.lock().retain(|round, _| is_stored(round));
         for key in keys.iter().map(|key| Key::new(key)) {
-            if self.view.read_route(key) != ReadRoute::Local || Instant::now() >= deadline {
+            if self.view.read_route(key) != ReadRoute::Local {
                 continue;
             }
             let Some(entry) = self.storage.table.read(key) else {
@@ -108,7 +109,7 @@ impl Cleaner {
                     .resolver
                     .is_abandoned(id, entry.version, unless_due(RECORD_LIFE))
                 {
-                    log_failure(self.remove_record(id, share_of(deadline)));
+                    records.push(id);
                 }
             } else if let Some(held) = Held::of(key, Some(&entry))
                 && self.resolver.is_older(&held, unless_due(INTENT_LIFE))
@@ -124,6 +125,13 @@ impl Cleaner {
             Asker::Reader
         };
         self.end_each_round(intents, Duration::ZERO, asker, deadline);
+        // The records come last, because they wait for the intents.
+        for id in records
+            .into_iter()
+            .take_while(|_| Instant::now() < deadline)
+        {
+            log_failure(self.remove_record(id, share_of(deadline)));
+        }
     }
 
     /// Ends the rounds whose intents have kept writes of `keys` waiting.
@@ -176,14 +184,17 @@ impl Cleaner {
         let Record { number, keys } = Record::decode(value).unwrap_or_default();
         let round = Round { record: id, number };
         let mut cleared = self.cleared.lock().get(&round).copied().unwrap_or(0);
-        let rest = Vec::from_iter(keys[cleared..].iter().map(|key| Key::new(key)));
-        let mut is_needed = false;
-        let read = self
-            .resolver
-            .read_each(&rest, Purpose::Value, deadline, |_, entry| {
-                is_needed |= Intent::of(entry.as_ref()).is_some_and(|it| it.round == round);
-                cleared += usize::from(!is_needed);
-            });
+        let (mut is_needed, mut read) = (false, Ok(()));
+        while cleared < keys.len() && !is_needed && read.is_ok() {
+            let part = keys[cleared..].iter().take(READ_AT_ONCE);
+            let part = Vec::from_iter(part.map(|key| Key::new(key)));
+            read = self
+                .resolver
+                .read_each(&part, Purpose::Value, deadline, |_, entry| {
+                    is_needed |= Intent::of(entry.as_ref()).is_some_and(|it| it.round == round);
+                    cleared += usize::from(!is_needed);
+                });
+        }
         self.cleared.lock().insert(round, cleared);
         if cleared < keys.len() {
             return read;

@@ -28,7 +28,7 @@ const BRIEF: Duration = Duration::from_millis(50);
 pub(super) const OVERDUE: Duration = Duration::from_secs(3);
 
 /// The most keys that are read together.
-const READ_AT_ONCE: usize = 1024;
+pub(super) const READ_AT_ONCE: usize = 1024;
 
 /// An intent that a node has found.
 #[derive(Clone, Copy)]
