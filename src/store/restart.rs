@@ -10,6 +10,8 @@
 //!   acknowledged writes on their disks. Those nodes load all recovered entries into their tables. This
 //!   restart of a whole cluster from its disks is called a *restore*.
 //!
+//! A node exits instead of sharing its recovered parts of transactions with a member of version 0.1.3.
+//!
 //! This module also saves each step of a rebalance before the node announces that step to others. After a
 //! power failure, a disk therefore holds at least what the other nodes were told.
 
@@ -381,10 +383,10 @@ impl Restart {
             is_wanted
         });
         // This comes last, because a node that joins later is refused for what the table holds.
-        if has_transactions.into_inner() && self.view.may_have_earlier_release() {
+        if has_transactions.into_inner() && self.view.finds_earlier_member() {
             return Err(Error::Usage(format!(
-                "the data directory holds unfinished transactions, but the cluster has or is getting a node of \
-                 version 0.1.3; upgrade all such nodes to version {}, and start this node again",
+                "the data directory holds parts of transactions, but the cluster has a node of version 0.1.3; stop \
+                 such nodes or upgrade them to version {}, and start this node again",
                 env!("CARGO_PKG_VERSION")
             )));
         }

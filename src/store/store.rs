@@ -80,7 +80,7 @@ pub struct Store {
     pub(crate) bus: Bus,
     pub(super) turn_taker: Arc<TurnTaker>,
     pub(super) resolver: Arc<Resolver>,
-    pub(super) cleaner: Cleaner,
+    pub(super) cleaner: Arc<Cleaner>,
     pub(super) transactions: Transactions,
     pub(super) watches: Watches,
     pub(super) members: Arc<Members>,
@@ -105,8 +105,6 @@ impl Store {
         node.keep_out_of_reach();
         let storage = Storage::new(limits.clone());
         let view = View::new(node.clone(), &storage, replicas, stopped.clone());
-        let releases = Arc::new(Releases::new(&view));
-        node.set_screen(releases.clone());
         let peers = Peers::new(&view);
         let guard = PartitionGuard::new(&view, &throttle);
         let legacy = LegacyNodes::new(&view, &storage);
@@ -127,6 +125,12 @@ impl Store {
         let writer = Writer::new(&view, &peers, &guard, &lookup, &inbox, limits);
         let expiry = Expiry::new(&view, &storage, &writer);
         let resolver = Resolver::new(&view, &guard, &lookup, &writer);
+        let cleaner = Arc::new(Cleaner::new(&view, &storage, &resolver));
+        // The reference is weak, because the cleaner holds the node, which holds the screen.
+        let weak = Arc::downgrade(&cleaner);
+        let pause_here = move || weak.upgrade().is_some_and(|it| it.pause_transactions());
+        let releases = Arc::new(Releases::new(&view, pause_here));
+        node.set_screen(releases.clone());
         let fetcher = Fetcher::new(&view, &throttle, &guard, &lookup, &expiry, &resolver);
         let turn_taker = TurnTaker::new(&view, &peers, &storage, &fetcher, &primary.turns);
         let members = Members::new(&view, &peers, &losses);
@@ -140,7 +144,7 @@ impl Store {
             scanner: Scanner::new(
                 &view, &storage, &throttle, &guard, &lookup, &expiry, &resolver,
             ),
-            cleaner: Cleaner::new(&view, &storage, &resolver),
+            cleaner,
             transactions: Transactions::new(
                 &view,
                 &storage,

@@ -14,7 +14,7 @@ use crate::store::rebalance::Routing;
 use crate::sys::{ArcSwap, Instant, Mutex};
 
 /// The time that an earlier release has to become a member, during which transactions stay paused.
-const PAUSE: Duration = Duration::from_secs(10);
+pub(super) const PAUSE: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
 struct State {

@@ -50,6 +50,8 @@ pub(crate) struct Releases {
     /// The view holds the node, which holds this screen.
     view: Weak<View>,
     dialer: Dialer,
+    /// Answers `pause_transactions` for this node, which may be unable to call its own public address.
+    pause_here: Box<dyn Fn() -> bool + Send + Sync>,
     /// The last process that was asked at each address. The lock is not held during a call.
     asked: Mutex<BTreeMap<Location, Asked>>,
     are_mixed: AtomicBool,
@@ -77,11 +79,15 @@ pub(crate) fn refusal_of(peer: &Location) -> Error {
 }
 
 impl Releases {
-    pub fn new(view: &Arc<View>) -> Releases {
+    pub fn new(
+        view: &Arc<View>,
+        pause_here: impl Fn() -> bool + Send + Sync + 'static,
+    ) -> Releases {
         Releases {
             me: view.node.location().clone(),
             view: Arc::downgrade(view),
             dialer: view.node.member_dialer(),
+            pause_here: Box::new(pause_here),
             asked: Mutex::default(),
             are_mixed: AtomicBool::new(false),
             stall_reported_at: Mutex::default(),
@@ -155,9 +161,12 @@ impl Releases {
     fn pause_transactions(&self, view: &View, peer: &Location) -> Result<(), String> {
         view.levels.pause_transactions();
         let members = view.node.snapshot().live;
-        let ask = |member: &Location| match self.call(member, |it| it.pause_transactions()) {
-            Ok(is_clean) => is_clean,
-            Err(e) => e.is_unknown_method(),
+        let ask = |member: &Location| {
+            if *member == self.me {
+                return (self.pause_here)();
+            }
+            let is_clean = self.call(member, |it| it.pause_transactions());
+            is_clean.unwrap_or_else(|e| e.is_unknown_method())
         };
         // A member can become clean only when the others have been paused too, and have removed their share.
         for _ in 0..2 {

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use arc_swap::Guard;
 
-use super::levels::Levels;
+use super::levels::{Levels, PAUSE};
 use crate::base::error::Error;
 use crate::base::location::Location;
 use crate::base::refusal::StoreError;
@@ -172,9 +172,17 @@ impl View {
         self.levels.lowest(&self.routing)
     }
 
-    /// Returns true if a node of version 0.1.3 is a member, or may have been allowed to become one.
-    pub fn may_have_earlier_release(&self) -> bool {
-        self.has_earlier_member() || self.are_transactions_paused()
+    /// Returns true if a node of version 0.1.3 is a member. During a pause of transactions, such a node may have been
+    /// let in elsewhere, so this call blocks for as long as it has to appear.
+    pub fn finds_earlier_member(&self) -> bool {
+        let deadline = Instant::now() + PAUSE;
+        while !self.has_earlier_member() {
+            if !self.are_transactions_paused() || Instant::now() >= deadline || self.is_stopped() {
+                return false;
+            }
+            self.pause();
+        }
+        true
     }
 
     pub fn are_transactions_paused(&self) -> bool {

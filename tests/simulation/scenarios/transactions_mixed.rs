@@ -10,9 +10,24 @@ use crate::kernel::{self, Link, ms, now, sleep};
 use crate::run::{simulate, simulate_seeds};
 use crate::scene::next_call;
 
+/// Returns a cluster that has given up host 3, whose directory has the only intent of the second key. That key belongs
+/// to host 4 once it has joined.
+fn with_a_lost_intent(seed: u64) -> (Cluster, String, String) {
+    let cluster = cluster_of(3, seed, "--replicas 1 --data --http 0.0.0.0:8800");
+    let (one, other) = (key_of("a", [2, 1, 3, 4]), key_of("b", [4, 3, 1, 2]));
+    assert_eq!(call(1, &format!("MSET {one} old {other} old")), "+OK");
+    let _stream = begin_locking(&cluster, &one, &other, ms(200));
+    assert_eq!(metric(3, "store_transaction_entries"), "1");
+    cluster.cut_power(3);
+    cluster.heal();
+    sleep(ms(60_000));
+    cluster.declare_gone(3);
+    (cluster, one, other)
+}
+
 #[test]
 fn a_node_of_the_previous_release_that_returns_from_a_hang_gets_no_part_of_a_transaction() {
-    simulate_seeds(8, |seed| {
+    simulate_seeds(16, |seed| {
         kernel::set_outdated(3, true);
         let mut cluster = Cluster::of(3, OPTIONS);
         cluster.stop(3);
@@ -131,7 +146,7 @@ fn no_intent_is_restored_beside_a_node_of_the_previous_release() {
 
 #[test]
 fn a_join_completes_while_a_node_of_the_previous_release_is_refused() {
-    simulate(4, || {
+    simulate(12, || {
         kernel::set_outdated(3, true);
         let mut cluster = Cluster::of(3, OPTIONS);
         cluster.stop(3);
@@ -152,19 +167,10 @@ fn a_join_completes_while_a_node_of_the_previous_release_is_refused() {
 #[test]
 fn a_member_does_not_bring_an_intent_back_beside_the_previous_release() {
     simulate_seeds(4, |seed| {
-        let mut cluster = cluster_of(3, seed, "--replicas 1 --data --http 0.0.0.0:8800");
-        let (one, other) = (key_of("a", [2, 1, 3, 4]), key_of("b", [4, 3, 1, 2]));
-        assert_eq!(call(1, &format!("MSET {one} old {other} old")), "+OK");
-        let _stream = begin_locking(&cluster, &one, &other, ms(200));
-        assert_eq!(metric(3, "store_transaction_entries"), "1");
-        cluster.cut_power(3);
-        cluster.heal();
-        sleep(ms(60_000));
-        cluster.declare_gone(3);
+        let (mut cluster, one, other) = with_a_lost_intent(seed);
         kernel::set_outdated(4, true);
         cluster.start(4);
         cluster.settle();
-        // The second key would move from host 3 to host 4.
         cluster.start(3);
         assert_eq!(cluster.wait_for_end(3), 2);
         cluster.settle();
@@ -176,5 +182,44 @@ fn a_member_does_not_bring_an_intent_back_beside_the_previous_release() {
         cluster.start(3);
         cluster.settle();
         assert_eq!(both(4, &one, &other), "old");
+    });
+}
+
+#[test]
+fn a_restore_goes_on_after_a_node_of_the_previous_release_has_come_and_gone() {
+    simulate_seeds(4, |seed| {
+        let (mut cluster, one, other) =
+            with_two_keys(["--data", "--data --on-split stop"][seed as usize % 2]);
+        (1..=3).for_each(|host| cluster.cut_power(host));
+        let peer = format!("-h {}", location(1));
+        cluster.start_with(1, "");
+        kernel::set_outdated(4, true);
+        cluster.start_with(4, &peer);
+        sleep(ms(2_000));
+        cluster.kill(4);
+        sleep(ms(15_000));
+        cluster.start_with(2, &peer);
+        cluster.start_with(3, &peer);
+        cluster.settle_among(&[1, 2, 3]);
+        assert_eq!(both(2, &one, &other), "old");
+    });
+}
+
+#[test]
+fn a_member_that_returns_together_with_the_previous_release_gives_it_no_intent() {
+    simulate_seeds(4, |seed| {
+        let (mut cluster, one, _) = with_a_lost_intent(seed);
+        // Host 3 has loaded nothing when host 1 asks it, and loads its keys before host 1 has let host 4 in.
+        cluster.spoil(&[3], &[2], Link::DelaysCalls("rebalance_status", ms(200)));
+        cluster.spoil(&[2], &[3], Link::DelaysCalls("rebalance_status", ms(200)));
+        cluster.spoil(&[1], &[2], Link::DelaysCalls("pause_transactions", ms(450)));
+        cluster.start(3);
+        sleep(ms(100) * (1 + seed as u32 / 2 % 4));
+        kernel::set_outdated(4, true);
+        cluster.start_with(4, &format!("-h {}", location(1)));
+        sleep(ms(20_000));
+        cluster.heal();
+        cluster.settle();
+        assert_eq!(call(4, &format!("GET {one}")), "\"old");
     });
 }
