@@ -23,6 +23,11 @@ impl Membership {
         self.reconnect_at = now.monotonic;
     }
 
+    /// Returns the addresses that [`seed`](Self::seed) has added.
+    pub(crate) fn seeds(&self) -> Vec<Location> {
+        self.seeds.keys().cloned().collect()
+    }
+
     /// Does everything that is due and returns the calls to make. An early tick does nothing.
     pub fn tick(&mut self, now: Now) -> Vec<Action> {
         self.advance_to(now);

@@ -22,6 +22,7 @@ use crate::base::location::Location;
 use crate::base::parallel::parallel_map;
 use crate::diststore::{self as wire, NodeStats, StoreSyncClient, TStoreSyncClient};
 use crate::locator::{Gossip, TLocatorSyncClient};
+use crate::membership::networks_fit;
 use crate::node::Screen;
 use crate::protocol::features::{FEATURE_LEVEL, own_level};
 use crate::protocol::placement::ProcessId;
@@ -182,6 +183,22 @@ impl Releases {
         ))
     }
 
+    /// Fails if this node has yet to meet a part of its cluster that runs transactions. Those members may have let it
+    /// in already, and would then trust it to have asked them.
+    fn check_seeds(&self, view: &View) -> Result<(), String> {
+        let network = view.node.network();
+        let runs_transactions = |seed: &Location| {
+            self.call(seed, |client| client.topology()).is_ok_and(|it| {
+                it.feature_level >= Some(FEATURE_LEVEL)
+                    && networks_fit(&network, &it.network.unwrap_or_default())
+            })
+        };
+        if parallel_map(&view.node.missing_seeds(), PARALLEL, runs_transactions).contains(&true) {
+            return Err("this node lets no node of version 0.1.3 in before it has joined its running cluster".into());
+        }
+        Ok(())
+    }
+
     /// Puts the reason into the peer's log. A retired release logs no failed call, but it does log the name of a
     /// foreign cluster that calls it.
     fn explain_to(&self, peer: &Location) {
@@ -225,10 +242,14 @@ impl Screen for Releases {
         if view.has_earlier_member() {
             return Ok(());
         }
+        let is_joining = !view.routing().is_serving();
+        if is_joining {
+            self.check_seeds(&view)?;
+        }
         self.pause_transactions(&view, peer)?;
         // A joining node may not know all members yet. It states the lower level at once, so that they check for
         // themselves.
-        if level.is_none() && !view.routing().is_serving() {
+        if level.is_none() && is_joining {
             view.levels
                 .on_status(&ProcessId::new(peer.clone(), 0), level);
         }

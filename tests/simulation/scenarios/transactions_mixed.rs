@@ -1,6 +1,8 @@
 //! Tests that a node of the previous release can join, and never gets a part of a transaction. Its stand-in panics if
 //! it does.
 
+use thrifty_p2p::client::Transaction;
+
 use super::redis::resp::Resp;
 use super::redis::{OPTIONS, connect};
 use super::redis_crowds::{cluster_of, together};
@@ -221,5 +223,37 @@ fn a_member_that_returns_together_with_the_previous_release_gives_it_no_intent()
         cluster.heal();
         cluster.settle();
         assert_eq!(call(4, &format!("GET {one}")), "\"old");
+    });
+}
+
+#[test]
+fn no_joining_node_brings_along_the_previous_release_unchecked() {
+    simulate_seeds(4, |seed| {
+        let mut cluster = cluster_of(5, seed, "--data");
+        cluster.kill_with_proof(&[4, 5]);
+        cluster.settle();
+        // Unlike a commit record, the receipt of this call cannot be removed for a minute.
+        client(1)
+            .write_atomically(Transaction::new().put(b"a", b"1").put(b"b", b"1"))
+            .unwrap();
+        // The members let host 4 in, but it meets host 5 before it gets their replies.
+        cluster.spoil(&[1, 2, 3], &[4], Link::Delays(ms(100)));
+        cluster.spoil(&[5], &[1, 2, 3], Link::Rejects);
+        cluster.spoil(&[5], &[4], Link::DelaysCalls("exchange", ms(150)));
+        cluster.spoil(&[4], &[5], Link::DelaysCalls("exchange", ms(150)));
+        kernel::set_outdated(5, true);
+        cluster.start_with(4, "");
+        cluster.start_with(5, "");
+        sleep(ms(2_000));
+        cluster.heal();
+        sleep(ms(10_000));
+        assert_eq!(call(1, "SET c 1"), "+OK");
+        cluster.kill(5);
+        kernel::set_outdated(5, false);
+        cluster.start(5);
+        // Host 4 has heard from the previous release, so the members may refuse it for as long as they have the receipt.
+        sleep(ms(50_000));
+        cluster.settle();
+        assert_eq!(both(5, "a", "b"), "1");
     });
 }
