@@ -56,6 +56,9 @@ const RELAY_TIME: Duration = Duration::from_secs(30);
 /// A node that has kept a call waiting for this long is asked for the topology last.
 const SLOW_CALL: Duration = Duration::from_millis(200);
 
+/// How many former members the client remembers.
+const MAX_FORMER: usize = 8;
+
 /// The maximum number of messages that one call has in flight at a time.
 const PARALLEL: usize = 8;
 
@@ -91,6 +94,8 @@ impl Item for Vec<u8> {
 /// The client's current view of the cluster.
 struct Known {
     topology: Arc<Topology>,
+    /// The nodes that have most recently dropped out of the topology. They may return, and outlive the others.
+    former: Vec<Location>,
     /// When the topology must next be refreshed.
     stale_at: Instant,
     /// The nodes that could not be reached, each with the time until which it is avoided.
@@ -106,6 +111,7 @@ impl Known {
     fn new(peer: Location, now: Instant) -> Known {
         Known {
             topology: Arc::new(Topology::unknown(peer)),
+            former: Vec::new(),
             stale_at: now,
             failed: BTreeMap::new(),
             relay_until: now,
@@ -372,9 +378,26 @@ impl Router {
             }
             skipped.push(node.clone());
         }
+        if let Some(found) = self.ask_former_members(before, &skipped) {
+            return Some(found);
+        }
         // No node of our cluster replies, so its nodes have presumably restarted as a new cluster. That does not
         // follow behind a forwarded port, where the members' addresses never belonged to our cluster.
         if before.is_relayed() { None } else { foreign }
+    }
+
+    /// Returns the topology of a former member that has returned to the cluster of `before`.
+    fn ask_former_members(&self, before: &Topology, skipped: &[Location]) -> Option<Topology> {
+        let mut former = self.known().former.clone();
+        former.retain(|node| !skipped.contains(node));
+        let replies = parallel_map(&former, MAX_FORMER, |node| {
+            let reply = self.ask(node);
+            reply.inspect_err(|_| self.known().mark_failed(node, Instant::now()))
+        });
+        replies
+            .into_iter()
+            .flatten()
+            .find(|found| found.is_of_network(before))
     }
 
     /// Returns the node that is asked for the topology next, or `None` if all nodes are in `skipped`.
@@ -430,6 +453,9 @@ impl Router {
         if now < known.relay_until {
             topology = topology.relayed();
         }
+        let seen = known.topology.nodes().iter().chain(&known.former);
+        let former = seen.filter(|node| !topology.nodes().contains(node));
+        known.former = former.take(MAX_FORMER).cloned().collect();
         known.topology = Arc::new(topology);
         known.stale_at = now + MAX_AGE;
     }

@@ -39,6 +39,7 @@ PAUSE = 0.05  # the average pause before a retry
 FAILURE_PAUSE = 1.0  # how long a node is avoided after it failed
 RELAY_TIME = 30.0  # how long calls go through one node before the members' own addresses are tried again
 RELAY_RENEWAL = 5.0  # how long before the end of RELAY_TIME a hidden member is checked again
+MAX_FORMER = 8  # how many former members are remembered
 PROBED = range(FIRST_PORT, FIRST_PORT + 10)
 STORE = "diststore.Store"
 
@@ -99,6 +100,7 @@ class Peers:
         self._relay_until = 0.0
         self._hidden: str | None = None  # the unreachable member that is the reason for relaying
         self._names = self._given  # once known: the node that answered last, then all members
+        self._former: list[str] = []  # the latest members to drop out, which may return and outlive the others
         self._network = ""  # the cluster's id, once a node has reported it
         self._failed_at: dict[str, float] = {}
         self._pools: dict[str, Pool] = {}
@@ -307,17 +309,20 @@ class Peers:
             network, members, result = question(node)
             answer = network.partition("/")[2], [node.name, *members], result
             if self._network and answer[0] not in ("", self._network):
-                foreign.append(answer)
+                if node.name not in self._former:
+                    foreign.append(answer)
                 raise CallFailed(f"{node.name} belongs to another cluster", True)
             return answer
 
         try:
-            network, members, result = self.ask(of_this_network, deadline, others=self._given)
+            network, members, result = self.ask(of_this_network, deadline, others=[*self._given, *self._former])
         except Unavailable:
             # Behind a forwarded port, the members' addresses never led to our cluster.
             if not foreign or now() > deadline or self.is_relayed():
                 raise
             network, members, result = foreign[-1]
+        seen = dict.fromkeys([*self._names, *self._former])
+        self._former = [name for name in seen if name not in members and name not in self._given][:MAX_FORMER]
         self._network, self._names = network or self._network, members
         for gone in {*self._pools.copy(), *self._failed_at.copy()}.difference(members, self._given):
             self._pools.pop(gone, None)

@@ -107,6 +107,17 @@ class FailureTest(Case):
         store.close()
         self.assertEqual(list(store.members()), [second])
 
+    def test_a_former_member_is_found_when_all_known_nodes_are_gone(self) -> None:
+        first = self.node("--bootstrap")
+        second, store = self.node("-h", first, at="127.0.39.3:0"), Store(first)
+        eventually("both are known", lambda: len(store.members()) == 2)
+        self.kill(second)
+        eventually("it is gone", lambda: second not in store.members())
+        self.node("-h", first, at=second)
+        eventually("it is back", lambda: Store(second).status().is_safe and len(Store(first).members()) == 2)
+        self.kill(first)
+        self.assertIn(second, store.members())
+
     def test_a_store_is_not_safe_while_a_node_does_not_know_its_replicas_yet(self) -> None:
         store = Store(self.node("--bootstrap"))
         joining = NodeStats(keys=0, bytes=0, serving=False, silent=[])

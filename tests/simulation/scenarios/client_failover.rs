@@ -248,3 +248,20 @@ fn a_write_that_every_node_refuses_has_not_taken_effect() {
         assert!(error.may_have_taken_effect(), "{error}");
     });
 }
+
+#[test]
+fn a_ring_client_finds_a_former_member_when_all_that_it_knows_are_gone() {
+    simulate(2, || {
+        let mut cluster = Cluster::of(2, "");
+        let ring = RingClient::connect(&location(1)).unwrap();
+        cluster.leave(2);
+        cluster.settle();
+        sleep(ms(1_500));
+        ring.put(b"a", b"1").unwrap();
+        cluster.start(2);
+        cluster.settle();
+        cluster.leave(1);
+        cluster.settle();
+        assert_eq!(ring.get(b"a").unwrap().unwrap(), b"1");
+    });
+}
