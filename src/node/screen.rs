@@ -57,6 +57,13 @@ impl Node {
         screen.lower_level(sender.0, level)
     }
 
+    /// Applies [`Screen::lower_level`] to a node that states a lower level and asks for a vote. Gossip may still list
+    /// such a node, although the service has gone on without it.
+    pub(crate) fn screen_voter(&self, peer: &Location, level: Option<i32>) -> Result<(), String> {
+        let screen = self.shared.screen.get().filter(|it| it.is_lower(level));
+        screen.map_or(Ok(()), |screen| screen.lower_level(peer, level))
+    }
+
     /// Decodes a peer's gossip. An error says why it must not be merged.
     pub(super) fn decode_gossip(&self, encoded: locator::Gossip) -> Result<Gossip, String> {
         let level = encoded.feature_level;

@@ -178,8 +178,17 @@ impl Consensus {
         if level.is_none() {
             self.node.screen(peer, Some(generation))?;
         }
-        self.node
-            .screen_newcomers((peer, generation), level, [(peer, generation)].into_iter())?;
+        let lacks_sender = |own: Arc<LeaseStatus>| {
+            let mut members = own.configuration.members.iter();
+            members.all(|member| member.node != report.sender.node)
+        };
+        if self.agreement.lease_status().is_some_and(lacks_sender) {
+            self.node.screen_voter(peer, level)?;
+        } else {
+            let sender = (peer, generation);
+            self.node
+                .screen_newcomers(sender, level, [sender].into_iter())?;
+        }
         // The era of a new store ranks above the saved era, and would replace the votes of this node's own store.
         let is_other_era =
             |own: Arc<LeaseStatus>| own.configuration.id.founder != report.configuration_id.founder;

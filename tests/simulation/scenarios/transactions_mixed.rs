@@ -257,3 +257,22 @@ fn no_joining_node_brings_along_the_previous_release_unchecked() {
         assert_eq!(both(5, "a", "b"), "1");
     });
 }
+
+#[test]
+fn the_previous_release_is_screened_again_when_only_the_voters_have_dropped_it() {
+    simulate_seeds(4, |seed| {
+        kernel::set_outdated(3, true);
+        let cluster = Cluster::of(3, &format!("{OPTIONS} --on-split stop"));
+        // Gossip goes on, but the votes of host 3 do not arrive.
+        cluster.spoil(&[1, 2], &[3], Link::DelaysCalls("report", ms(60_000)));
+        cluster.spoil(&[3], &[1, 2], Link::DelaysCalls("report", ms(60_000)));
+        if seed % 2 == 0 {
+            cluster.stop(3);
+        }
+        assert!(kernel::eventually(ms(30_000), || call(1, "MSETNX a 1 b 1") == ":1"));
+        cluster.heal();
+        cluster.resume(3);
+        cluster.settle();
+        assert_eq!(both(3, "a", "b"), "1");
+    });
+}
