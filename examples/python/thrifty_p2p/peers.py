@@ -100,7 +100,7 @@ class Peers:
         self._relay_until = 0.0
         self._hidden: str | None = None  # the unreachable member that is the reason for relaying
         self._names = self._given  # once known: the node that answered last, then all members
-        self._former: list[str] = []  # the latest members to drop out, which may return and outlive the others
+        self._former: list[str] = []  # members that have dropped out, but may return and outlive the others
         self._network = ""  # the cluster's id, once a node has reported it
         self._failed_at: dict[str, float] = {}
         self._pools: dict[str, Pool] = {}
@@ -314,15 +314,16 @@ class Peers:
                 raise CallFailed(f"{node.name} belongs to another cluster", True)
             return answer
 
+        others = [*self._given, *self._former]
         try:
-            network, members, result = self.ask(of_this_network, deadline, others=[*self._given, *self._former])
+            network, members, result = self.ask(of_this_network, deadline, others=others)
         except Unavailable:
             # Behind a forwarded port, the members' addresses never led to our cluster.
             if not foreign or now() > deadline or self.is_relayed():
                 raise
             network, members, result = foreign[-1]
-        seen = dict.fromkeys([*self._names, *self._former])
-        self._former = [name for name in seen if name not in members and name not in self._given][:MAX_FORMER]
+        seen, kept = dict.fromkeys([*self._names, *self._former]), {*members, *self._given}
+        self._former = [name for name in seen if name not in kept][:MAX_FORMER]
         self._network, self._names = network or self._network, members
         for gone in {*self._pools.copy(), *self._failed_at.copy()}.difference(members, self._given):
             self._pools.pop(gone, None)

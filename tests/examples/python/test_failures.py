@@ -108,13 +108,13 @@ class FailureTest(Case):
         self.assertEqual(list(store.members()), [second])
 
     def test_a_former_member_is_found_when_all_known_nodes_are_gone(self) -> None:
-        first = self.node("--bootstrap")
-        second, store = self.node("-h", first, at="127.0.39.3:0"), Store(first)
+        first = self.node("--bootstrap", "--replicas", "2")
+        second, store = self.node("-h", first, at="127.0.39.3:0"), Store(first, timeout=5)
         eventually("both are known", lambda: len(store.members()) == 2)
         self.kill(second)
         eventually("it is gone", lambda: second not in store.members())
         self.node("-h", first, at=second)
-        eventually("it is back", lambda: Store(second).status().is_safe and len(Store(first).members()) == 2)
+        eventually("it has its keys", lambda: Store(second).status().is_safe)
         self.kill(first)
         self.assertIn(second, store.members())
 
