@@ -18,7 +18,7 @@
 //! A *receipt* is a value that expires, under the same prefix. It is empty if a client's transaction has been written,
 //! and otherwise has the position of the comparison that has failed, in decimal digits.
 
-use super::collections::{HEADER_LEN, Header, begin_value};
+use super::header::{HEADER_LEN, Header, begin_value};
 use super::lifetime::Lifetime;
 use super::placement::KeyBytes;
 use super::versions::{Entry, Value};

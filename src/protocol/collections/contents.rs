@@ -3,8 +3,8 @@
 use std::borrow::Cow;
 
 use super::collection::Collection;
-use super::header::{ENCODING, HEADER_LEN, Header, begin_value, has_header};
 use super::packed::{Packed, Source};
+use crate::protocol::header::{ENCODING, HEADER_LEN, Header, begin_value, has_header};
 use crate::protocol::versions::Value;
 
 /// The type of a string that has been given a header, because it begins with a header of its own.

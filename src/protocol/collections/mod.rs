@@ -8,14 +8,13 @@
 //! | `contents`, `display` | Tell a collection from a string, and show it. |
 //! | `collection` | Reads and changes the items of a collection. |
 //! | `edits`, `rope` | Hold the changes until the collection is encoded again. |
-//! | `packed`, `header` | Define the stored format. |
+//! | `packed` | Defines the stored format. |
 //! | `item` | Defines the four kinds, and their items. |
 
 mod collection;
 mod contents;
 pub(crate) mod display;
 mod edits;
-mod header;
 mod item;
 mod packed;
 mod rope;
@@ -24,6 +23,5 @@ mod tests;
 
 pub(crate) use self::collection::Collection;
 pub(crate) use self::contents::{Contents, stored_string};
-pub(crate) use self::header::{HEADER_LEN, Header, begin_value, has_header};
 pub(crate) use self::item::{Item, Kind};
 pub(crate) use self::packed::{Damaged, MAX_ITEM_OVERHEAD};

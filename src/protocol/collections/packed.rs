@@ -1,6 +1,6 @@
 //! `Packed`: a collection in encoding 1, which is read in place.
 //!
-//! These parts follow the [header](super::header). Each *number* is little-endian, and has W bytes.
+//! These parts follow the [header](crate::protocol::header). Each *number* is little-endian, and has W bytes.
 //!
 //! | part | content |
 //! |---|---|
@@ -17,8 +17,8 @@
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use super::header::{ENCODING, HEADER_LEN, Header, begin_value};
 use super::item::{Item, Kind};
+use crate::protocol::header::{ENCODING, HEADER_LEN, Header, begin_value};
 use crate::protocol::limits::MAX_VALUE;
 use crate::protocol::versions::Value;
 

@@ -4,9 +4,9 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::{Index, select};
 
-use super::header::{ENCODING, HEADER_LEN, begin_value};
 use super::packed::hash_of;
 use super::*;
+use crate::protocol::header::{ENCODING, HEADER_LEN, begin_value};
 
 type Model = Vec<(Vec<u8>, Vec<u8>)>;
 

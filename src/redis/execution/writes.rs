@@ -7,7 +7,7 @@ use smallvec::SmallVec;
 
 use super::task::Task;
 use crate::base::refusal::{RefusalKind, StoreError};
-use crate::protocol::collections::has_header;
+use crate::protocol::header::has_header;
 use crate::protocol::lifetime::Lifetime;
 use crate::protocol::request::{Executed, Terms, WriteRequest};
 use crate::redis::commands::key_state::Expiry;

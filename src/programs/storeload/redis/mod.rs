@@ -29,9 +29,9 @@ use crate::base::refusal::RefusalKind;
 use crate::client::bulk::load::{Failure, Line, ReadAhead, store_lines, write};
 use crate::client::ring::RingClient;
 use crate::programs::cli;
-use crate::protocol::collections::has_header;
 use crate::protocol::databases::{Database, MARKER};
 use crate::protocol::features::Feature;
+use crate::protocol::header::has_header;
 use source::{Source, describe};
 use url::Url;
 

@@ -3,7 +3,7 @@
 //! | bytes | content |
 //! |---|---|
 //! | 16 | the marker |
-//! | 1 | the type: a [`Kind`](super::Kind), 0 for a wrapped string, or 255 for a transaction's intent |
+//! | 1 | the type: a [`Kind`](super::collections::Kind), 0 for a wrapped string, or 255 for a transaction's intent |
 //! | 1 | the number of the encoding |
 //! | 4 | the length of the whole value, little-endian |
 //!
@@ -15,7 +15,7 @@ const MARKER: [u8; 16] = 0x999c_2a7a_797a_0ff2_f8d0_953a_883e_c015_u128.to_be_by
 pub(crate) const HEADER_LEN: usize = MARKER.len() + 6;
 
 /// The encoding of collections and wrapped strings that this release writes and reads.
-pub(super) const ENCODING: u8 = 1;
+pub(crate) const ENCODING: u8 = 1;
 
 pub(crate) struct Header {
     pub type_number: u8,
