@@ -154,6 +154,17 @@ struct Round {
 }
 
 /**
+ * A write whose value is the link to a large value. `src/protocol/large` defines links, patches, pieces
+ * and chunks.
+ */
+struct LinkedWrite {
+    1: Write request,
+    2: optional binary patch,
+    /** The node that has the content, or at least the base of the patch. */
+    3: locator.Location holder,
+}
+
+/**
  * A write that may depend on the key's current entry. Updates have methods of their own, so that an older
  * node cannot mistake one for a plain write or a deletion. All kinds but PLAIN are refused as UNSUPPORTED
  * while the cluster has legacy nodes or nodes with a feature level below 1.
@@ -168,6 +179,8 @@ struct Update {
     /** Narrows a `Write.if_version` of 0: the key must not even have a tombstone. Only nodes send it. */
     5: optional bool if_no_entry,
     6: optional Round round,
+    /** Takes the place of `request` if its value is a link, which an older node would store. Only nodes send it. */
+    7: optional LinkedWrite linked,
 }
 
 /** The result of one write. Check `refused` first, then `differs`. */
@@ -305,6 +318,11 @@ struct KeyRange {
     3: optional binary limit,
     /** Only for `scan`: read the keys as they were in this snapshot (see `take_snapshot`). */
     4: optional i64 snapshot,
+    /**
+     * True if a value of more than 16 MiB may be returned as a link. Otherwise a scan with values fails at
+     * such a value. In a snapshot, pass the link to `read_piece`. Outside one, call `fetch_link`.
+     */
+    5: optional bool accepts_links,
 }
 
 /** The steps of `take_snapshot`, in order. */
@@ -578,6 +596,8 @@ struct NodeStats {
     51: optional i32 cluster_size,
     /** A sentence for each kind of request or login that the node has denied within the last hour. */
     52: optional list<string> denials,
+    /** A sentence for each of the largest collections that are near their limit and have this node as primary. */
+    53: optional list<string> size_warnings,
 }
 
 /** What one node holds for a key. */
@@ -635,6 +655,10 @@ struct Copy {
      * version and the result, and take effect together or not at all.
      */
     12: optional list<Sum> sums,
+    /** Takes the place of `key` if the value has links, so that an older node rejects the write. */
+    13: optional binary linked_key,
+    /** The patch that leads to the value's last link. */
+    14: optional binary patch,
 }
 
 /** Says why a replica did not keep one of the writes in a `replicate` call. */
@@ -653,6 +677,8 @@ struct Rejection {
     5: optional RefusalKind kind,
     /** True if the space that the replica lacks is on its disk, and false if it is memory. */
     6: optional bool is_disk_full,
+    /** True if the replica is still copying a large value of the write, which must be sent again. */
+    7: optional bool lacks_content,
 }
 
 /** The result of `replicate`. */
@@ -807,7 +833,8 @@ struct RebalanceStatus {
     15: optional Saved saved_in_join,
     /**
      * Says which operations the sender supports. It is 4 in version 0.1.3, and nodes refuse a peer with less. Level 1
-     * has updates, watches and locks, level 2 databases and lock queues, 4 collections, and 5 transactions.
+     * has updates, watches and locks, level 2 databases and lock queues, 4 collections, and 5 transactions and
+     * large values.
      */
     16: optional i32 feature_level,
     /**
@@ -901,6 +928,8 @@ struct Pull {
     6: optional list<i64> digests,
     /** The digests of the puller's entries. The page ends at `end_bucket` at the latest. */
     7: optional RangeDigests range_digests,
+    /** True if large values may be returned as links. */
+    8: optional bool accepts_links,
 }
 
 /** One page of the keys that the puller replicates. */
@@ -1090,7 +1119,10 @@ service Store extends locator.Locator {
 
     /** Writes a value, and returns its version once all replicas have it. */
     i64 write(1: binary key, 2: binary value) throws (1: Refused refused),
-    /** Reads a key. The result has no value if the key is missing. */
+    /**
+     * Reads a key. The result has no value if the key is missing. Like all reads of whole values, it is refused as
+     * OVER_LIMIT for a Redis collection of more than 16 MiB.
+     */
     ReadResult fetch(1: binary key) throws (1: Refused refused),
     /** Deletes a key, and returns true if it had a value. */
     bool unset(1: binary key) throws (1: Refused refused),
@@ -1206,6 +1238,20 @@ service Store extends locator.Locator {
      */
     SortedKeys scan_sorted(1: i64 placement_id, 2: KeyRange range, 3: i32 limit, 4: bool with_values)
         throws (1: Refused refused),
+    /** Works like `fetch`, but returns a value of more than 16 MiB as a link for `read_piece` at this node. */
+    ReadResult fetch_link(1: binary key) throws (1: Refused refused),
+    /**
+     * Returns the records of a large value from the position `first` on, in about `max_bytes`. The node keeps the
+     * version `id` of the content for some seconds after it has returned the link or a piece.
+     */
+    binary read_piece(1: binary key, 2: binary id, 3: i32 first, 4: i32 max_bytes) throws (1: Refused refused),
+    /**
+     * Gives this node the records of a large collection from the position `first` on. Send all pieces in order, and
+     * then call `write_link`. The node drops them after half a minute without a call.
+     */
+    void write_piece(1: binary key, 2: binary link, 3: i32 first, 4: binary records) throws (1: Refused refused),
+    /** Works like `write_many` for one write, whose value is the link that was passed to `write_piece`. */
+    WriteResult write_link(1: Write request) throws (1: Refused refused),
     /**
      * Executes writes at their primary, which assigns their versions. `generation` names the process
      * that the caller expects. A process that has been declared down since then does nothing, because
@@ -1246,8 +1292,11 @@ service Store extends locator.Locator {
      * know the write, and -2 means that the result is not certain yet.
      */
     list<WriteResult> recall_writes(1: list<WriteId> ids) throws (1: Refused refused),
-    /** Reads keys from this node's own table, as their replica in the given placement. */
+    /** Reads keys from this node's own table, as their replica in the given placement. Large values are links. */
     list<ReadResult> fetch_as_owner(1: list<binary> keys, 2: i64 placement_id) throws (1: Refused refused),
+    /** Returns the chunk of a large value that has `count` records from the position `first` on. */
+    binary read_chunk(1: binary key, 2: binary id, 3: i32 first, 4: i32 count, 5: bool wants_all)
+        throws (1: Refused refused),
     /** A forwarded `wait_for_change`. It is refused unless this node is the key's first live replica. */
     ReadResult wait_as_owner(1: binary key, 2: i64 version, 3: i32 timeout) throws (1: Refused refused),
     /**
@@ -1328,7 +1377,7 @@ service Store extends locator.Locator {
     void mark_committed(1: NodeId primary, 2: i64 finished),
     /**
      * Stops transactions on several keys for some seconds, because a node that does not know them wants to join.
-     * Returns true if this node holds no intent, commit record or receipt.
+     * Returns true if this node holds no intent, commit record, receipt or value of more than 16 MiB.
      */
     bool pause_transactions(),
 }

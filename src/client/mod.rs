@@ -23,6 +23,7 @@
 
 pub mod bulk;
 mod by_node;
+mod large_values;
 mod listing;
 mod liveness;
 mod lock;

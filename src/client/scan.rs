@@ -20,6 +20,7 @@ use crate::base::batches::fitting;
 use crate::base::error::Error;
 use crate::diststore::{KeyPage, KeyRange, ListedKey, TStoreSyncClient};
 use crate::protocol::databases::{MARKER, is_listed};
+use crate::protocol::limits::MAX_VALUE;
 use crate::protocol::placement::Key;
 use crate::protocol::scan::network_scan::{Chunk, NetworkScan, RETRY, SETTLE_TIMEOUT, WARN_AFTER};
 use crate::protocol::scan::sorted_scan::SortedScan;
@@ -68,7 +69,10 @@ impl<'a> Scan<'a> {
 
     /// Works like [`new`](Scan::new), but always walks through the stripes of all keys, which are in ring order.
     pub fn by_stripes(client: &'a RingClient, prefix: &'a [u8], with_values: bool) -> Scan<'a> {
-        let range = KeyRange::new(prefix.to_vec(), None, None);
+        let range = KeyRange {
+            accepts_links: with_values.then_some(true),
+            ..KeyRange::new(prefix.to_vec(), None, None)
+        };
         let direct = NetworkScan::new(client, range, with_values);
         Scan {
             sorted: None,
@@ -86,6 +90,18 @@ impl<'a> Scan<'a> {
     /// # Errors
     /// Fails in the same cases as [`RingClient::list`].
     pub fn next_chunk(&mut self) -> Result<Option<Chunk>, Error> {
+        let mut chunk = self.next_with_links()?;
+        if let Some(Chunk { keys, .. }) = chunk.as_mut().filter(|_| self.with_values) {
+            for listed in keys.iter_mut().filter(|listed| needs_pieces(listed)) {
+                self.client.download_latest(listed)?;
+            }
+            keys.retain(|listed| listed.value.is_some());
+        }
+        Ok(chunk)
+    }
+
+    /// Works like [`next_chunk`](Scan::next_chunk), but the values that need pieces are links or are missing.
+    fn next_with_links(&mut self) -> Result<Option<Chunk>, Error> {
         if let Some(sorted) = &mut self.sorted {
             match sorted.next_keys(usize::MAX, Instant::now() + SETTLE_TIMEOUT) {
                 Ok(keys) => {
@@ -133,7 +149,8 @@ impl<'a> Scan<'a> {
             .map(|listed| listed.bytes.max(0) as usize);
         let count = fitting(sizes, MAX_BATCH_SIZE);
         let mut keys: Vec<ListedKey> = listing.keys.drain(..count).collect();
-        if self.with_values {
+        // A key that needs pieces fills a batch by itself.
+        if self.with_values && !keys.iter().any(needs_pieces) {
             keys = add_values(self.client, keys)?;
         }
         // Pages do not follow the stripes, so the remaining stripes are complete only with the last key.
@@ -141,6 +158,10 @@ impl<'a> Scan<'a> {
         let stripes = if is_last { STRIPES - first_stripe } else { 0 };
         Ok(Some(Chunk { keys, stripes }))
     }
+}
+
+fn needs_pieces(listed: &ListedKey) -> bool {
+    listed.bytes > MAX_VALUE as i64
 }
 
 /// Reads the values of `keys`, and leaves out the keys that have been deleted since they were listed.

@@ -11,7 +11,7 @@ use crate::base::parallel::parallel_map_for_client;
 use crate::base::retry::jittered;
 use crate::diststore::{KeyRange, SnapshotStep, TStoreSyncClient};
 use crate::protocol::placement::Placement;
-use crate::protocol::scan::network_scan::{Network, NetworkScan, SETTLE_TIMEOUT};
+use crate::protocol::scan::network_scan::{Chunk, Network, NetworkScan, SETTLE_TIMEOUT};
 use crate::sys::{Instant, random_bits, thread};
 
 /// The most members that are called at the same time. The writes of the first stay held until the last has replied.
@@ -69,13 +69,26 @@ impl<'a> Snapshot<'a> {
         }
     }
 
-    /// Returns a scan of the pairs whose keys start with `prefix`.
-    pub fn scan(&self, prefix: &[u8]) -> NetworkScan<'a, RingClient> {
+    /// Passes the pairs whose keys start with `prefix` to `visit`.
+    pub fn read(
+        &self,
+        prefix: &[u8],
+        mut visit: impl FnMut(Chunk) -> Result<(), Error>,
+    ) -> Result<(), Error> {
         let range = KeyRange {
             snapshot: Some(self.id),
+            accepts_links: Some(true),
             ..KeyRange::new(prefix.to_vec(), None, None)
         };
-        NetworkScan::new(self.client, range, true)
+        let mut scan = NetworkScan::new(self.client, range, true);
+        while let Some(mut chunk) = scan.next_chunk(Instant::now() + SETTLE_TIMEOUT)? {
+            chunk
+                .keys
+                .iter_mut()
+                .try_for_each(|listed| self.client.download_listed(listed))?;
+            visit(chunk)?;
+        }
+        Ok(())
     }
 
     fn at_all_members(&self, step: SnapshotStep) -> Result<(), Error> {

@@ -1049,6 +1049,102 @@ impl Default for Round {
 }
 
 //
+// LinkedWrite
+//
+
+/// A write whose value is the link to a large value. `src/protocol/large` defines links, patches, pieces
+/// and chunks.
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct LinkedWrite {
+  pub request: Option<Write>,
+  pub patch: Option<Vec<u8>>,
+  /// The node that has the content, or at least the base of the patch.
+  pub holder: Option<locator::Location>,
+}
+
+impl LinkedWrite {
+  pub fn new<F1, F2, F3>(request: F1, patch: F2, holder: F3) -> LinkedWrite where F1: Into<Option<Write>>, F2: Into<Option<Vec<u8>>>, F3: Into<Option<locator::Location>> {
+    LinkedWrite {
+      request: request.into(),
+      patch: patch.into(),
+      holder: holder.into(),
+    }
+  }
+}
+
+impl TSerializable for LinkedWrite {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<LinkedWrite> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<Write> = None;
+    let mut f_2: Option<Vec<u8>> = None;
+    let mut f_3: Option<locator::Location> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let val = Write::read_from_in_protocol(i_prot)?;
+          f_1 = Some(val);
+        },
+        2 => {
+          let val = i_prot.read_bytes()?;
+          f_2 = Some(val);
+        },
+        3 => {
+          let val = locator::Location::read_from_in_protocol(i_prot)?;
+          f_3 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = LinkedWrite {
+      request: f_1,
+      patch: f_2,
+      holder: f_3,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    if let Some(ref fld_var) = self.request {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.patch {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 2))?;
+      o_prot.write_bytes(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.holder {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 3))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+impl Default for LinkedWrite {
+  fn default() -> Self {
+    LinkedWrite{
+      request: None,
+      patch: Some(Vec::new()),
+      holder: None,
+    }
+  }
+}
+
+//
 // Update
 //
 
@@ -1066,6 +1162,8 @@ pub struct Update {
   /// Narrows a `Write.if_version` of 0: the key must not even have a tombstone. Only nodes send it.
   pub if_no_entry: Option<bool>,
   pub round: Option<Round>,
+  /// Takes the place of `request` if its value is a link, which an older node would store. Only nodes send it.
+  pub linked: Option<LinkedWrite>,
 }
 
 impl Update {
@@ -1077,6 +1175,7 @@ impl Update {
       expires_at: None,
       if_no_entry: None,
       round: None,
+      linked: None,
     }
   }
 }
@@ -1090,6 +1189,7 @@ impl TSerializable for Update {
     let mut f_4: Option<i64> = None;
     let mut f_5: Option<bool> = None;
     let mut f_6: Option<Round> = None;
+    let mut f_7: Option<LinkedWrite> = None;
     loop {
       let field_ident = i_prot.read_field_begin()?;
       if field_ident.field_type == TType::Stop {
@@ -1121,6 +1221,10 @@ impl TSerializable for Update {
           let val = Round::read_from_in_protocol(i_prot)?;
           f_6 = Some(val);
         },
+        7 => {
+          let val = LinkedWrite::read_from_in_protocol(i_prot)?;
+          f_7 = Some(val);
+        },
         _ => {
           i_prot.skip(field_ident.field_type)?;
         },
@@ -1135,6 +1239,7 @@ impl TSerializable for Update {
       expires_at: f_4,
       if_no_entry: f_5,
       round: f_6,
+      linked: f_7,
     };
     Ok(ret)
   }
@@ -1171,6 +1276,11 @@ impl TSerializable for Update {
       fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
+    if let Some(ref fld_var) = self.linked {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 7))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
   }
@@ -1185,6 +1295,7 @@ impl Default for Update {
       expires_at: Some(0),
       if_no_entry: Some(false),
       round: None,
+      linked: None,
     }
   }
 }
@@ -2241,6 +2352,9 @@ pub struct KeyRange {
   pub limit: Option<Vec<u8>>,
   /// Only for `scan`: read the keys as they were in this snapshot (see `take_snapshot`).
   pub snapshot: Option<i64>,
+  /// True if a value of more than 16 MiB may be returned as a link. Otherwise a scan with values fails at
+  /// such a value. In a snapshot, pass the link to `read_piece`. Outside one, call `fetch_link`.
+  pub accepts_links: Option<bool>,
 }
 
 impl KeyRange {
@@ -2250,6 +2364,7 @@ impl KeyRange {
       first: first.into(),
       limit: limit.into(),
       snapshot: None,
+      accepts_links: None,
     }
   }
 }
@@ -2261,6 +2376,7 @@ impl TSerializable for KeyRange {
     let mut f_2: Option<Vec<u8>> = Some(Vec::new());
     let mut f_3: Option<Vec<u8>> = None;
     let mut f_4: Option<i64> = None;
+    let mut f_5: Option<bool> = None;
     loop {
       let field_ident = i_prot.read_field_begin()?;
       if field_ident.field_type == TType::Stop {
@@ -2284,6 +2400,10 @@ impl TSerializable for KeyRange {
           let val = i_prot.read_i64()?;
           f_4 = Some(val);
         },
+        5 => {
+          let val = i_prot.read_bool()?;
+          f_5 = Some(val);
+        },
         _ => {
           i_prot.skip(field_ident.field_type)?;
         },
@@ -2296,6 +2416,7 @@ impl TSerializable for KeyRange {
       first: f_2,
       limit: f_3,
       snapshot: f_4,
+      accepts_links: f_5,
     };
     Ok(ret)
   }
@@ -2322,6 +2443,11 @@ impl TSerializable for KeyRange {
       o_prot.write_i64(fld_var)?;
       o_prot.write_field_end()?
     }
+    if let Some(fld_var) = self.accepts_links {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 5))?;
+      o_prot.write_bool(fld_var)?;
+      o_prot.write_field_end()?
+    }
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
   }
@@ -2334,6 +2460,7 @@ impl Default for KeyRange {
       first: Some(Vec::new()),
       limit: Some(Vec::new()),
       snapshot: Some(0),
+      accepts_links: Some(false),
     }
   }
 }
@@ -3564,6 +3691,8 @@ pub struct NodeStats {
   pub cluster_size: Option<i32>,
   /// A sentence for each kind of request or login that the node has denied within the last hour.
   pub denials: Option<Vec<String>>,
+  /// A sentence for each of the largest collections that are near their limit and have this node as primary.
+  pub size_warnings: Option<Vec<String>>,
 }
 
 impl NodeStats {
@@ -3609,6 +3738,7 @@ impl NodeStats {
       waiting: None,
       cluster_size: None,
       denials: None,
+      size_warnings: None,
     }
   }
 }
@@ -3656,6 +3786,7 @@ impl TSerializable for NodeStats {
     let mut f_50: Option<String> = None;
     let mut f_51: Option<i32> = None;
     let mut f_52: Option<Vec<String>> = None;
+    let mut f_53: Option<Vec<String>> = None;
     loop {
       let field_ident = i_prot.read_field_begin()?;
       if field_ident.field_type == TType::Stop {
@@ -3878,6 +4009,16 @@ impl TSerializable for NodeStats {
           i_prot.read_list_end()?;
           f_52 = Some(val);
         },
+        53 => {
+          let list_ident = i_prot.read_list_begin()?;
+          let mut val: Vec<String> = Vec::with_capacity(list_ident.size as usize);
+          for _ in 0..list_ident.size {
+            let list_elem_20 = i_prot.read_string()?;
+            val.push(list_elem_20);
+          }
+          i_prot.read_list_end()?;
+          f_53 = Some(val);
+        },
         _ => {
           i_prot.skip(field_ident.field_type)?;
         },
@@ -3926,6 +4067,7 @@ impl TSerializable for NodeStats {
       waiting: f_50,
       cluster_size: f_51,
       denials: f_52,
+      size_warnings: f_53,
     };
     Ok(ret)
   }
@@ -4169,6 +4311,15 @@ impl TSerializable for NodeStats {
       o_prot.write_list_end()?;
       o_prot.write_field_end()?
     }
+    if let Some(ref fld_var) = self.size_warnings {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 53))?;
+      o_prot.write_list_begin(&TListIdentifier::new(TType::String, fld_var.len() as i32))?;
+      for e in fld_var {
+        o_prot.write_string(e)?;
+      }
+      o_prot.write_list_end()?;
+      o_prot.write_field_end()?
+    }
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
   }
@@ -4217,6 +4368,7 @@ impl Default for NodeStats {
       waiting: Some("".to_owned()),
       cluster_size: Some(0),
       denials: Some(Vec::new()),
+      size_warnings: Some(Vec::new()),
     }
   }
 }
@@ -4460,6 +4612,10 @@ pub struct Copy {
   /// The increments that this write combines, in order. The last one has the id `id`. They share the
   /// version and the result, and take effect together or not at all.
   pub sums: Option<Vec<Sum>>,
+  /// Takes the place of `key` if the value has links, so that an older node rejects the write.
+  pub linked_key: Option<Vec<u8>>,
+  /// The patch that leads to the value's last link.
+  pub patch: Option<Vec<u8>>,
 }
 
 impl Copy {
@@ -4477,6 +4633,8 @@ impl Copy {
       expires_at: expires_at.into(),
       replaces: replaces.into(),
       sums: None,
+      linked_key: None,
+      patch: None,
     }
   }
 }
@@ -4496,6 +4654,8 @@ impl TSerializable for Copy {
     let mut f_10: Option<i64> = None;
     let mut f_11: Option<i64> = None;
     let mut f_12: Option<Vec<Sum>> = None;
+    let mut f_13: Option<Vec<u8>> = None;
+    let mut f_14: Option<Vec<u8>> = None;
     loop {
       let field_ident = i_prot.read_field_begin()?;
       if field_ident.field_type == TType::Stop {
@@ -4551,11 +4711,19 @@ impl TSerializable for Copy {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Sum> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_20 = Sum::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_20);
+            let list_elem_21 = Sum::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_21);
           }
           i_prot.read_list_end()?;
           f_12 = Some(val);
+        },
+        13 => {
+          let val = i_prot.read_bytes()?;
+          f_13 = Some(val);
+        },
+        14 => {
+          let val = i_prot.read_bytes()?;
+          f_14 = Some(val);
         },
         _ => {
           i_prot.skip(field_ident.field_type)?;
@@ -4577,6 +4745,8 @@ impl TSerializable for Copy {
       expires_at: f_10,
       replaces: f_11,
       sums: f_12,
+      linked_key: f_13,
+      patch: f_14,
     };
     Ok(ret)
   }
@@ -4647,6 +4817,16 @@ impl TSerializable for Copy {
       o_prot.write_list_end()?;
       o_prot.write_field_end()?
     }
+    if let Some(ref fld_var) = self.linked_key {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 13))?;
+      o_prot.write_bytes(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.patch {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 14))?;
+      o_prot.write_bytes(fld_var)?;
+      o_prot.write_field_end()?
+    }
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
   }
@@ -4667,6 +4847,8 @@ impl Default for Copy {
       expires_at: Some(0),
       replaces: Some(0),
       sums: Some(Vec::new()),
+      linked_key: Some(Vec::new()),
+      patch: Some(Vec::new()),
     }
   }
 }
@@ -4690,6 +4872,8 @@ pub struct Rejection {
   pub kind: Option<RefusalKind>,
   /// True if the space that the replica lacks is on its disk, and false if it is memory.
   pub is_disk_full: Option<bool>,
+  /// True if the replica is still copying a large value of the write, which must be sent again.
+  pub lacks_content: Option<bool>,
 }
 
 impl Rejection {
@@ -4701,6 +4885,7 @@ impl Rejection {
       finished: finished.into(),
       kind: None,
       is_disk_full: None,
+      lacks_content: None,
     }
   }
 }
@@ -4714,6 +4899,7 @@ impl TSerializable for Rejection {
     let mut f_4: Option<ReadResult> = None;
     let mut f_5: Option<RefusalKind> = None;
     let mut f_6: Option<bool> = None;
+    let mut f_7: Option<bool> = None;
     loop {
       let field_ident = i_prot.read_field_begin()?;
       if field_ident.field_type == TType::Stop {
@@ -4745,6 +4931,10 @@ impl TSerializable for Rejection {
           let val = i_prot.read_bool()?;
           f_6 = Some(val);
         },
+        7 => {
+          let val = i_prot.read_bool()?;
+          f_7 = Some(val);
+        },
         _ => {
           i_prot.skip(field_ident.field_type)?;
         },
@@ -4759,6 +4949,7 @@ impl TSerializable for Rejection {
       finished: f_4,
       kind: f_5,
       is_disk_full: f_6,
+      lacks_content: f_7,
     };
     Ok(ret)
   }
@@ -4795,6 +4986,11 @@ impl TSerializable for Rejection {
       o_prot.write_bool(fld_var)?;
       o_prot.write_field_end()?
     }
+    if let Some(fld_var) = self.lacks_content {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 7))?;
+      o_prot.write_bool(fld_var)?;
+      o_prot.write_field_end()?
+    }
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
   }
@@ -4809,6 +5005,7 @@ impl Default for Rejection {
       finished: None,
       kind: None,
       is_disk_full: Some(false),
+      lacks_content: Some(false),
     }
   }
 }
@@ -4863,8 +5060,8 @@ impl TSerializable for ReplicateResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Rejection> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_21 = Rejection::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_21);
+            let list_elem_22 = Rejection::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_22);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -4977,8 +5174,8 @@ impl TSerializable for Saved {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_22 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_22);
+            let list_elem_23 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_23);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -4987,8 +5184,8 @@ impl TSerializable for Saved {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_23 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_23);
+            let list_elem_24 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_24);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -5182,8 +5379,8 @@ impl TSerializable for Gap {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_24 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_24);
+            let list_elem_25 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_25);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -5192,8 +5389,8 @@ impl TSerializable for Gap {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_25 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_25);
+            let list_elem_26 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_26);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -5202,8 +5399,8 @@ impl TSerializable for Gap {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_26 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_26);
+            let list_elem_27 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_27);
           }
           i_prot.read_list_end()?;
           f_3 = Some(val);
@@ -5567,8 +5764,8 @@ impl TSerializable for BaseTerm {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_27 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_27);
+            let list_elem_28 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_28);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -5755,8 +5952,8 @@ impl TSerializable for Branch {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Term> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_28 = Term::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_28);
+            let list_elem_29 = Term::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_29);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -5765,8 +5962,8 @@ impl TSerializable for Branch {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Gap> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_29 = Gap::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_29);
+            let list_elem_30 = Gap::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_30);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -5887,8 +6084,8 @@ impl TSerializable for Lineage {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Term> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_30 = Term::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_30);
+            let list_elem_31 = Term::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_31);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -5897,8 +6094,8 @@ impl TSerializable for Lineage {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Gap> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_31 = Gap::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_31);
+            let list_elem_32 = Gap::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_32);
           }
           i_prot.read_list_end()?;
           f_3 = Some(val);
@@ -5907,8 +6104,8 @@ impl TSerializable for Lineage {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<AbsentMember> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_32 = AbsentMember::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_32);
+            let list_elem_33 = AbsentMember::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_33);
           }
           i_prot.read_list_end()?;
           f_4 = Some(val);
@@ -5917,8 +6114,8 @@ impl TSerializable for Lineage {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_33 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_33);
+            let list_elem_34 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_34);
           }
           i_prot.read_list_end()?;
           f_5 = Some(val);
@@ -5927,8 +6124,8 @@ impl TSerializable for Lineage {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Branch> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_34 = Branch::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_34);
+            let list_elem_35 = Branch::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_35);
           }
           i_prot.read_list_end()?;
           f_6 = Some(val);
@@ -5941,8 +6138,8 @@ impl TSerializable for Lineage {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<TermId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_35 = TermId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_35);
+            let list_elem_36 = TermId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_36);
           }
           i_prot.read_list_end()?;
           f_8 = Some(val);
@@ -5951,8 +6148,8 @@ impl TSerializable for Lineage {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_36 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_36);
+            let list_elem_37 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_37);
           }
           i_prot.read_list_end()?;
           f_9 = Some(val);
@@ -5961,8 +6158,8 @@ impl TSerializable for Lineage {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_37 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_37);
+            let list_elem_38 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_38);
           }
           i_prot.read_list_end()?;
           f_10 = Some(val);
@@ -6271,7 +6468,8 @@ pub struct RebalanceStatus {
   /// Sent instead of `saved` if the directory has no placement yet.
   pub saved_in_join: Option<Saved>,
   /// Says which operations the sender supports. It is 4 in version 0.1.3, and nodes refuse a peer with less. Level 1
-  /// has updates, watches and locks, level 2 databases and lock queues, 4 collections, and 5 transactions.
+  /// has updates, watches and locks, level 2 databases and lock queues, 4 collections, and 5 transactions and
+  /// large values.
   pub feature_level: Option<i32>,
   /// False if the sender has no keys yet, or has missed writes while it was out of service. It counts as
   /// true if it is absent.
@@ -6389,8 +6587,8 @@ impl TSerializable for RebalanceStatus {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_38 = i_prot.read_i64()?;
-            val.push(list_elem_38);
+            let list_elem_39 = i_prot.read_i64()?;
+            val.push(list_elem_39);
           }
           i_prot.read_list_end()?;
           f_6 = Some(val);
@@ -6447,8 +6645,8 @@ impl TSerializable for RebalanceStatus {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_39 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_39);
+            let list_elem_40 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_40);
           }
           i_prot.read_list_end()?;
           f_19 = Some(val);
@@ -6461,8 +6659,8 @@ impl TSerializable for RebalanceStatus {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<MissingDirectory> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_40 = MissingDirectory::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_40);
+            let list_elem_41 = MissingDirectory::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_41);
           }
           i_prot.read_list_end()?;
           f_21 = Some(val);
@@ -6475,8 +6673,8 @@ impl TSerializable for RebalanceStatus {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_41 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_41);
+            let list_elem_42 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_42);
           }
           i_prot.read_list_end()?;
           f_23 = Some(val);
@@ -6865,13 +7063,13 @@ impl TSerializable for PlacementHistory {
           let mut val: Vec<Vec<NodeId>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
             let list_ident = i_prot.read_list_begin()?;
-            let mut list_elem_42: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
+            let mut list_elem_43: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
             for _ in 0..list_ident.size {
-              let list_elem_43 = NodeId::read_from_in_protocol(i_prot)?;
-              list_elem_42.push(list_elem_43);
+              let list_elem_44 = NodeId::read_from_in_protocol(i_prot)?;
+              list_elem_43.push(list_elem_44);
             }
             i_prot.read_list_end()?;
-            val.push(list_elem_42);
+            val.push(list_elem_43);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -6896,8 +7094,8 @@ impl TSerializable for PlacementHistory {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_44 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_44);
+            let list_elem_45 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_45);
           }
           i_prot.read_list_end()?;
           f_6 = Some(val);
@@ -6914,8 +7112,8 @@ impl TSerializable for PlacementHistory {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Gap> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_45 = Gap::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_45);
+            let list_elem_46 = Gap::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_46);
           }
           i_prot.read_list_end()?;
           f_9 = Some(val);
@@ -7268,9 +7466,9 @@ impl TSerializable for RangeDigests {
           let map_ident = i_prot.read_map_begin()?;
           let mut val: BTreeMap<i32, i64> = BTreeMap::new();
           for _ in 0..map_ident.size {
-            let map_key_46 = i_prot.read_i32()?;
-            let map_val_47 = i_prot.read_i64()?;
-            val.insert(map_key_46, map_val_47);
+            let map_key_47 = i_prot.read_i32()?;
+            let map_val_48 = i_prot.read_i64()?;
+            val.insert(map_key_47, map_val_48);
           }
           i_prot.read_map_end()?;
           f_2 = Some(val);
@@ -7338,6 +7536,8 @@ pub struct Pull {
   pub digests: Option<Vec<i64>>,
   /// The digests of the puller's entries. The page ends at `end_bucket` at the latest.
   pub range_digests: Option<RangeDigests>,
+  /// True if large values may be returned as links.
+  pub accepts_links: Option<bool>,
 }
 
 impl Pull {
@@ -7350,6 +7550,7 @@ impl Pull {
       cursor: cursor.into(),
       digests: digests.into(),
       range_digests: None,
+      accepts_links: None,
     }
   }
 }
@@ -7364,6 +7565,7 @@ impl TSerializable for Pull {
     let mut f_5: Option<Cursor> = None;
     let mut f_6: Option<Vec<i64>> = None;
     let mut f_7: Option<RangeDigests> = None;
+    let mut f_8: Option<bool> = None;
     loop {
       let field_ident = i_prot.read_field_begin()?;
       if field_ident.field_type == TType::Stop {
@@ -7387,8 +7589,8 @@ impl TSerializable for Pull {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_48 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_48);
+            let list_elem_49 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_49);
           }
           i_prot.read_list_end()?;
           f_4 = Some(val);
@@ -7401,8 +7603,8 @@ impl TSerializable for Pull {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_49 = i_prot.read_i64()?;
-            val.push(list_elem_49);
+            let list_elem_50 = i_prot.read_i64()?;
+            val.push(list_elem_50);
           }
           i_prot.read_list_end()?;
           f_6 = Some(val);
@@ -7410,6 +7612,10 @@ impl TSerializable for Pull {
         7 => {
           let val = RangeDigests::read_from_in_protocol(i_prot)?;
           f_7 = Some(val);
+        },
+        8 => {
+          let val = i_prot.read_bool()?;
+          f_8 = Some(val);
         },
         _ => {
           i_prot.skip(field_ident.field_type)?;
@@ -7426,6 +7632,7 @@ impl TSerializable for Pull {
       cursor: f_5,
       digests: f_6,
       range_digests: f_7,
+      accepts_links: f_8,
     };
     Ok(ret)
   }
@@ -7475,6 +7682,11 @@ impl TSerializable for Pull {
       fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
+    if let Some(fld_var) = self.accepts_links {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 8))?;
+      o_prot.write_bool(fld_var)?;
+      o_prot.write_field_end()?
+    }
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
   }
@@ -7490,6 +7702,7 @@ impl Default for Pull {
       cursor: None,
       digests: Some(Vec::new()),
       range_digests: None,
+      accepts_links: Some(false),
     }
   }
 }
@@ -7543,8 +7756,8 @@ impl TSerializable for Page {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<KeyValue> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_50 = KeyValue::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_50);
+            let list_elem_51 = KeyValue::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_51);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -7561,8 +7774,8 @@ impl TSerializable for Page {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i32> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_51 = i_prot.read_i32()?;
-            val.push(list_elem_51);
+            let list_elem_52 = i_prot.read_i32()?;
+            val.push(list_elem_52);
           }
           i_prot.read_list_end()?;
           f_4 = Some(val);
@@ -7571,8 +7784,8 @@ impl TSerializable for Page {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i32> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_52 = i_prot.read_i32()?;
-            val.push(list_elem_52);
+            let list_elem_53 = i_prot.read_i32()?;
+            val.push(list_elem_53);
           }
           i_prot.read_list_end()?;
           f_5 = Some(val);
@@ -7867,8 +8080,8 @@ impl TSerializable for RecentWrites {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<RecentWrite> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_53 = RecentWrite::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_53);
+            let list_elem_54 = RecentWrite::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_54);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -7991,8 +8204,8 @@ impl TSerializable for CommittedKeys {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_54 = i_prot.read_bytes()?;
-            val.push(list_elem_54);
+            let list_elem_55 = i_prot.read_bytes()?;
+            val.push(list_elem_55);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -8327,8 +8540,8 @@ impl TSerializable for Configuration {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Seat> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_55 = Seat::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_55);
+            let list_elem_56 = Seat::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_56);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -8337,8 +8550,8 @@ impl TSerializable for Configuration {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Seat> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_56 = Seat::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_56);
+            let list_elem_57 = Seat::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_57);
           }
           i_prot.read_list_end()?;
           f_3 = Some(val);
@@ -8351,8 +8564,8 @@ impl TSerializable for Configuration {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Seat> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_57 = Seat::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_57);
+            let list_elem_58 = Seat::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_58);
           }
           i_prot.read_list_end()?;
           f_5 = Some(val);
@@ -8668,8 +8881,8 @@ impl TSerializable for Relayed {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_58 = i_prot.read_i64()?;
-            val.push(list_elem_58);
+            let list_elem_59 = i_prot.read_i64()?;
+            val.push(list_elem_59);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -8877,8 +9090,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_59 = i_prot.read_i64()?;
-            val.push(list_elem_59);
+            let list_elem_60 = i_prot.read_i64()?;
+            val.push(list_elem_60);
           }
           i_prot.read_list_end()?;
           f_9 = Some(val);
@@ -8887,8 +9100,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_60 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_60);
+            let list_elem_61 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_61);
           }
           i_prot.read_list_end()?;
           f_10 = Some(val);
@@ -8897,8 +9110,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_61 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_61);
+            let list_elem_62 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_62);
           }
           i_prot.read_list_end()?;
           f_11 = Some(val);
@@ -8907,8 +9120,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_62 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_62);
+            let list_elem_63 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_63);
           }
           i_prot.read_list_end()?;
           f_12 = Some(val);
@@ -8917,8 +9130,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_63 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_63);
+            let list_elem_64 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_64);
           }
           i_prot.read_list_end()?;
           f_13 = Some(val);
@@ -9217,8 +9430,8 @@ impl TSerializable for Promises {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_64 = i_prot.read_i64()?;
-            val.push(list_elem_64);
+            let list_elem_65 = i_prot.read_i64()?;
+            val.push(list_elem_65);
           }
           i_prot.read_list_end()?;
           f_6 = Some(val);
@@ -9306,7 +9519,8 @@ pub trait TStoreSyncClient : locator::TLocatorSyncClient {
   fn put(&mut self, key: Vec<u8>, value: Vec<u8>) -> thrift::Result<()>;
   /// Writes a value, and returns its version once all replicas have it.
   fn write(&mut self, key: Vec<u8>, value: Vec<u8>) -> thrift::Result<i64>;
-  /// Reads a key. The result has no value if the key is missing.
+  /// Reads a key. The result has no value if the key is missing. Like all reads of whole values, it is refused as
+  /// OVER_LIMIT for a Redis collection of more than 16 MiB.
   fn fetch(&mut self, key: Vec<u8>) -> thrift::Result<ReadResult>;
   /// Deletes a key, and returns true if it had a value.
   fn unset(&mut self, key: Vec<u8>) -> thrift::Result<bool>;
@@ -9420,6 +9634,28 @@ pub trait TStoreSyncClient : locator::TLocatorSyncClient {
   fn scan_sorted(&mut self, placement_id: i64, range: KeyRange, limit: i32, with_values: bool) -> thrift::Result<SortedKeys> {
     Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method scan_sorted"))
   }
+  /// Works like `fetch`, but returns a value of more than 16 MiB as a link for `read_piece` at this node.
+  #[allow(unused_variables)]
+  fn fetch_link(&mut self, key: Vec<u8>) -> thrift::Result<ReadResult> {
+    Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method fetch_link"))
+  }
+  /// Returns the records of a large value from the position `first` on, in about `max_bytes`. The node keeps the
+  /// version `id` of the content for some seconds after it has returned the link or a piece.
+  #[allow(unused_variables)]
+  fn read_piece(&mut self, key: Vec<u8>, id: Vec<u8>, first: i32, max_bytes: i32) -> thrift::Result<Vec<u8>> {
+    Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method read_piece"))
+  }
+  /// Gives this node the records of a large collection from the position `first` on. Send all pieces in order, and
+  /// then call `write_link`. The node drops them after half a minute without a call.
+  #[allow(unused_variables)]
+  fn write_piece(&mut self, key: Vec<u8>, link: Vec<u8>, first: i32, records: Vec<u8>) -> thrift::Result<()> {
+    Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method write_piece"))
+  }
+  /// Works like `write_many` for one write, whose value is the link that was passed to `write_piece`.
+  #[allow(unused_variables)]
+  fn write_link(&mut self, request: Write) -> thrift::Result<WriteResult> {
+    Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method write_link"))
+  }
   /// Executes writes at their primary, which assigns their versions. `generation` names the process
   /// that the caller expects. A process that has been declared down since then does nothing, because
   /// the caller may have turned to another primary. With no writes, the call just returns the clock.
@@ -9449,8 +9685,13 @@ pub trait TStoreSyncClient : locator::TLocatorSyncClient {
   /// Looks writes up in this node's result cache. Version 0 in a result means that the node does not
   /// know the write, and -2 means that the result is not certain yet.
   fn recall_writes(&mut self, ids: Vec<WriteId>) -> thrift::Result<Vec<WriteResult>>;
-  /// Reads keys from this node's own table, as their replica in the given placement.
+  /// Reads keys from this node's own table, as their replica in the given placement. Large values are links.
   fn fetch_as_owner(&mut self, keys: Vec<Vec<u8>>, placement_id: i64) -> thrift::Result<Vec<ReadResult>>;
+  /// Returns the chunk of a large value that has `count` records from the position `first` on.
+  #[allow(unused_variables)]
+  fn read_chunk(&mut self, key: Vec<u8>, id: Vec<u8>, first: i32, count: i32, wants_all: bool) -> thrift::Result<Vec<u8>> {
+    Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method read_chunk"))
+  }
   /// A forwarded `wait_for_change`. It is refused unless this node is the key's first live replica.
   #[allow(unused_variables)]
   fn wait_as_owner(&mut self, key: Vec<u8>, version: i64, timeout: i32) -> thrift::Result<ReadResult> {
@@ -9550,7 +9791,7 @@ pub trait TStoreSyncClient : locator::TLocatorSyncClient {
     Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method mark_committed"))
   }
   /// Stops transactions on several keys for some seconds, because a node that does not know them wants to join.
-  /// Returns true if this node holds no intent, commit record or receipt.
+  /// Returns true if this node holds no intent, commit record, receipt or value of more than 16 MiB.
   #[allow(unused_variables)]
   fn pause_transactions(&mut self) -> thrift::Result<bool> {
     Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method pause_transactions"))
@@ -10191,6 +10432,114 @@ impl <C: TThriftClient + TStoreSyncClientMarker + locator::TLocatorSyncClientMar
       result.ok_or()
     }
   }
+  fn fetch_link(&mut self, key: Vec<u8>) -> thrift::Result<ReadResult> {
+    (
+      {
+        self.increment_sequence_number();
+        let message_ident = TMessageIdentifier::new("fetch_link", TMessageType::Call, self.sequence_number());
+        let call_args = StoreFetchLinkArgs { key };
+        self.o_prot_mut().write_message_begin(&message_ident)?;
+        call_args.write_to_out_protocol(self.o_prot_mut())?;
+        self.o_prot_mut().write_message_end()?;
+        self.o_prot_mut().flush()
+      }
+    )?;
+    {
+      let message_ident = self.i_prot_mut().read_message_begin()?;
+      verify_expected_sequence_number(self.sequence_number(), message_ident.sequence_number)?;
+      verify_expected_service_call("fetch_link", &message_ident.name)?;
+      if message_ident.message_type == TMessageType::Exception {
+        let remote_error = thrift::Error::read_application_error_from_in_protocol(self.i_prot_mut())?;
+        self.i_prot_mut().read_message_end()?;
+        return Err(thrift::Error::Application(remote_error))
+      }
+      verify_expected_message_type(TMessageType::Reply, message_ident.message_type)?;
+      let result = StoreFetchLinkResult::read_from_in_protocol(self.i_prot_mut())?;
+      self.i_prot_mut().read_message_end()?;
+      result.ok_or()
+    }
+  }
+  fn read_piece(&mut self, key: Vec<u8>, id: Vec<u8>, first: i32, max_bytes: i32) -> thrift::Result<Vec<u8>> {
+    (
+      {
+        self.increment_sequence_number();
+        let message_ident = TMessageIdentifier::new("read_piece", TMessageType::Call, self.sequence_number());
+        let call_args = StoreReadPieceArgs { key, id, first, max_bytes };
+        self.o_prot_mut().write_message_begin(&message_ident)?;
+        call_args.write_to_out_protocol(self.o_prot_mut())?;
+        self.o_prot_mut().write_message_end()?;
+        self.o_prot_mut().flush()
+      }
+    )?;
+    {
+      let message_ident = self.i_prot_mut().read_message_begin()?;
+      verify_expected_sequence_number(self.sequence_number(), message_ident.sequence_number)?;
+      verify_expected_service_call("read_piece", &message_ident.name)?;
+      if message_ident.message_type == TMessageType::Exception {
+        let remote_error = thrift::Error::read_application_error_from_in_protocol(self.i_prot_mut())?;
+        self.i_prot_mut().read_message_end()?;
+        return Err(thrift::Error::Application(remote_error))
+      }
+      verify_expected_message_type(TMessageType::Reply, message_ident.message_type)?;
+      let result = StoreReadPieceResult::read_from_in_protocol(self.i_prot_mut())?;
+      self.i_prot_mut().read_message_end()?;
+      result.ok_or()
+    }
+  }
+  fn write_piece(&mut self, key: Vec<u8>, link: Vec<u8>, first: i32, records: Vec<u8>) -> thrift::Result<()> {
+    (
+      {
+        self.increment_sequence_number();
+        let message_ident = TMessageIdentifier::new("write_piece", TMessageType::Call, self.sequence_number());
+        let call_args = StoreWritePieceArgs { key, link, first, records };
+        self.o_prot_mut().write_message_begin(&message_ident)?;
+        call_args.write_to_out_protocol(self.o_prot_mut())?;
+        self.o_prot_mut().write_message_end()?;
+        self.o_prot_mut().flush()
+      }
+    )?;
+    {
+      let message_ident = self.i_prot_mut().read_message_begin()?;
+      verify_expected_sequence_number(self.sequence_number(), message_ident.sequence_number)?;
+      verify_expected_service_call("write_piece", &message_ident.name)?;
+      if message_ident.message_type == TMessageType::Exception {
+        let remote_error = thrift::Error::read_application_error_from_in_protocol(self.i_prot_mut())?;
+        self.i_prot_mut().read_message_end()?;
+        return Err(thrift::Error::Application(remote_error))
+      }
+      verify_expected_message_type(TMessageType::Reply, message_ident.message_type)?;
+      let result = StoreWritePieceResult::read_from_in_protocol(self.i_prot_mut())?;
+      self.i_prot_mut().read_message_end()?;
+      result.ok_or()
+    }
+  }
+  fn write_link(&mut self, request: Write) -> thrift::Result<WriteResult> {
+    (
+      {
+        self.increment_sequence_number();
+        let message_ident = TMessageIdentifier::new("write_link", TMessageType::Call, self.sequence_number());
+        let call_args = StoreWriteLinkArgs { request };
+        self.o_prot_mut().write_message_begin(&message_ident)?;
+        call_args.write_to_out_protocol(self.o_prot_mut())?;
+        self.o_prot_mut().write_message_end()?;
+        self.o_prot_mut().flush()
+      }
+    )?;
+    {
+      let message_ident = self.i_prot_mut().read_message_begin()?;
+      verify_expected_sequence_number(self.sequence_number(), message_ident.sequence_number)?;
+      verify_expected_service_call("write_link", &message_ident.name)?;
+      if message_ident.message_type == TMessageType::Exception {
+        let remote_error = thrift::Error::read_application_error_from_in_protocol(self.i_prot_mut())?;
+        self.i_prot_mut().read_message_end()?;
+        return Err(thrift::Error::Application(remote_error))
+      }
+      verify_expected_message_type(TMessageType::Reply, message_ident.message_type)?;
+      let result = StoreWriteLinkResult::read_from_in_protocol(self.i_prot_mut())?;
+      self.i_prot_mut().read_message_end()?;
+      result.ok_or()
+    }
+  }
   fn write_as_primary(&mut self, writes: Vec<Write>, generation: i64) -> thrift::Result<PrimaryReply> {
     (
       {
@@ -10430,6 +10779,33 @@ impl <C: TThriftClient + TStoreSyncClientMarker + locator::TLocatorSyncClientMar
       }
       verify_expected_message_type(TMessageType::Reply, message_ident.message_type)?;
       let result = StoreFetchAsOwnerResult::read_from_in_protocol(self.i_prot_mut())?;
+      self.i_prot_mut().read_message_end()?;
+      result.ok_or()
+    }
+  }
+  fn read_chunk(&mut self, key: Vec<u8>, id: Vec<u8>, first: i32, count: i32, wants_all: bool) -> thrift::Result<Vec<u8>> {
+    (
+      {
+        self.increment_sequence_number();
+        let message_ident = TMessageIdentifier::new("read_chunk", TMessageType::Call, self.sequence_number());
+        let call_args = StoreReadChunkArgs { key, id, first, count, wants_all };
+        self.o_prot_mut().write_message_begin(&message_ident)?;
+        call_args.write_to_out_protocol(self.o_prot_mut())?;
+        self.o_prot_mut().write_message_end()?;
+        self.o_prot_mut().flush()
+      }
+    )?;
+    {
+      let message_ident = self.i_prot_mut().read_message_begin()?;
+      verify_expected_sequence_number(self.sequence_number(), message_ident.sequence_number)?;
+      verify_expected_service_call("read_chunk", &message_ident.name)?;
+      if message_ident.message_type == TMessageType::Exception {
+        let remote_error = thrift::Error::read_application_error_from_in_protocol(self.i_prot_mut())?;
+        self.i_prot_mut().read_message_end()?;
+        return Err(thrift::Error::Application(remote_error))
+      }
+      verify_expected_message_type(TMessageType::Reply, message_ident.message_type)?;
+      let result = StoreReadChunkResult::read_from_in_protocol(self.i_prot_mut())?;
       self.i_prot_mut().read_message_end()?;
       result.ok_or()
     }
@@ -11014,7 +11390,8 @@ pub trait StoreSyncHandler : locator::LocatorSyncHandler {
   fn handle_put(&self, key: Vec<u8>, value: Vec<u8>) -> thrift::Result<()>;
   /// Writes a value, and returns its version once all replicas have it.
   fn handle_write(&self, key: Vec<u8>, value: Vec<u8>) -> thrift::Result<i64>;
-  /// Reads a key. The result has no value if the key is missing.
+  /// Reads a key. The result has no value if the key is missing. Like all reads of whole values, it is refused as
+  /// OVER_LIMIT for a Redis collection of more than 16 MiB.
   fn handle_fetch(&self, key: Vec<u8>) -> thrift::Result<ReadResult>;
   /// Deletes a key, and returns true if it had a value.
   fn handle_unset(&self, key: Vec<u8>) -> thrift::Result<bool>;
@@ -11128,6 +11505,28 @@ pub trait StoreSyncHandler : locator::LocatorSyncHandler {
   fn handle_scan_sorted(&self, placement_id: i64, range: KeyRange, limit: i32, with_values: bool) -> thrift::Result<SortedKeys> {
     Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method scan_sorted"))
   }
+  /// Works like `fetch`, but returns a value of more than 16 MiB as a link for `read_piece` at this node.
+  #[allow(unused_variables)]
+  fn handle_fetch_link(&self, key: Vec<u8>) -> thrift::Result<ReadResult> {
+    Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method fetch_link"))
+  }
+  /// Returns the records of a large value from the position `first` on, in about `max_bytes`. The node keeps the
+  /// version `id` of the content for some seconds after it has returned the link or a piece.
+  #[allow(unused_variables)]
+  fn handle_read_piece(&self, key: Vec<u8>, id: Vec<u8>, first: i32, max_bytes: i32) -> thrift::Result<Vec<u8>> {
+    Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method read_piece"))
+  }
+  /// Gives this node the records of a large collection from the position `first` on. Send all pieces in order, and
+  /// then call `write_link`. The node drops them after half a minute without a call.
+  #[allow(unused_variables)]
+  fn handle_write_piece(&self, key: Vec<u8>, link: Vec<u8>, first: i32, records: Vec<u8>) -> thrift::Result<()> {
+    Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method write_piece"))
+  }
+  /// Works like `write_many` for one write, whose value is the link that was passed to `write_piece`.
+  #[allow(unused_variables)]
+  fn handle_write_link(&self, request: Write) -> thrift::Result<WriteResult> {
+    Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method write_link"))
+  }
   /// Executes writes at their primary, which assigns their versions. `generation` names the process
   /// that the caller expects. A process that has been declared down since then does nothing, because
   /// the caller may have turned to another primary. With no writes, the call just returns the clock.
@@ -11157,8 +11556,13 @@ pub trait StoreSyncHandler : locator::LocatorSyncHandler {
   /// Looks writes up in this node's result cache. Version 0 in a result means that the node does not
   /// know the write, and -2 means that the result is not certain yet.
   fn handle_recall_writes(&self, ids: Vec<WriteId>) -> thrift::Result<Vec<WriteResult>>;
-  /// Reads keys from this node's own table, as their replica in the given placement.
+  /// Reads keys from this node's own table, as their replica in the given placement. Large values are links.
   fn handle_fetch_as_owner(&self, keys: Vec<Vec<u8>>, placement_id: i64) -> thrift::Result<Vec<ReadResult>>;
+  /// Returns the chunk of a large value that has `count` records from the position `first` on.
+  #[allow(unused_variables)]
+  fn handle_read_chunk(&self, key: Vec<u8>, id: Vec<u8>, first: i32, count: i32, wants_all: bool) -> thrift::Result<Vec<u8>> {
+    Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method read_chunk"))
+  }
   /// A forwarded `wait_for_change`. It is refused unless this node is the key's first live replica.
   #[allow(unused_variables)]
   fn handle_wait_as_owner(&self, key: Vec<u8>, version: i64, timeout: i32) -> thrift::Result<ReadResult> {
@@ -11258,7 +11662,7 @@ pub trait StoreSyncHandler : locator::LocatorSyncHandler {
     Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method mark_committed"))
   }
   /// Stops transactions on several keys for some seconds, because a node that does not know them wants to join.
-  /// Returns true if this node holds no intent, commit record or receipt.
+  /// Returns true if this node holds no intent, commit record, receipt or value of more than 16 MiB.
   #[allow(unused_variables)]
   fn handle_pause_transactions(&self) -> thrift::Result<bool> {
     Err(thrift::new_application_error(ApplicationErrorKind::UnknownMethod, "unknown method pause_transactions"))
@@ -11344,6 +11748,18 @@ impl <H: StoreSyncHandler> StoreSyncProcessor<H> {
   fn process_scan_sorted(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     TStoreProcessFunctions::process_scan_sorted(&self.handler, incoming_sequence_number, i_prot, o_prot)
   }
+  fn process_fetch_link(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    TStoreProcessFunctions::process_fetch_link(&self.handler, incoming_sequence_number, i_prot, o_prot)
+  }
+  fn process_read_piece(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    TStoreProcessFunctions::process_read_piece(&self.handler, incoming_sequence_number, i_prot, o_prot)
+  }
+  fn process_write_piece(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    TStoreProcessFunctions::process_write_piece(&self.handler, incoming_sequence_number, i_prot, o_prot)
+  }
+  fn process_write_link(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    TStoreProcessFunctions::process_write_link(&self.handler, incoming_sequence_number, i_prot, o_prot)
+  }
   fn process_write_as_primary(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     TStoreProcessFunctions::process_write_as_primary(&self.handler, incoming_sequence_number, i_prot, o_prot)
   }
@@ -11370,6 +11786,9 @@ impl <H: StoreSyncHandler> StoreSyncProcessor<H> {
   }
   fn process_fetch_as_owner(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     TStoreProcessFunctions::process_fetch_as_owner(&self.handler, incoming_sequence_number, i_prot, o_prot)
+  }
+  fn process_read_chunk(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    TStoreProcessFunctions::process_read_chunk(&self.handler, incoming_sequence_number, i_prot, o_prot)
   }
   fn process_wait_as_owner(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     TStoreProcessFunctions::process_wait_as_owner(&self.handler, incoming_sequence_number, i_prot, o_prot)
@@ -12823,6 +13242,246 @@ impl TStoreProcessFunctions {
       },
     }
   }
+  pub fn process_fetch_link<H: StoreSyncHandler>(handler: &H, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let args = StoreFetchLinkArgs::read_from_in_protocol(i_prot)?;
+    match handler.handle_fetch_link(args.key) {
+      Ok(handler_return) => {
+        let message_ident = TMessageIdentifier::new("fetch_link", TMessageType::Reply, incoming_sequence_number);
+        o_prot.write_message_begin(&message_ident)?;
+        let ret = StoreFetchLinkResult { result_value: Some(handler_return), refused: None };
+        ret.write_to_out_protocol(o_prot)?;
+        o_prot.write_message_end()?;
+        o_prot.flush()
+      },
+      Err(e) => {
+        match e {
+          thrift::Error::User(usr_err) => {
+            if usr_err.downcast_ref::<Refused>().is_some() {
+              let err = usr_err.downcast::<Refused>().expect("downcast already checked");
+              let ret_err = StoreFetchLinkResult{ result_value: None, refused: Some(*err) };
+              let message_ident = TMessageIdentifier::new("fetch_link", TMessageType::Reply, incoming_sequence_number);
+              o_prot.write_message_begin(&message_ident)?;
+              ret_err.write_to_out_protocol(o_prot)?;
+              o_prot.write_message_end()?;
+              o_prot.flush()
+            } else {
+              let ret_err = {
+                ApplicationError::new(
+                  ApplicationErrorKind::Unknown,
+                  usr_err.to_string()
+                )
+              };
+              let message_ident = TMessageIdentifier::new("fetch_link", TMessageType::Exception, incoming_sequence_number);
+              o_prot.write_message_begin(&message_ident)?;
+              thrift::Error::write_application_error_to_out_protocol(&ret_err, o_prot)?;
+              o_prot.write_message_end()?;
+              o_prot.flush()
+            }
+          },
+          thrift::Error::Application(app_err) => {
+            let message_ident = TMessageIdentifier::new("fetch_link", TMessageType::Exception, incoming_sequence_number);
+            o_prot.write_message_begin(&message_ident)?;
+            thrift::Error::write_application_error_to_out_protocol(&app_err, o_prot)?;
+            o_prot.write_message_end()?;
+            o_prot.flush()
+          },
+          _ => {
+            let ret_err = {
+              ApplicationError::new(
+                ApplicationErrorKind::Unknown,
+                e.to_string()
+              )
+            };
+            let message_ident = TMessageIdentifier::new("fetch_link", TMessageType::Exception, incoming_sequence_number);
+            o_prot.write_message_begin(&message_ident)?;
+            thrift::Error::write_application_error_to_out_protocol(&ret_err, o_prot)?;
+            o_prot.write_message_end()?;
+            o_prot.flush()
+          },
+        }
+      },
+    }
+  }
+  pub fn process_read_piece<H: StoreSyncHandler>(handler: &H, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let args = StoreReadPieceArgs::read_from_in_protocol(i_prot)?;
+    match handler.handle_read_piece(args.key, args.id, args.first, args.max_bytes) {
+      Ok(handler_return) => {
+        let message_ident = TMessageIdentifier::new("read_piece", TMessageType::Reply, incoming_sequence_number);
+        o_prot.write_message_begin(&message_ident)?;
+        let ret = StoreReadPieceResult { result_value: Some(handler_return), refused: None };
+        ret.write_to_out_protocol(o_prot)?;
+        o_prot.write_message_end()?;
+        o_prot.flush()
+      },
+      Err(e) => {
+        match e {
+          thrift::Error::User(usr_err) => {
+            if usr_err.downcast_ref::<Refused>().is_some() {
+              let err = usr_err.downcast::<Refused>().expect("downcast already checked");
+              let ret_err = StoreReadPieceResult{ result_value: None, refused: Some(*err) };
+              let message_ident = TMessageIdentifier::new("read_piece", TMessageType::Reply, incoming_sequence_number);
+              o_prot.write_message_begin(&message_ident)?;
+              ret_err.write_to_out_protocol(o_prot)?;
+              o_prot.write_message_end()?;
+              o_prot.flush()
+            } else {
+              let ret_err = {
+                ApplicationError::new(
+                  ApplicationErrorKind::Unknown,
+                  usr_err.to_string()
+                )
+              };
+              let message_ident = TMessageIdentifier::new("read_piece", TMessageType::Exception, incoming_sequence_number);
+              o_prot.write_message_begin(&message_ident)?;
+              thrift::Error::write_application_error_to_out_protocol(&ret_err, o_prot)?;
+              o_prot.write_message_end()?;
+              o_prot.flush()
+            }
+          },
+          thrift::Error::Application(app_err) => {
+            let message_ident = TMessageIdentifier::new("read_piece", TMessageType::Exception, incoming_sequence_number);
+            o_prot.write_message_begin(&message_ident)?;
+            thrift::Error::write_application_error_to_out_protocol(&app_err, o_prot)?;
+            o_prot.write_message_end()?;
+            o_prot.flush()
+          },
+          _ => {
+            let ret_err = {
+              ApplicationError::new(
+                ApplicationErrorKind::Unknown,
+                e.to_string()
+              )
+            };
+            let message_ident = TMessageIdentifier::new("read_piece", TMessageType::Exception, incoming_sequence_number);
+            o_prot.write_message_begin(&message_ident)?;
+            thrift::Error::write_application_error_to_out_protocol(&ret_err, o_prot)?;
+            o_prot.write_message_end()?;
+            o_prot.flush()
+          },
+        }
+      },
+    }
+  }
+  pub fn process_write_piece<H: StoreSyncHandler>(handler: &H, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let args = StoreWritePieceArgs::read_from_in_protocol(i_prot)?;
+    match handler.handle_write_piece(args.key, args.link, args.first, args.records) {
+      Ok(_) => {
+        let message_ident = TMessageIdentifier::new("write_piece", TMessageType::Reply, incoming_sequence_number);
+        o_prot.write_message_begin(&message_ident)?;
+        let ret = StoreWritePieceResult { refused: None };
+        ret.write_to_out_protocol(o_prot)?;
+        o_prot.write_message_end()?;
+        o_prot.flush()
+      },
+      Err(e) => {
+        match e {
+          thrift::Error::User(usr_err) => {
+            if usr_err.downcast_ref::<Refused>().is_some() {
+              let err = usr_err.downcast::<Refused>().expect("downcast already checked");
+              let ret_err = StoreWritePieceResult{ refused: Some(*err) };
+              let message_ident = TMessageIdentifier::new("write_piece", TMessageType::Reply, incoming_sequence_number);
+              o_prot.write_message_begin(&message_ident)?;
+              ret_err.write_to_out_protocol(o_prot)?;
+              o_prot.write_message_end()?;
+              o_prot.flush()
+            } else {
+              let ret_err = {
+                ApplicationError::new(
+                  ApplicationErrorKind::Unknown,
+                  usr_err.to_string()
+                )
+              };
+              let message_ident = TMessageIdentifier::new("write_piece", TMessageType::Exception, incoming_sequence_number);
+              o_prot.write_message_begin(&message_ident)?;
+              thrift::Error::write_application_error_to_out_protocol(&ret_err, o_prot)?;
+              o_prot.write_message_end()?;
+              o_prot.flush()
+            }
+          },
+          thrift::Error::Application(app_err) => {
+            let message_ident = TMessageIdentifier::new("write_piece", TMessageType::Exception, incoming_sequence_number);
+            o_prot.write_message_begin(&message_ident)?;
+            thrift::Error::write_application_error_to_out_protocol(&app_err, o_prot)?;
+            o_prot.write_message_end()?;
+            o_prot.flush()
+          },
+          _ => {
+            let ret_err = {
+              ApplicationError::new(
+                ApplicationErrorKind::Unknown,
+                e.to_string()
+              )
+            };
+            let message_ident = TMessageIdentifier::new("write_piece", TMessageType::Exception, incoming_sequence_number);
+            o_prot.write_message_begin(&message_ident)?;
+            thrift::Error::write_application_error_to_out_protocol(&ret_err, o_prot)?;
+            o_prot.write_message_end()?;
+            o_prot.flush()
+          },
+        }
+      },
+    }
+  }
+  pub fn process_write_link<H: StoreSyncHandler>(handler: &H, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let args = StoreWriteLinkArgs::read_from_in_protocol(i_prot)?;
+    match handler.handle_write_link(args.request) {
+      Ok(handler_return) => {
+        let message_ident = TMessageIdentifier::new("write_link", TMessageType::Reply, incoming_sequence_number);
+        o_prot.write_message_begin(&message_ident)?;
+        let ret = StoreWriteLinkResult { result_value: Some(handler_return), refused: None };
+        ret.write_to_out_protocol(o_prot)?;
+        o_prot.write_message_end()?;
+        o_prot.flush()
+      },
+      Err(e) => {
+        match e {
+          thrift::Error::User(usr_err) => {
+            if usr_err.downcast_ref::<Refused>().is_some() {
+              let err = usr_err.downcast::<Refused>().expect("downcast already checked");
+              let ret_err = StoreWriteLinkResult{ result_value: None, refused: Some(*err) };
+              let message_ident = TMessageIdentifier::new("write_link", TMessageType::Reply, incoming_sequence_number);
+              o_prot.write_message_begin(&message_ident)?;
+              ret_err.write_to_out_protocol(o_prot)?;
+              o_prot.write_message_end()?;
+              o_prot.flush()
+            } else {
+              let ret_err = {
+                ApplicationError::new(
+                  ApplicationErrorKind::Unknown,
+                  usr_err.to_string()
+                )
+              };
+              let message_ident = TMessageIdentifier::new("write_link", TMessageType::Exception, incoming_sequence_number);
+              o_prot.write_message_begin(&message_ident)?;
+              thrift::Error::write_application_error_to_out_protocol(&ret_err, o_prot)?;
+              o_prot.write_message_end()?;
+              o_prot.flush()
+            }
+          },
+          thrift::Error::Application(app_err) => {
+            let message_ident = TMessageIdentifier::new("write_link", TMessageType::Exception, incoming_sequence_number);
+            o_prot.write_message_begin(&message_ident)?;
+            thrift::Error::write_application_error_to_out_protocol(&app_err, o_prot)?;
+            o_prot.write_message_end()?;
+            o_prot.flush()
+          },
+          _ => {
+            let ret_err = {
+              ApplicationError::new(
+                ApplicationErrorKind::Unknown,
+                e.to_string()
+              )
+            };
+            let message_ident = TMessageIdentifier::new("write_link", TMessageType::Exception, incoming_sequence_number);
+            o_prot.write_message_begin(&message_ident)?;
+            thrift::Error::write_application_error_to_out_protocol(&ret_err, o_prot)?;
+            o_prot.write_message_end()?;
+            o_prot.flush()
+          },
+        }
+      },
+    }
+  }
   pub fn process_write_as_primary<H: StoreSyncHandler>(handler: &H, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     let args = StoreWriteAsPrimaryArgs::read_from_in_protocol(i_prot)?;
     match handler.handle_write_as_primary(args.writes, args.generation) {
@@ -13285,6 +13944,66 @@ impl TStoreProcessFunctions {
               )
             };
             let message_ident = TMessageIdentifier::new("fetch_as_owner", TMessageType::Exception, incoming_sequence_number);
+            o_prot.write_message_begin(&message_ident)?;
+            thrift::Error::write_application_error_to_out_protocol(&ret_err, o_prot)?;
+            o_prot.write_message_end()?;
+            o_prot.flush()
+          },
+        }
+      },
+    }
+  }
+  pub fn process_read_chunk<H: StoreSyncHandler>(handler: &H, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let args = StoreReadChunkArgs::read_from_in_protocol(i_prot)?;
+    match handler.handle_read_chunk(args.key, args.id, args.first, args.count, args.wants_all) {
+      Ok(handler_return) => {
+        let message_ident = TMessageIdentifier::new("read_chunk", TMessageType::Reply, incoming_sequence_number);
+        o_prot.write_message_begin(&message_ident)?;
+        let ret = StoreReadChunkResult { result_value: Some(handler_return), refused: None };
+        ret.write_to_out_protocol(o_prot)?;
+        o_prot.write_message_end()?;
+        o_prot.flush()
+      },
+      Err(e) => {
+        match e {
+          thrift::Error::User(usr_err) => {
+            if usr_err.downcast_ref::<Refused>().is_some() {
+              let err = usr_err.downcast::<Refused>().expect("downcast already checked");
+              let ret_err = StoreReadChunkResult{ result_value: None, refused: Some(*err) };
+              let message_ident = TMessageIdentifier::new("read_chunk", TMessageType::Reply, incoming_sequence_number);
+              o_prot.write_message_begin(&message_ident)?;
+              ret_err.write_to_out_protocol(o_prot)?;
+              o_prot.write_message_end()?;
+              o_prot.flush()
+            } else {
+              let ret_err = {
+                ApplicationError::new(
+                  ApplicationErrorKind::Unknown,
+                  usr_err.to_string()
+                )
+              };
+              let message_ident = TMessageIdentifier::new("read_chunk", TMessageType::Exception, incoming_sequence_number);
+              o_prot.write_message_begin(&message_ident)?;
+              thrift::Error::write_application_error_to_out_protocol(&ret_err, o_prot)?;
+              o_prot.write_message_end()?;
+              o_prot.flush()
+            }
+          },
+          thrift::Error::Application(app_err) => {
+            let message_ident = TMessageIdentifier::new("read_chunk", TMessageType::Exception, incoming_sequence_number);
+            o_prot.write_message_begin(&message_ident)?;
+            thrift::Error::write_application_error_to_out_protocol(&app_err, o_prot)?;
+            o_prot.write_message_end()?;
+            o_prot.flush()
+          },
+          _ => {
+            let ret_err = {
+              ApplicationError::new(
+                ApplicationErrorKind::Unknown,
+                e.to_string()
+              )
+            };
+            let message_ident = TMessageIdentifier::new("read_chunk", TMessageType::Exception, incoming_sequence_number);
             o_prot.write_message_begin(&message_ident)?;
             thrift::Error::write_application_error_to_out_protocol(&ret_err, o_prot)?;
             o_prot.write_message_end()?;
@@ -14468,6 +15187,18 @@ impl <H: StoreSyncHandler> TProcessor for StoreSyncProcessor<H> {
       "scan_sorted" => {
         self.process_scan_sorted(message_ident.sequence_number, i_prot, o_prot)
       },
+      "fetch_link" => {
+        self.process_fetch_link(message_ident.sequence_number, i_prot, o_prot)
+      },
+      "read_piece" => {
+        self.process_read_piece(message_ident.sequence_number, i_prot, o_prot)
+      },
+      "write_piece" => {
+        self.process_write_piece(message_ident.sequence_number, i_prot, o_prot)
+      },
+      "write_link" => {
+        self.process_write_link(message_ident.sequence_number, i_prot, o_prot)
+      },
       "write_as_primary" => {
         self.process_write_as_primary(message_ident.sequence_number, i_prot, o_prot)
       },
@@ -14494,6 +15225,9 @@ impl <H: StoreSyncHandler> TProcessor for StoreSyncProcessor<H> {
       },
       "fetch_as_owner" => {
         self.process_fetch_as_owner(message_ident.sequence_number, i_prot, o_prot)
+      },
+      "read_chunk" => {
+        self.process_read_chunk(message_ident.sequence_number, i_prot, o_prot)
       },
       "wait_as_owner" => {
         self.process_wait_as_owner(message_ident.sequence_number, i_prot, o_prot)
@@ -15918,8 +16652,8 @@ impl StoreWriteManyArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Write> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_65 = Write::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_65);
+            let list_elem_66 = Write::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_66);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -15994,8 +16728,8 @@ impl StoreWriteManyResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_66 = WriteResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_66);
+            let list_elem_67 = WriteResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_67);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -16063,8 +16797,8 @@ impl StoreUpdateManyArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Update> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_67 = Update::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_67);
+            let list_elem_68 = Update::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_68);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -16139,8 +16873,8 @@ impl StoreUpdateManyResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_68 = WriteResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_68);
+            let list_elem_69 = WriteResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_69);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -16208,8 +16942,8 @@ impl StoreFetchManyArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_69 = i_prot.read_bytes()?;
-            val.push(list_elem_69);
+            let list_elem_70 = i_prot.read_bytes()?;
+            val.push(list_elem_70);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -16284,8 +17018,8 @@ impl StoreFetchManyResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<ReadResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_70 = ReadResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_70);
+            let list_elem_71 = ReadResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_71);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -16357,8 +17091,8 @@ impl StoreWriteAtomicallyArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Comparison> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_71 = Comparison::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_71);
+            let list_elem_72 = Comparison::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_72);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -16367,8 +17101,8 @@ impl StoreWriteAtomicallyArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Write> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_72 = Write::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_72);
+            let list_elem_73 = Write::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_73);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -16520,8 +17254,8 @@ impl StoreFetchAtomicallyArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_73 = i_prot.read_bytes()?;
-            val.push(list_elem_73);
+            let list_elem_74 = i_prot.read_bytes()?;
+            val.push(list_elem_74);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -16596,8 +17330,8 @@ impl StoreFetchAtomicallyResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<ReadResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_74 = ReadResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_74);
+            let list_elem_75 = ReadResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_75);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -17796,6 +18530,551 @@ impl StoreScanSortedResult {
 }
 
 //
+// StoreFetchLinkArgs
+//
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+struct StoreFetchLinkArgs {
+  key: Vec<u8>,
+}
+
+impl StoreFetchLinkArgs {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<StoreFetchLinkArgs> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<Vec<u8>> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let val = i_prot.read_bytes()?;
+          f_1 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    verify_required_field_exists("StoreFetchLinkArgs.key", &f_1)?;
+    let ret = StoreFetchLinkArgs {
+      key: f_1.expect("auto-generated code should have checked for presence of required fields"),
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 1))?;
+    o_prot.write_bytes(&self.key)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
+// StoreFetchLinkResult
+//
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+struct StoreFetchLinkResult {
+  result_value: Option<ReadResult>,
+  refused: Option<Refused>,
+}
+
+impl StoreFetchLinkResult {
+  fn ok_or(self) -> thrift::Result<ReadResult> {
+    if self.refused.is_some() {
+      Err(thrift::Error::User(Box::new(self.refused.unwrap())))
+    } else if self.result_value.is_some() {
+      Ok(self.result_value.unwrap())
+    } else {
+      Err(
+        thrift::Error::Application(
+          ApplicationError::new(
+            ApplicationErrorKind::MissingResult,
+            "no result received for StoreFetchLink"
+          )
+        )
+      )
+    }
+  }
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<StoreFetchLinkResult> {
+    i_prot.read_struct_begin()?;
+    let mut f_0: Option<ReadResult> = None;
+    let mut f_1: Option<Refused> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        0 => {
+          let val = ReadResult::read_from_in_protocol(i_prot)?;
+          f_0 = Some(val);
+        },
+        1 => {
+          let val = Refused::read_from_in_protocol(i_prot)?;
+          f_1 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = StoreFetchLinkResult {
+      result_value: f_0,
+      refused: f_1,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    if let Some(ref fld_var) = self.result_value {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 0))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.refused {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
+// StoreReadPieceArgs
+//
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+struct StoreReadPieceArgs {
+  key: Vec<u8>,
+  id: Vec<u8>,
+  first: i32,
+  max_bytes: i32,
+}
+
+impl StoreReadPieceArgs {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<StoreReadPieceArgs> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<Vec<u8>> = None;
+    let mut f_2: Option<Vec<u8>> = None;
+    let mut f_3: Option<i32> = None;
+    let mut f_4: Option<i32> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let val = i_prot.read_bytes()?;
+          f_1 = Some(val);
+        },
+        2 => {
+          let val = i_prot.read_bytes()?;
+          f_2 = Some(val);
+        },
+        3 => {
+          let val = i_prot.read_i32()?;
+          f_3 = Some(val);
+        },
+        4 => {
+          let val = i_prot.read_i32()?;
+          f_4 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    verify_required_field_exists("StoreReadPieceArgs.key", &f_1)?;
+    verify_required_field_exists("StoreReadPieceArgs.id", &f_2)?;
+    verify_required_field_exists("StoreReadPieceArgs.first", &f_3)?;
+    verify_required_field_exists("StoreReadPieceArgs.max_bytes", &f_4)?;
+    let ret = StoreReadPieceArgs {
+      key: f_1.expect("auto-generated code should have checked for presence of required fields"),
+      id: f_2.expect("auto-generated code should have checked for presence of required fields"),
+      first: f_3.expect("auto-generated code should have checked for presence of required fields"),
+      max_bytes: f_4.expect("auto-generated code should have checked for presence of required fields"),
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 1))?;
+    o_prot.write_bytes(&self.key)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 2))?;
+    o_prot.write_bytes(&self.id)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I32, 3))?;
+    o_prot.write_i32(self.first)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I32, 4))?;
+    o_prot.write_i32(self.max_bytes)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
+// StoreReadPieceResult
+//
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+struct StoreReadPieceResult {
+  result_value: Option<Vec<u8>>,
+  refused: Option<Refused>,
+}
+
+impl StoreReadPieceResult {
+  fn ok_or(self) -> thrift::Result<Vec<u8>> {
+    if self.refused.is_some() {
+      Err(thrift::Error::User(Box::new(self.refused.unwrap())))
+    } else if self.result_value.is_some() {
+      Ok(self.result_value.unwrap())
+    } else {
+      Err(
+        thrift::Error::Application(
+          ApplicationError::new(
+            ApplicationErrorKind::MissingResult,
+            "no result received for StoreReadPiece"
+          )
+        )
+      )
+    }
+  }
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<StoreReadPieceResult> {
+    i_prot.read_struct_begin()?;
+    let mut f_0: Option<Vec<u8>> = None;
+    let mut f_1: Option<Refused> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        0 => {
+          let val = i_prot.read_bytes()?;
+          f_0 = Some(val);
+        },
+        1 => {
+          let val = Refused::read_from_in_protocol(i_prot)?;
+          f_1 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = StoreReadPieceResult {
+      result_value: f_0,
+      refused: f_1,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    if let Some(ref fld_var) = self.result_value {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 0))?;
+      o_prot.write_bytes(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.refused {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
+// StoreWritePieceArgs
+//
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+struct StoreWritePieceArgs {
+  key: Vec<u8>,
+  link: Vec<u8>,
+  first: i32,
+  records: Vec<u8>,
+}
+
+impl StoreWritePieceArgs {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<StoreWritePieceArgs> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<Vec<u8>> = None;
+    let mut f_2: Option<Vec<u8>> = None;
+    let mut f_3: Option<i32> = None;
+    let mut f_4: Option<Vec<u8>> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let val = i_prot.read_bytes()?;
+          f_1 = Some(val);
+        },
+        2 => {
+          let val = i_prot.read_bytes()?;
+          f_2 = Some(val);
+        },
+        3 => {
+          let val = i_prot.read_i32()?;
+          f_3 = Some(val);
+        },
+        4 => {
+          let val = i_prot.read_bytes()?;
+          f_4 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    verify_required_field_exists("StoreWritePieceArgs.key", &f_1)?;
+    verify_required_field_exists("StoreWritePieceArgs.link", &f_2)?;
+    verify_required_field_exists("StoreWritePieceArgs.first", &f_3)?;
+    verify_required_field_exists("StoreWritePieceArgs.records", &f_4)?;
+    let ret = StoreWritePieceArgs {
+      key: f_1.expect("auto-generated code should have checked for presence of required fields"),
+      link: f_2.expect("auto-generated code should have checked for presence of required fields"),
+      first: f_3.expect("auto-generated code should have checked for presence of required fields"),
+      records: f_4.expect("auto-generated code should have checked for presence of required fields"),
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 1))?;
+    o_prot.write_bytes(&self.key)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 2))?;
+    o_prot.write_bytes(&self.link)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I32, 3))?;
+    o_prot.write_i32(self.first)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 4))?;
+    o_prot.write_bytes(&self.records)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
+// StoreWritePieceResult
+//
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+struct StoreWritePieceResult {
+  refused: Option<Refused>,
+}
+
+impl StoreWritePieceResult {
+  fn ok_or(self) -> thrift::Result<()> {
+    if self.refused.is_some() {
+      Err(thrift::Error::User(Box::new(self.refused.unwrap())))
+    } else {
+      Ok(())
+    }
+  }
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<StoreWritePieceResult> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<Refused> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let val = Refused::read_from_in_protocol(i_prot)?;
+          f_1 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = StoreWritePieceResult {
+      refused: f_1,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    if let Some(ref fld_var) = self.refused {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
+// StoreWriteLinkArgs
+//
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+struct StoreWriteLinkArgs {
+  request: Write,
+}
+
+impl StoreWriteLinkArgs {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<StoreWriteLinkArgs> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<Write> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let val = Write::read_from_in_protocol(i_prot)?;
+          f_1 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    verify_required_field_exists("StoreWriteLinkArgs.request", &f_1)?;
+    let ret = StoreWriteLinkArgs {
+      request: f_1.expect("auto-generated code should have checked for presence of required fields"),
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
+    self.request.write_to_out_protocol(o_prot)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
+// StoreWriteLinkResult
+//
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+struct StoreWriteLinkResult {
+  result_value: Option<WriteResult>,
+  refused: Option<Refused>,
+}
+
+impl StoreWriteLinkResult {
+  fn ok_or(self) -> thrift::Result<WriteResult> {
+    if self.refused.is_some() {
+      Err(thrift::Error::User(Box::new(self.refused.unwrap())))
+    } else if self.result_value.is_some() {
+      Ok(self.result_value.unwrap())
+    } else {
+      Err(
+        thrift::Error::Application(
+          ApplicationError::new(
+            ApplicationErrorKind::MissingResult,
+            "no result received for StoreWriteLink"
+          )
+        )
+      )
+    }
+  }
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<StoreWriteLinkResult> {
+    i_prot.read_struct_begin()?;
+    let mut f_0: Option<WriteResult> = None;
+    let mut f_1: Option<Refused> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        0 => {
+          let val = WriteResult::read_from_in_protocol(i_prot)?;
+          f_0 = Some(val);
+        },
+        1 => {
+          let val = Refused::read_from_in_protocol(i_prot)?;
+          f_1 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = StoreWriteLinkResult {
+      result_value: f_0,
+      refused: f_1,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    if let Some(ref fld_var) = self.result_value {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 0))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.refused {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
 // StoreWriteAsPrimaryArgs
 //
 
@@ -17821,8 +19100,8 @@ impl StoreWriteAsPrimaryArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Write> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_75 = Write::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_75);
+            let list_elem_76 = Write::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_76);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -17967,8 +19246,8 @@ impl StoreUpdateAsPrimaryArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Update> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_76 = Update::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_76);
+            let list_elem_77 = Update::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_77);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -18435,8 +19714,8 @@ impl StoreReplicateArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Copy> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_77 = Copy::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_77);
+            let list_elem_78 = Copy::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_78);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -18715,8 +19994,8 @@ impl StoreRecallWritesArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_78 = WriteId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_78);
+            let list_elem_79 = WriteId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_79);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -18791,8 +20070,8 @@ impl StoreRecallWritesResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_79 = WriteResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_79);
+            let list_elem_80 = WriteResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_80);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -18862,8 +20141,8 @@ impl StoreFetchAsOwnerArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_80 = i_prot.read_bytes()?;
-            val.push(list_elem_80);
+            let list_elem_81 = i_prot.read_bytes()?;
+            val.push(list_elem_81);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -18947,8 +20226,8 @@ impl StoreFetchAsOwnerResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<ReadResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_81 = ReadResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_81);
+            let list_elem_82 = ReadResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_82);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -18980,6 +20259,175 @@ impl StoreFetchAsOwnerResult {
         e.write_to_out_protocol(o_prot)?;
       }
       o_prot.write_list_end()?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.refused {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
+// StoreReadChunkArgs
+//
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+struct StoreReadChunkArgs {
+  key: Vec<u8>,
+  id: Vec<u8>,
+  first: i32,
+  count: i32,
+  wants_all: bool,
+}
+
+impl StoreReadChunkArgs {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<StoreReadChunkArgs> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<Vec<u8>> = None;
+    let mut f_2: Option<Vec<u8>> = None;
+    let mut f_3: Option<i32> = None;
+    let mut f_4: Option<i32> = None;
+    let mut f_5: Option<bool> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let val = i_prot.read_bytes()?;
+          f_1 = Some(val);
+        },
+        2 => {
+          let val = i_prot.read_bytes()?;
+          f_2 = Some(val);
+        },
+        3 => {
+          let val = i_prot.read_i32()?;
+          f_3 = Some(val);
+        },
+        4 => {
+          let val = i_prot.read_i32()?;
+          f_4 = Some(val);
+        },
+        5 => {
+          let val = i_prot.read_bool()?;
+          f_5 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    verify_required_field_exists("StoreReadChunkArgs.key", &f_1)?;
+    verify_required_field_exists("StoreReadChunkArgs.id", &f_2)?;
+    verify_required_field_exists("StoreReadChunkArgs.first", &f_3)?;
+    verify_required_field_exists("StoreReadChunkArgs.count", &f_4)?;
+    verify_required_field_exists("StoreReadChunkArgs.wants_all", &f_5)?;
+    let ret = StoreReadChunkArgs {
+      key: f_1.expect("auto-generated code should have checked for presence of required fields"),
+      id: f_2.expect("auto-generated code should have checked for presence of required fields"),
+      first: f_3.expect("auto-generated code should have checked for presence of required fields"),
+      count: f_4.expect("auto-generated code should have checked for presence of required fields"),
+      wants_all: f_5.expect("auto-generated code should have checked for presence of required fields"),
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 1))?;
+    o_prot.write_bytes(&self.key)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 2))?;
+    o_prot.write_bytes(&self.id)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I32, 3))?;
+    o_prot.write_i32(self.first)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I32, 4))?;
+    o_prot.write_i32(self.count)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 5))?;
+    o_prot.write_bool(self.wants_all)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
+// StoreReadChunkResult
+//
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+struct StoreReadChunkResult {
+  result_value: Option<Vec<u8>>,
+  refused: Option<Refused>,
+}
+
+impl StoreReadChunkResult {
+  fn ok_or(self) -> thrift::Result<Vec<u8>> {
+    if self.refused.is_some() {
+      Err(thrift::Error::User(Box::new(self.refused.unwrap())))
+    } else if self.result_value.is_some() {
+      Ok(self.result_value.unwrap())
+    } else {
+      Err(
+        thrift::Error::Application(
+          ApplicationError::new(
+            ApplicationErrorKind::MissingResult,
+            "no result received for StoreReadChunk"
+          )
+        )
+      )
+    }
+  }
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<StoreReadChunkResult> {
+    i_prot.read_struct_begin()?;
+    let mut f_0: Option<Vec<u8>> = None;
+    let mut f_1: Option<Refused> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        0 => {
+          let val = i_prot.read_bytes()?;
+          f_0 = Some(val);
+        },
+        1 => {
+          let val = Refused::read_from_in_protocol(i_prot)?;
+          f_1 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = StoreReadChunkResult {
+      result_value: f_0,
+      refused: f_1,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    if let Some(ref fld_var) = self.result_value {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 0))?;
+      o_prot.write_bytes(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(ref fld_var) = self.refused {
@@ -20034,8 +21482,8 @@ impl StoreCountKeysResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<KeyCount> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_82 = KeyCount::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_82);
+            let list_elem_83 = KeyCount::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_83);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -20534,8 +21982,8 @@ impl StoreTakeTurnsArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_83 = i_prot.read_bytes()?;
-            val.push(list_elem_83);
+            let list_elem_84 = i_prot.read_bytes()?;
+            val.push(list_elem_84);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -20677,8 +22125,8 @@ impl StoreEndTurnsArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_84 = i_prot.read_bytes()?;
-            val.push(list_elem_84);
+            let list_elem_85 = i_prot.read_bytes()?;
+            val.push(list_elem_85);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -20801,8 +22249,8 @@ impl StoreDeliverArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<BusMessage> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_85 = BusMessage::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_85);
+            let list_elem_86 = BusMessage::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_86);
           }
           i_prot.read_list_end()?;
           f_4 = Some(val);
@@ -20888,8 +22336,8 @@ impl StoreDeliverResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<BusAnswer> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_86 = BusAnswer::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_86);
+            let list_elem_87 = BusAnswer::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_87);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -21078,8 +22526,8 @@ impl StoreClearTombstonesArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_87 = i_prot.read_i64()?;
-            val.push(list_elem_87);
+            let list_elem_88 = i_prot.read_i64()?;
+            val.push(list_elem_88);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -21209,8 +22657,8 @@ impl StoreVetArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<KeyValue> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_88 = KeyValue::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_88);
+            let list_elem_89 = KeyValue::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_89);
           }
           i_prot.read_list_end()?;
           f_3 = Some(val);
@@ -21295,8 +22743,8 @@ impl StoreVetResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i32> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_89 = i_prot.read_i32()?;
-            val.push(list_elem_89);
+            let list_elem_90 = i_prot.read_i32()?;
+            val.push(list_elem_90);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -21486,8 +22934,8 @@ impl StoreIdleTimesArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_90 = i_prot.read_bytes()?;
-            val.push(list_elem_90);
+            let list_elem_91 = i_prot.read_bytes()?;
+            val.push(list_elem_91);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -21558,8 +23006,8 @@ impl StoreIdleTimesResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_91 = i_prot.read_i64()?;
-            val.push(list_elem_91);
+            let list_elem_92 = i_prot.read_i64()?;
+            val.push(list_elem_92);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);

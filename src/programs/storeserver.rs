@@ -10,7 +10,7 @@ use crate::node::Node;
 use crate::programs::cli::{self, MemoryPlan, NodeOptions, RedisOptions, UserOptions};
 use crate::protocol::SERVICE;
 use crate::protocol::databases::DATABASES;
-use crate::protocol::limits::{MAX_KEY, MAX_VALUE, StoreLimits};
+use crate::protocol::limits::{DEFAULT_COLLECTION, MAX_KEY, MAX_VALUE, StoreLimits};
 use crate::service::handler::serve;
 use crate::store::CacheKeys;
 use crate::store::durable::directory::Directory;
@@ -118,11 +118,12 @@ struct Options {
         value_parser = cli::size_in(1..=MAX_KEY))]
     max_key: usize,
 
-    /// Maximum size of a value
+    /// Maximum size of a value [default: 16mb, and 256mb for a Redis collection]
     ///
-    /// A value must also be at least 128 KiB smaller than --max-message-size.
-    #[arg(long, value_name = "SIZE", default_value_t = MAX_VALUE, help_heading = "Limits", value_parser = cli::size)]
-    max_value: usize,
+    /// A hash, a set, a sorted set or a list can have up to 1gb. A string or a single item can have up to 16mb, and must
+    /// be at least 128 KiB smaller than --max-message-size.
+    #[arg(long, value_name = "SIZE", help_heading = "Limits", value_parser = cli::size)]
+    max_value: Option<usize>,
 
     /// Memory for keys and values; 0 is unlimited [default: what its cgroup allows]
     ///
@@ -330,11 +331,12 @@ fn run(
     }
     let limits = StoreLimits {
         key: options.max_key,
-        value: options.max_value,
+        value: options.max_value.unwrap_or(MAX_VALUE),
         memory: memory.limit.unwrap_or(usize::MAX),
     };
     let limits = limits.within(options.node.limits.max_message());
     let mut store = Store::new(node.clone(), options.replicas.map(usize::from), limits);
+    store.limit_collections(options.max_value.unwrap_or(DEFAULT_COLLECTION));
     store.declare_cache(options.cache_keys()?);
     if let Some(bytes) = options.max_work_memory {
         store.limit_work_memory(bytes)?;

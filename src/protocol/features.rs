@@ -1,6 +1,6 @@
 //! `Feature`: the operations that some clusters lack.
 //!
-//! A node refuses a feature beside legacy nodes, and refuses transactions beside nodes with a lower *feature level*. A
+//! A node refuses a feature beside legacy nodes, and refuses transactions and large values beside nodes with a lower *feature level*. A
 //! client may also call the cluster of an earlier release. It compares the level in that cluster's topology before it
 //! uses a feature (`RingClient::require`).
 
@@ -40,6 +40,8 @@ pub enum Feature {
     Collections,
     /// Transactions on several keys.
     Transactions,
+    /// Values of which a write sends and stores only the change, and collections of more than 16 MiB.
+    LargeValues,
 }
 
 impl Feature {
@@ -49,7 +51,7 @@ impl Feature {
             Feature::Updates | Feature::Watches | Feature::Locks => level >= 1,
             Feature::Databases | Feature::LockQueues => level >= 2,
             Feature::Collections => level >= 4,
-            Feature::Transactions => level >= 5,
+            Feature::Transactions | Feature::LargeValues => level >= 5,
         }
     }
 
@@ -63,6 +65,7 @@ impl Feature {
             Feature::Databases => "databases other than 0",
             Feature::Collections => "new hashes, sets, sorted sets and lists",
             Feature::Transactions => "transactions on several keys",
+            Feature::LargeValues => "collections of more than 16 MiB",
         };
         RefusalKind::Unsupported.because(format!(
             "{operations} are not supported while {obstacle}; upgrade all nodes first"

@@ -3,18 +3,18 @@
 //! | bytes | content |
 //! |---|---|
 //! | 16 | the marker |
-//! | 1 | the type: a [`Kind`](super::collections::Kind), 0 for a wrapped string, or 255 for a transaction's intent |
+//! | 1 | the type: a [`Kind`](super::collections::Kind), 0 for a wrapped string, 254 for a link, or 255 for an intent |
 //! | 1 | the number of the encoding |
 //! | 4 | the length of the whole value, little-endian |
 //!
 //! A value is a plain string unless both the marker and the length are right.
 
 /// These bytes were drawn at random. They are not UTF-8, so no text can begin with them.
-const MARKER: [u8; 16] = 0x999c_2a7a_797a_0ff2_f8d0_953a_883e_c015_u128.to_be_bytes();
+pub(crate) const MARKER: [u8; 16] = 0x999c_2a7a_797a_0ff2_f8d0_953a_883e_c015_u128.to_be_bytes();
 
 pub(crate) const HEADER_LEN: usize = MARKER.len() + 6;
 
-/// The encoding of collections and wrapped strings that this release writes and reads.
+/// The encoding of collections and wrapped strings that fit into 16 MiB.
 pub(crate) const ENCODING: u8 = 1;
 
 pub(crate) struct Header {

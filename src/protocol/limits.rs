@@ -25,6 +25,12 @@ pub const MAX_KEY: usize = u16::MAX as usize - size_of::<u32>();
 /// The maximum value length that fits into a message, in bytes.
 pub const MAX_VALUE: usize = 16 * 1024 * 1024;
 
+/// The default limit on the size of a collection, in bytes.
+pub(crate) const DEFAULT_COLLECTION: usize = 256 * 1024 * 1024;
+
+/// The highest limit on the size of a collection, in bytes. The numbers in a link have 32 bits.
+pub(crate) const MAX_COLLECTION: usize = 1024 * 1024 * 1024;
+
 /// Up to this many keys are counted exactly. In a larger table, the count is estimated.
 pub(crate) const COUNTED: usize = 50_000;
 
@@ -83,7 +89,12 @@ impl StoreLimits {
         if is_record(&write.key) {
             return Ok(());
         }
-        self.check_sizes(write.key.len(), write.value_len())
+        // The size of a large value is checked by its replicas, which know whether it grows.
+        let length = write
+            .value
+            .as_ref()
+            .filter(|value| value.attachment().is_none());
+        self.check_sizes(write.key.len(), length.map_or(0, |value| value.len()))
     }
 
     /// Checks the lengths of a key and a value.

@@ -5,6 +5,7 @@
 //! | `placement`, `stripes` | Where a key is: on which nodes, and in which part of their tables. |
 //! | `databases` | How the keys of the Redis databases are kept apart. |
 //! | `collections`, `header` | How a hash, a set, a sorted set or a list is stored in a value. |
+//! | `large` | How a value is changed without being copied. |
 //! | `versions`, `limits` | Entries with their versions, and how large they may be. |
 //! | `request`, `updates`, `lifetime` | What a caller can ask of a write, and the result. |
 //! | `transactions` | What a transaction on several keys stores while it commits. |
@@ -17,6 +18,7 @@ pub(crate) mod databases;
 pub mod features;
 pub(crate) mod forwarder;
 pub(crate) mod header;
+pub(crate) mod large;
 pub mod lifetime;
 pub mod limits;
 pub(crate) mod lock_holder;

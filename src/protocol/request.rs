@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use super::large::Attachment;
 use super::lifetime::Lifetime;
 use super::placement::{Key, KeyBytes, ProcessId};
 use super::transactions::Step;
@@ -222,9 +223,14 @@ impl WriteRequest {
         }
     }
 
-    /// Returns the length of the new value, or 0 if there is none.
+    /// Returns the bytes that the new value adds to a message, or 0 if there is none.
     pub(crate) fn value_len(&self) -> usize {
-        self.value.as_ref().map_or(0, |value| value.len())
+        self.value.as_ref().map_or(0, Value::len_with_patch)
+    }
+
+    /// Returns the attachment of the new value, if that is large.
+    pub(crate) fn attachment(&self) -> Option<&Attachment> {
+        self.value.as_ref()?.attachment()
     }
 
     /// Returns this write with the given terms.

@@ -12,19 +12,24 @@
 //! | 4 | the length of the old value |
 //! | the rest | the old value and then the new value, each exactly as it would be stored by itself |
 //!
+//! Either value may be a link, so the two versions of a large value share their unchanged chunks.
+//!
 //! A `Record` is the value of a key with the prefix `RECORDS`. It has 8 bytes for its number, and then its keys,
 //! each after 4 bytes for its length.
 //!
 //! A *receipt* is a value that expires, under the same prefix. It is empty if a client's transaction has been written,
 //! and otherwise has the position of the comparison that has failed, in decimal digits.
 
-use super::header::{HEADER_LEN, Header, begin_value};
+use std::sync::Arc;
+
+use super::header::{HEADER_LEN, Header, begin_value, has_header};
+use super::large::{Attachment, Content, Link};
 use super::lifetime::Lifetime;
 use super::placement::KeyBytes;
 use super::versions::{Entry, Value};
 
 /// The start of the keys of commit records. It lies under the marker of the databases, but in none of them.
-const RECORDS: &[u8] = b"@db-k7q2x9vw4m/commit/";
+pub(crate) const RECORDS: &[u8] = b"@db-k7q2x9vw4m/commit/";
 
 /// The most keys that one transaction may write.
 pub const MAX_WRITTEN_KEYS: usize = 65_536;
@@ -79,6 +84,23 @@ pub(crate) fn is_record(key: &[u8]) -> bool {
 #[inline]
 pub(crate) fn is_internal(key: &[u8], value: &[u8]) -> bool {
     is_record(key) || Intent::within(value).is_some()
+}
+
+/// Yields the links to large values in a stored value. An intent may have one for its old value and one for its new.
+pub(crate) fn links_in(value: &[u8]) -> impl Iterator<Item = Link> {
+    let links = match Intent::within(value) {
+        Some(intent) => [intent.old.bytes, intent.new.bytes].map(Link::within),
+        None => [Link::within(value), None],
+    };
+    links.into_iter().flatten()
+}
+
+#[inline]
+pub(crate) fn has_links(entry: &Entry) -> bool {
+    entry
+        .value
+        .as_deref()
+        .is_some_and(|value| has_header(value) && links_in(value).next().is_some())
 }
 
 /// One attempt to commit.
@@ -155,18 +177,21 @@ struct Side<'a> {
     tag: Tag,
     time: i64,
     bytes: &'a [u8],
+    /// The value that has the content, if the bytes are a link.
+    owner: Option<&'a Value>,
 }
 
 impl<'a> Side<'a> {
-    fn of(value: Option<&'a [u8]>, tag: Tag, time: i64) -> Side<'a> {
+    fn of(value: Option<&'a Value>, tag: Tag, time: i64) -> Side<'a> {
         Side {
             tag: if value.is_some() { tag } else { Tag::NoValue },
             time,
-            bytes: value.unwrap_or_default(),
+            bytes: value.map_or(&[], |value| value),
+            owner: value,
         }
     }
 
-    fn until(value: Option<&'a [u8]>, expires_at: Option<i64>) -> Side<'a> {
+    fn until(value: Option<&'a Value>, expires_at: Option<i64>) -> Side<'a> {
         match expires_at {
             Some(time) => Side::of(value, Tag::ExpiresAt, time),
             None => Side::of(value, Tag::Lasting, 0),
@@ -181,7 +206,20 @@ impl<'a> Side<'a> {
             Tag::ExpiresAfter,
         ];
         let tag = *tags.get(usize::from(tag))?;
-        Some(Side { tag, time, bytes })
+        let owner = None;
+        Some(Side {
+            tag,
+            time,
+            bytes,
+            owner,
+        })
+    }
+
+    fn content(self) -> Option<Arc<Content>> {
+        self.owner?
+            .attachment()?
+            .content(&Link::within(self.bytes)?)
+            .cloned()
     }
 
     fn value(self, key: &[u8], now: i64) -> Option<Value> {
@@ -191,7 +229,11 @@ impl<'a> Side<'a> {
             Tag::ExpiresAt => Some(self.time),
             Tag::ExpiresAfter => Some(now.saturating_add(self.time)),
         };
-        Some(Value::of(key, self.bytes).until(expires_at))
+        let value = Value::of(key, self.bytes).until(expires_at);
+        Some(match self.content() {
+            Some(content) => value.with_attachment(Attachment::of(content)),
+            None => value,
+        })
     }
 }
 
@@ -209,11 +251,11 @@ impl<'a> Intent<'a> {
     pub fn new(
         round: Round,
         old: Option<&'a Entry>,
-        new: Option<&'a [u8]>,
+        new: Option<&'a Value>,
         lifetime: Option<Lifetime>,
         now: i64,
     ) -> Intent<'a> {
-        let old_value = old.and_then(|entry| entry.value.as_deref());
+        let old_value = old.and_then(|entry| entry.value.as_ref());
         Intent {
             round,
             old_version: old.map_or(0, |entry| entry.version),
@@ -229,10 +271,13 @@ impl<'a> Intent<'a> {
     /// Returns the intent that an entry holds, if it holds one.
     #[inline]
     pub fn of(entry: Option<&'a Entry>) -> Option<Intent<'a>> {
-        Intent::within(entry?.value.as_ref()?)
+        let value = entry?.value.as_ref()?;
+        let mut intent = Intent::within(value)?;
+        (intent.old.owner, intent.new.owner) = (Some(value), Some(value));
+        Some(intent)
     }
 
-    /// Returns the intent that a stored value is, if it is one. Takes constant time.
+    /// Returns the intent that a stored value is, if it is one. Takes constant time. Its links have no contents.
     #[inline]
     pub fn within(value: &'a [u8]) -> Option<Intent<'a>> {
         let header = Header::of(value)?;
@@ -280,7 +325,20 @@ impl<'a> Intent<'a> {
         bytes.extend((self.old.bytes.len() as u32).to_le_bytes());
         bytes.extend_from_slice(self.old.bytes);
         bytes.extend_from_slice(self.new.bytes);
-        Value::of(key, &bytes)
+        let contents = [self.old, self.new].into_iter().filter_map(Side::content);
+        let attachment = Attachment {
+            contents: contents.collect(),
+            ..self
+                .new
+                .owner
+                .and_then(Value::attachment)
+                .cloned()
+                .unwrap_or_default()
+        };
+        if attachment.contents.is_empty() {
+            return Value::of(key, &bytes);
+        }
+        Value::of(key, &bytes).with_attachment(attachment)
     }
 
     /// Returns the value that a release leaves in `key` at the cluster time `now`.
@@ -307,9 +365,9 @@ impl<'a> Intent<'a> {
         (self.old.tag == Tag::ExpiresAt).then_some(self.old.time)
     }
 
-    /// Returns the length of the new value, or None if the key is to be deleted.
-    pub fn new_len(&self) -> Option<usize> {
-        (self.new.tag != Tag::NoValue).then_some(self.new.bytes.len())
+    /// Returns the new value, or None if the key is to be deleted.
+    pub fn new_value(&self) -> Option<&'a [u8]> {
+        (self.new.tag != Tag::NoValue).then_some(self.new.bytes)
     }
 }
 
@@ -378,8 +436,8 @@ mod tests {
 
     #[test]
     fn an_intent_of_encoding_1_keeps_its_bytes() {
-        let old = old_entry();
-        let intent = Intent::new(ROUND, Some(&old), Some(b"n"), Some(Lifetime::For(6)), 0);
+        let (old, new) = (old_entry(), Value::of(b"", b"n"));
+        let intent = Intent::new(ROUND, Some(&old), Some(&new), Some(Lifetime::For(6)), 0);
         let hex = String::from_iter(intent.encode(b"k").iter().map(|it| format!("{it:02x}")));
         let expected = "999c2a7a797a0ff2f8d0953a883ec015 ff 01 50000000 \
                         0100000000000000 feffffffffffffff 0300000000000000 0400000000000000 \
@@ -401,12 +459,14 @@ mod tests {
         ];
         for old in [None, Some(tombstone), Some(old_entry())] {
             for (new, lifetime, expires_at) in news {
-                let stored = Intent::new(ROUND, old.as_ref(), new, lifetime, 10).encode(b"k");
+                let new = new.map(Value::from);
+                let stored =
+                    Intent::new(ROUND, old.as_ref(), new.as_ref(), lifetime, 10).encode(b"k");
                 let intent = Intent::within(&stored).unwrap();
                 assert_eq!((intent.round, intent.old_entry(b"k")), (ROUND, old.clone()));
                 assert_eq!(
                     intent.value_after(Verdict::Committed, b"k", 100),
-                    new.map(|new| Value::from(new).until(expires_at))
+                    new.map(|new| new.until(expires_at))
                 );
                 assert!((0..stored.len()).all(|end| Intent::within(&stored[..end]).is_none()));
             }

@@ -37,7 +37,7 @@ impl Update {
         match self {
             // Without a value, a touch writes a tombstone. An expired value could otherwise reappear at a
             // primary with a slower clock, after the client was told that the key is missing.
-            Update::Touch => current.map(|value| Value::of(key, value).until(expires_at)),
+            Update::Touch => current.map(|value| value.copy_until(key, expires_at)),
             Update::Increment(_) | Update::KeepTtl => {
                 let expires_at = current.map_or(expires_at, Value::expires_at);
                 Some(Value::of(key, given).until(expires_at))

@@ -9,6 +9,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::large::{Attachment, Content, Link};
 use crate::sys::Recycled;
 
 /// The number of low bits in a version that identify the writer.
@@ -29,6 +30,7 @@ pub struct Entry {
 
 /// The bytes of a value. They usually share one allocation with the key, which is how the table stores large values.
 /// Cloning is cheap, so several connections can send the same value at once.
+// Inside a node, the bytes may be a link to a large value, whose content is then attached.
 #[derive(Clone)]
 pub struct Value {
     /// The key, followed by the value and, if the value expires, the expiry time.
@@ -42,7 +44,13 @@ pub struct Value {
 #[derive(Clone)]
 enum Shared {
     Heap(Arc<[u8]>),
-    Large(Arc<Recycled>),
+    Rare(Arc<Rare>),
+}
+
+/// The rare forms share one variant, which keeps every value a word shorter.
+enum Rare {
+    Mapped(Recycled),
+    Linked(Shared, Attachment),
 }
 
 impl Shared {
@@ -65,7 +73,7 @@ impl Shared {
         }
         let mut buffer = Recycled::new(len);
         fill(&mut buffer);
-        Shared::Large(Arc::new(buffer))
+        Shared::Rare(Arc::new(Rare::Mapped(buffer)))
     }
 }
 
@@ -76,7 +84,10 @@ impl Deref for Shared {
     fn deref(&self) -> &[u8] {
         match self {
             Shared::Heap(bytes) => bytes,
-            Shared::Large(bytes) => bytes,
+            Shared::Rare(rare) => match &**rare {
+                Rare::Mapped(bytes) => bytes,
+                Rare::Linked(bytes, _) => bytes,
+            },
         }
     }
 }
@@ -99,11 +110,19 @@ impl Value {
         let Some(time) = expires_at.filter(|time| *time != 0) else {
             return self;
         };
-        Value {
+        let expiring = Value {
             bytes: Shared::concat(&[self.key(), &self, &time.to_be_bytes()]),
             key_len: self.key_len,
             expires: true,
-        }
+        };
+        expiring.with_attachment_of(&self)
+    }
+
+    /// Returns a copy for `key` that has exactly this expiry time.
+    pub(crate) fn copy_until(&self, key: &[u8], expires_at: Option<i64>) -> Value {
+        Value::of(key, self)
+            .until(expires_at)
+            .with_attachment_of(self)
     }
 
     /// Returns this value with an expiry time of `ttl` after `unix_millis`.
@@ -137,8 +156,65 @@ impl Value {
         if self.key() == key {
             self
         } else {
-            Value::of(key, &self).until(self.expires_at())
+            self.copy_until(key, self.expires_at())
         }
+    }
+
+    #[inline]
+    pub(crate) fn attachment(&self) -> Option<&Attachment> {
+        match &self.bytes {
+            Shared::Rare(rare) => match &**rare {
+                Rare::Linked(_, attachment) => Some(attachment),
+                Rare::Mapped(_) => None,
+            },
+            Shared::Heap(_) => None,
+        }
+    }
+
+    /// Returns this value with another attachment.
+    pub(crate) fn with_attachment(mut self, attachment: Attachment) -> Value {
+        if let Shared::Rare(rare) = &self.bytes
+            && let Rare::Linked(bytes, _) = &**rare
+        {
+            self.bytes = bytes.clone();
+        }
+        self.bytes = Shared::Rare(Arc::new(Rare::Linked(self.bytes, attachment)));
+        self
+    }
+
+    fn with_attachment_of(self, other: &Value) -> Value {
+        match other.attachment() {
+            Some(attachment) => self.with_attachment(attachment.clone()),
+            None => self,
+        }
+    }
+
+    /// Returns this value without what only its write needs.
+    pub(crate) fn without_patch(self) -> Value {
+        let Some(attachment) = self.attachment() else {
+            return self;
+        };
+        let contents = attachment.contents.clone();
+        self.with_attachment(Attachment {
+            contents,
+            ..Attachment::default()
+        })
+    }
+
+    /// Returns the content, if the bytes are a link and its content is attached.
+    pub(crate) fn large(&self) -> Option<&Arc<Content>> {
+        self.attachment()?.content(&Link::within(self)?)
+    }
+
+    /// Returns the length that clients see.
+    pub(crate) fn size(&self) -> usize {
+        Link::within(self).map_or(self.len(), |link| link.size)
+    }
+
+    /// Returns the bytes that the value adds to a message between nodes.
+    #[inline]
+    pub(crate) fn len_with_patch(&self) -> usize {
+        self.len() + self.attachment().map_or(0, Attachment::patch_len)
     }
 
     /// Returns the key, the value and, if the value expires, the expiry time in big-endian order.
@@ -219,7 +295,16 @@ impl Entry {
 
     /// Returns the length of the value, or 0 for a tombstone.
     pub fn value_len(&self) -> usize {
-        self.value.as_ref().map_or(0, |value| value.len())
+        self.value.as_ref().map_or(0, Value::len_with_patch)
+    }
+
+    /// Returns the length that clients see, or 0 for a tombstone. It differs from `value_len` for a large value.
+    pub(crate) fn size(&self) -> usize {
+        self.value.as_ref().map_or(0, Value::size)
+    }
+
+    pub(crate) fn attachment(&self) -> Option<&Attachment> {
+        self.value.as_ref()?.attachment()
     }
 }
 

@@ -18,6 +18,7 @@ use crate::diststore::{KeyPage, RingKeys};
 use crate::node::Node;
 use crate::protocol::databases::DATABASES;
 use crate::protocol::features::Feature;
+use crate::protocol::large::{Attachment, sizes};
 use crate::protocol::lifetime::Lifetime;
 use crate::protocol::placement::{Key, KeyBytes};
 use crate::protocol::request::{Terms, WriteRequest};
@@ -180,6 +181,33 @@ impl Store {
         self.storage.limits.value
     }
 
+    /// Returns the size up to which a collection may grow at present.
+    pub(crate) fn max_collection(&self) -> usize {
+        let max = self.storage.max_collection();
+        if self.large_values.are_supported() {
+            max
+        } else {
+            max.min(self.max_value())
+        }
+    }
+
+    /// Returns true if a changed value of this size should be written as a large value. `is_large` says whether it is
+    /// one already.
+    pub(crate) fn prefers_large(&self, size: usize, is_large: bool) -> bool {
+        if size > self.max_value() {
+            true
+        } else if is_large {
+            size >= sizes().large_value / 2 && self.large_values.are_supported()
+        } else {
+            self.large_values.should_convert(size)
+        }
+    }
+
+    /// Returns the most bytes that a large value and its patch may add to a message.
+    pub(crate) fn max_linked(&self) -> usize {
+        self.view.max_stored()
+    }
+
     /// Returns the estimated memory that this node's keys and values use, and its limit if there is one.
     pub(crate) fn memory(&self) -> (usize, Option<usize>) {
         let limit = self.storage.limits.memory;
@@ -213,7 +241,7 @@ impl Store {
     pub(crate) fn inspect_at_hand<T>(
         &self,
         key: &[u8],
-        inspect: impl Fn(Option<&[u8]>) -> T,
+        inspect: impl Fn(Option<(&[u8], Option<&Attachment>)>) -> T,
     ) -> Option<T> {
         self.fetcher.inspect_at_hand(Key::new(key), inspect)
     }

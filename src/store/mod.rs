@@ -40,6 +40,7 @@
 //! | `dedup` | Recognizes a retried write, so that it is not executed twice. |
 //! | `replica_reads` | Finds the latest committed entry of a key, on this node or on another replica. |
 //! | `partitions`, `legacy` | Refuse unsafe calls during a network partition, and keep legacy nodes up to date. |
+//! | `large_values` | Brings the contents of large values to the nodes that need them. |
 //! | `cluster` | Holds the routing snapshot and the connections to other nodes. |
 //! | `storage` | Holds this node's entries, and checks whether there is room for more. |
 //! | `consensus`, `durable` | Agree on the members, and manage the data directory. |
@@ -80,6 +81,7 @@ mod directory_claim;
 pub mod durable;
 mod eviction;
 mod intents;
+mod large_values;
 mod legacy;
 mod lineage;
 #[doc(hidden)]

@@ -67,8 +67,15 @@ pub mod wire {
     /// Converts a pending write to the generated type.
     pub fn to_copy(key: Vec<u8>, write: &PendingWrite) -> diststore::Copy {
         let encode = |sum: &Sum| diststore::Sum::new(diststore::WriteId::from(sum.id), sum.number);
+        let attachment = write.entry.attachment();
+        let (key, linked_key) = match attachment {
+            Some(_) => (None, Some(key)),
+            None => (Some(key), None),
+        };
         diststore::Copy {
-            key: Some(key),
+            key,
+            linked_key,
+            patch: attachment.and_then(|it| Some(it.patch.as_ref()?.bytes().into())),
             value: write.entry.value.as_ref().map(|value| value.to_vec()),
             version: Some(write.entry.version),
             sequence: Some(write.sequence),

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use super::bus::Bus;
 use super::client_reads::fetch::Fetcher;
+use super::client_reads::flat::{read_flat, read_one_flat};
 use super::client_reads::scan::Scanner;
 use super::client_reads::turn_taker::TurnTaker;
 use super::cluster::peers::Peers;
@@ -19,6 +20,7 @@ use super::durable::directory::Directory;
 use super::eviction::{CacheKeys, Evictor};
 use super::intents::cleaner::Cleaner;
 use super::intents::resolver::Resolver;
+use super::large_values::LargeValues;
 use super::legacy::LegacyNodes;
 use super::partitions::guard::PartitionGuard;
 use super::partitions::losses::PartitionLosses;
@@ -64,6 +66,7 @@ pub struct Store {
     pub(super) throttle: Arc<Throttle>,
     pub(super) losses: Arc<PartitionLosses>,
     pub(super) guard: Arc<PartitionGuard>,
+    pub(super) large_values: Arc<LargeValues>,
     pub(super) legacy: Arc<LegacyNodes>,
     pub(super) lookup: Arc<Lookup>,
     pub(super) dedup: Arc<Deduplicator>,
@@ -108,10 +111,19 @@ impl Store {
         let peers = Peers::new(&view);
         let guard = PartitionGuard::new(&view, &throttle);
         let legacy = LegacyNodes::new(&view, &storage);
-        let lookup = Lookup::new(&view, &peers, &storage, &throttle, &legacy);
+        let large_values = LargeValues::new(&view, &peers, &storage);
+        let lookup = Lookup::new(&view, &peers, &storage, &throttle, &legacy, &large_values);
         let dedup = Deduplicator::new(&view, &peers, &storage, &lookup);
-        let receiver = ReplicaReceiver::new(&view, &storage, &losses, &dedup);
-        let coordinator = Coordinator::new(&view, &peers, &storage, &losses, &legacy, &dedup);
+        let receiver = ReplicaReceiver::new(&view, &storage, &losses, &dedup, &large_values);
+        let coordinator = Coordinator::new(
+            &view,
+            &peers,
+            &storage,
+            &losses,
+            &legacy,
+            &dedup,
+            &large_values,
+        );
         let primary = Primary::new(
             &view,
             &storage,
@@ -132,7 +144,14 @@ impl Store {
         let releases = Arc::new(Releases::new(&view, pause_here));
         node.set_screen(releases.clone());
         let fetcher = Fetcher::new(&view, &throttle, &guard, &lookup, &expiry, &resolver);
-        let turn_taker = TurnTaker::new(&view, &peers, &storage, &fetcher, &primary.turns);
+        let turn_taker = TurnTaker::new(
+            &view,
+            &peers,
+            &storage,
+            &fetcher,
+            &large_values,
+            &primary.turns,
+        );
         let members = Members::new(&view, &peers, &losses);
         let consensus = Consensus::new(node, view.agreement.clone(), members.clone(), stopped);
         let clearance = Clearance::new(&view, &peers, &storage, &receiver);
@@ -157,7 +176,15 @@ impl Store {
             vetting: Vetting::new(&view, &peers, &storage),
             lister: Lister::new(&view, &peers, &guard),
             exchange: StatusExchange::new(&view, &peers, &members, releases),
-            puller: Puller::new(&view, &peers, &storage, &throttle, &losses, &dedup),
+            puller: Puller::new(
+                &view,
+                &peers,
+                &storage,
+                &throttle,
+                &losses,
+                &dedup,
+                &large_values,
+            ),
             source: PageSource::new(&view, &storage, &throttle, &lookup),
             sweeper: Sweeper::new(&view, &storage, &legacy, &lookup, &receiver, &clearance),
             restart: Restart::new(&view, &storage, &dedup, &consensus),
@@ -168,6 +195,7 @@ impl Store {
             throttle,
             losses,
             guard,
+            large_values,
             legacy,
             lookup,
             dedup,
@@ -221,6 +249,12 @@ impl Store {
         Ok(())
     }
 
+    /// Limits the size of a hash, a set, a sorted set or a list, to at most 1 GiB. The default is 256 MiB, or
+    /// [`StoreLimits::value`] if that is not its default. Call this once, before the node joins.
+    pub fn limit_collections(&mut self, bytes: usize) {
+        self.storage.limit_collections(bytes);
+    }
+
     /// Returns the memory for the requests that the node is working on.
     pub fn work_memory(&self) -> &WorkMemory {
         &self.work_memory
@@ -262,11 +296,12 @@ impl Store {
     /// most ten seconds.
     ///
     /// # Errors
-    /// Fails if no replica of the key replied in that time.
+    /// Fails if no replica of the key replied in that time, or if the key holds a collection of more than 16 MiB.
     pub fn fetch(&self, key: &[u8]) -> Result<Option<Entry>, Refusal> {
-        Ok(self
-            .fetcher
-            .fetch_until(key, call_deadline(), Purpose::Version)?)
+        let deadline = call_deadline();
+        Ok(read_one_flat(|| {
+            self.fetcher.fetch_until(key, deadline, Purpose::Version)
+        })?)
     }
 
     /// Reads several keys, as [`fetch`](Store::fetch) does. If the values do not all fit into one message, it
@@ -275,7 +310,7 @@ impl Store {
     /// # Errors
     /// Fails if no replica replied in time for one of the keys.
     pub fn fetch_many(&self, keys: &[impl AsRef<[u8]>]) -> Result<Vec<Option<Entry>>, Refusal> {
-        Ok(self.fetcher.fetch_many(keys)?)
+        Ok(read_flat(|| self.fetcher.fetch_many(keys))?)
     }
 
     /// Returns one page of the cluster's keys that start with `prefix`, beginning at `cursor`. Blocks for at

@@ -150,7 +150,7 @@ fn move_keys(store: &Store) {
 }
 
 /// Runs the expiry thread, which deletes expired values even if no client reads them. It also frees the results of
-/// old writes, and cleans up after transactions.
+/// old writes, cleans up after transactions, and does the background work for large values.
 fn expire_values(store: &Store) {
     let mut scan = ExpiryScan::default();
     while store.view.wait_until_in_service() {
@@ -159,7 +159,7 @@ fn expire_values(store: &Store) {
         store.storage.snapshots.drop_idle();
         store.dedup.recent.drop_expired(store.view.clock_ms());
         store.dedup.sums.drop_old(store.view.clock_ms());
-        store.view.rest(pause);
+        store.large_values.tidy(pause);
     }
 }
 

@@ -6,6 +6,7 @@
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
+mod background_drop;
 mod buffer;
 mod clock;
 mod files;
@@ -24,6 +25,7 @@ mod unfair;
 mod usage;
 mod wait;
 
+pub(crate) use background_drop::drop_in_background;
 pub(crate) use buffer::Buffer;
 pub(crate) use clock::processor_time;
 pub use clock::{Instant, unix_time};

@@ -22,10 +22,9 @@ use crate::client::snapshot::Snapshot;
 use crate::hashing::hash_ring::point;
 use crate::protocol::databases::Database;
 use crate::protocol::placement::Key;
-use crate::protocol::scan::network_scan::{Chunk, SETTLE_TIMEOUT};
+use crate::protocol::scan::network_scan::Chunk;
 use crate::protocol::scan::pages::size;
 use crate::protocol::stripes::STRIPES;
-use crate::sys::Instant;
 
 /// The most bytes of pairs with a prefix that a dump sorts in memory.
 const MAX_SORTED: usize = 32 * 1024 * 1024;
@@ -199,7 +198,7 @@ pub(crate) fn dump_as(
         // The progress counts the stripes of the last scan, which walks through all keys.
         let write = |Chunk { keys, .. }| write_chunk(Chunk { keys, stripes: 0 });
         match snapshot {
-            Some(snapshot) => read_snapshot(snapshot, &prefix, write)?,
+            Some(snapshot) => snapshot.read(&prefix, write)?,
             None => read_scan(Scan::new(client, &prefix, true), write)?,
         }
     }
@@ -209,7 +208,7 @@ pub(crate) fn dump_as(
         write_chunk(chunk)
     };
     if let Some(snapshot) = snapshot {
-        read_snapshot(snapshot, prefix, write_rest)?;
+        snapshot.read(prefix, write_rest)?;
     } else if let Some(all) = read_if_few(client, prefix)? {
         write_rest(all)?;
     } else {
@@ -224,18 +223,6 @@ fn read_scan(
     mut write: impl FnMut(Chunk) -> Result<(), Error>,
 ) -> Result<(), Error> {
     while let Some(chunk) = scan.next_chunk()? {
-        write(chunk)?;
-    }
-    Ok(())
-}
-
-fn read_snapshot(
-    snapshot: &Snapshot<'_>,
-    prefix: &[u8],
-    mut write: impl FnMut(Chunk) -> Result<(), Error>,
-) -> Result<(), Error> {
-    let mut scan = snapshot.scan(prefix);
-    while let Some(chunk) = scan.next_chunk(Instant::now() + SETTLE_TIMEOUT)? {
         write(chunk)?;
     }
     Ok(())

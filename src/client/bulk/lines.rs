@@ -5,7 +5,7 @@ use std::io::{self, BufRead, Cursor, ErrorKind, Read};
 use memchr::memchr2;
 
 use super::format::invalid;
-use super::tsv::{BadLine, MAX_LINE};
+use super::tsv::{BadLine, is_too_long};
 use crate::base::error::Error;
 
 /// The size limit of a sample in bytes. The line that reaches the limit is still included in full.
@@ -61,7 +61,7 @@ impl<'a> Lines<'a> {
         }
     }
 
-    /// Reads the next line, and returns false at the end of the input. A line longer than [`MAX_LINE`] bytes is
+    /// Reads the next line, and returns false at the end of the input. A line that is [too long](is_too_long) is
     /// an error. The rest of such a line is left unread, because it might never end.
     pub fn advance(&mut self) -> io::Result<bool> {
         self.text.clear();
@@ -70,6 +70,7 @@ impl<'a> Lines<'a> {
         while self.end.is_empty() && self.peek()?.is_some() {
             let bytes = self.input.fill_buf()?;
             let length = memchr2(b'\n', b'\r', bytes).unwrap_or(bytes.len());
+            let before = self.text.len();
             self.text.extend_from_slice(&bytes[..length]);
             self.end = match bytes.get(length) {
                 Some(b'\n') => b"\n",
@@ -77,7 +78,10 @@ impl<'a> Lines<'a> {
                 None => b"",
             };
             self.input.consume(length + self.end.len());
-            if self.text.len() > MAX_LINE {
+            // The check searches the line, so it runs only once for each mebibyte.
+            if (before >> 20 != self.text.len() >> 20 || !self.end.is_empty())
+                && is_too_long(&self.text)
+            {
                 return Err(invalid(BadLine::TooLong.to_string()));
             }
         }

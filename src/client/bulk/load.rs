@@ -19,6 +19,7 @@ use super::progress::Progress;
 use crate::base::error::Error;
 use crate::base::parallel::alongside;
 use crate::base::plural::counted;
+use crate::client::large_values::is_worth_pieces;
 use crate::client::ring::{Mutation, RingClient};
 use crate::client::unwritten::Unwritten;
 use crate::protocol::placement::Key;
@@ -307,7 +308,42 @@ fn size_of(lines: &[Line]) -> usize {
 /// Writes one batch. Leaves the lines whose writes timed out in `lines`, so that the caller can retry them in a smaller
 /// batch. If a batch of a single line times out, the store is not responding at all, and the load stops. After a
 /// failure, `lines` has the lines that follow the failed one.
+///
+/// A large collection is written by itself, and the lines after it are left too.
 pub(crate) fn write(
+    client: &RingClient,
+    lines: &mut Vec<Line>,
+    progress: &Progress,
+) -> Result<(), Failure> {
+    let is_large = |line: &Line| line.value.as_deref().is_some_and(is_worth_pieces);
+    let mut later = match lines.iter().position(is_large) {
+        Some(position) => lines.split_off(position.max(1)),
+        None => Vec::new(),
+    };
+    let result = match &lines[..] {
+        [line] if is_large(line) => write_large(client, lines, progress),
+        _ => write_together(client, lines, progress),
+    };
+    lines.append(&mut later);
+    result
+}
+
+/// Works like [`write`] for one line with a large collection.
+fn write_large(
+    client: &RingClient,
+    lines: &mut Vec<Line>,
+    progress: &Progress,
+) -> Result<(), Failure> {
+    let value = lines[0].value.as_ref().expect("the line has a collection");
+    match client.upload(&lines[0].key, value) {
+        Ok(true) => progress.add(1, lines.remove(0).size()),
+        Ok(false) => write_together(client, lines, progress)?,
+        Err(reason) => return Err(Failure::Write(lines.remove(0).into(), reason)),
+    }
+    Ok(())
+}
+
+fn write_together(
     client: &RingClient,
     lines: &mut Vec<Line>,
     progress: &Progress,

@@ -9,9 +9,9 @@ use super::lines::{Lines, Sample, unreadable};
 use super::marks::{Mark, Tally, check_format};
 use super::table::{Origin, TableReader};
 use super::text::Text;
-use super::tsv::BadLine;
+use super::tsv::{BadLine, is_too_large};
 use crate::base::error::Error;
-use crate::protocol::limits::{MAX_KEY, MAX_VALUE};
+use crate::protocol::limits::MAX_KEY;
 
 enum Parser {
     TableReader(Box<TableReader>),
@@ -176,7 +176,7 @@ impl<'a> Pairs<'a> {
             Ok(Some(pair)) if pair.key.len() > MAX_KEY => {
                 BadLine::LongKey(pair.key.len()).to_string()
             }
-            Ok(Some(pair)) if pair.value.len() > MAX_VALUE => {
+            Ok(Some(pair)) if is_too_large(&pair.value) => {
                 BadLine::LongValue(pair.value.len()).to_string()
             }
             Ok(_) if may_be_cut && self.tally.awaits_end => {

@@ -84,7 +84,7 @@ impl Commands {
                 write("DEL", &[]);
                 write_items(&collection, &mut write);
             }
-            Contents::Unreadable(_) => return Err(Untranslatable),
+            Contents::LargeString(_) | Contents::Unreadable(_) => return Err(Untranslatable),
         }
         // `SET` takes a date only from Redis 6.2 on.
         if let Some(date) = expires_at {

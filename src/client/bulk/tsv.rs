@@ -14,7 +14,11 @@
 use std::borrow::Cow;
 use std::io::{self, BufRead, Read};
 
-use crate::protocol::limits::{MAX_KEY, MAX_VALUE};
+use memchr::memmem;
+
+use crate::protocol::collections::Collection;
+use crate::protocol::header::MARKER;
+use crate::protocol::limits::{MAX_COLLECTION, MAX_KEY, MAX_VALUE};
 
 /// The length of the longest escape of one byte: `\xff`.
 const MAX_ESCAPE: usize = 4;
@@ -23,8 +27,26 @@ const MAX_ESCAPE: usize = 4;
 const EXPIRES: &str = "\texpires=";
 const MAX_DIGITS: usize = 20;
 
-/// The maximum length of a line in bytes, not counting its newline.
+/// The maximum length of a line in bytes, not counting its newline. Only a line with a Redis collection may be longer.
 pub const MAX_LINE: usize = (MAX_KEY + MAX_VALUE) * MAX_ESCAPE + 1 + EXPIRES.len() + MAX_DIGITS;
+
+/// Returns true if a line, or the beginning of one, is too long for any pair. The line may be in any format of a dump.
+pub(super) fn is_too_long(line: &[u8]) -> bool {
+    if line.len() <= MAX_LINE {
+        return false;
+    }
+    let mut escaped = Vec::new();
+    escape(&MARKER, &mut escaped);
+    let start = &line[..MAX_KEY * 2 * MAX_ESCAPE];
+    let has = |marker: &[u8]| memmem::find(start, marker).is_some();
+    let hex = String::from_iter(MARKER.map(|byte| format!("{byte:02x}")));
+    !(has(&escaped) || has(hex.as_bytes())) || (line.len() - MAX_LINE) / MAX_ESCAPE > MAX_COLLECTION
+}
+
+/// Returns true if no store accepts a value of this length and kind.
+pub(super) fn is_too_large(value: &[u8]) -> bool {
+    value.len() > MAX_VALUE && (value.len() > MAX_COLLECTION || Collection::within(value).is_none())
+}
 
 /// A byte-order mark, which some editors put at the start of a file.
 pub(super) const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
@@ -66,7 +88,7 @@ pub enum BadLine {
     /// The key is longer than [`MAX_KEY`]. The field is its length in bytes.
     #[error("the key is {0} bytes long, but the limit is {MAX_KEY} bytes")]
     LongKey(usize),
-    /// The value is longer than [`MAX_VALUE`]. The field is its length in bytes.
+    /// The value is longer than [`MAX_VALUE`], and is no Redis collection that may be so long. The field is its length in bytes.
     #[error("the value is {0} bytes long, but the limit is {MAX_VALUE} bytes")]
     LongValue(usize),
 }
@@ -107,14 +129,14 @@ pub fn escape(bytes: &[u8], line: &mut Vec<u8>) {
 /// # Errors
 /// Returns a [`BadLine`] if the line is not a valid pair.
 pub fn decode(line: &[u8]) -> Result<Pair<'_>, BadLine> {
-    if line.len() > MAX_LINE {
+    if is_too_long(line) {
         return Err(BadLine::TooLong);
     }
     let tab = line.iter().position(|byte| *byte == b'\t');
     let (key, value) = line.split_at(tab.ok_or(BadLine::NoTab)?);
     let (value, expires_at) = split_time(&value[1..]);
     let (key, value) = (decode_key(key)?, unescape(value)?);
-    if value.len() > MAX_VALUE {
+    if is_too_large(&value) {
         return Err(BadLine::LongValue(value.len()));
     }
     Ok((key, value, expires_at))

@@ -1,7 +1,7 @@
 //! `Collection`: a sequence of items. Except in a list, they can also be found by their names.
 //!
-//! A read touches only the stored items that it needs. The first change takes time in proportion to the size of the
-//! collection, and so does the encoding at the end. The changes in between take about logarithmic time.
+//! A read touches only the stored items that it needs, and a change takes about logarithmic time. If the collection is
+//! flat, the first change and the encoding at the end also take time in proportion to its size.
 
 use std::borrow::Cow;
 use std::cell::Cell;
@@ -10,7 +10,9 @@ use std::sync::Arc;
 
 use super::edits::Edits;
 use super::item::{Item, Kind};
-use super::packed::{Damaged, Layout, Packed, Source, hash_of};
+use super::large_collection::{LargeCollection, decode};
+use super::packed::{Layout, Packed, Source, hash_of};
+use crate::protocol::large::{Attachment, Content, Cursor, Damaged, Link};
 
 /// Fewer bytes of removed items than this are not worth a compaction.
 const MAX_GARBAGE: usize = 64 * 1024;
@@ -20,6 +22,8 @@ const MAX_GARBAGE: usize = 64 * 1024;
 pub(crate) struct Collection<'a> {
     form: Form<'a>,
     changes: u64,
+    /// The length of the longest item that has been added.
+    longest_added: usize,
     /// Set once a read has met damage. All further items then read as empty, so that only [`Collection::check`] fails.
     is_damaged: Cell<bool>,
 }
@@ -28,6 +32,7 @@ pub(crate) struct Collection<'a> {
 enum Form<'a> {
     Packed(Packed<'a>),
     Edited(Arc<Edits<'a>>),
+    Large(Arc<LargeCollection>),
 }
 
 impl<'a> Collection<'a> {
@@ -35,15 +40,34 @@ impl<'a> Collection<'a> {
         Collection::of(Packed::empty(kind))
     }
 
-    /// Returns the collection that a stored value holds, if it holds one. Takes constant time.
+    /// Returns the collection that a flat value holds, if it holds one. Takes constant time.
     pub fn within(value: &'a [u8]) -> Option<Collection<'a>> {
         Packed::open(Source::Borrowed(value)).map(Collection::of)
     }
 
+    /// Works like [`within`](Collection::within) for a value that may be large.
+    pub fn stored(value: &'a [u8], attachment: Option<&Attachment>) -> Option<Collection<'a>> {
+        match attachment {
+            Some(attachment) => Collection::of_large(attachment.content(&Link::within(value)?)?),
+            None => Collection::within(value),
+        }
+    }
+
+    /// Returns the collection that a large value holds, if it holds one. Takes constant time.
+    pub(super) fn of_large(content: &Arc<Content>) -> Option<Collection<'a>> {
+        let large = LargeCollection::open(content)?;
+        Some(Collection::in_form(Form::Large(Arc::new(large))))
+    }
+
     pub(super) fn of(packed: Packed<'a>) -> Collection<'a> {
+        Collection::in_form(Form::Packed(packed))
+    }
+
+    fn in_form(form: Form<'a>) -> Collection<'a> {
         Collection {
-            form: Form::Packed(packed),
+            form,
             changes: 0,
+            longest_added: 0,
             is_damaged: Cell::new(false),
         }
     }
@@ -84,11 +108,23 @@ impl<'a> Collection<'a> {
         self.changes
     }
 
+    pub fn longest_added(&self) -> usize {
+        self.longest_added
+    }
+
     /// Returns the bytes that the next change must copy if a clone exists.
     pub fn added_bytes(&self) -> usize {
         match &self.form {
-            Form::Packed(_) => 0,
+            Form::Packed(_) | Form::Large(_) => 0,
             Form::Edited(edits) => edits.added_bytes(),
+        }
+    }
+
+    /// Returns the bytes of the patch so far, or None if the collection is flat.
+    pub fn patch_len(&self) -> Option<usize> {
+        match &self.form {
+            Form::Packed(_) | Form::Edited(_) => None,
+            Form::Large(large) => Some(large.draft.patch_len()),
         }
     }
 
@@ -97,49 +133,83 @@ impl<'a> Collection<'a> {
         match &self.form {
             Form::Packed(packed) => self.unless_damaged(packed.get(position)),
             Form::Edited(edits) => edits.get(position),
+            Form::Large(large) => self.unless_damaged(large.get(position).ok()),
         }
     }
 
-    pub fn items(
-        &self,
-        positions: Range<usize>,
-    ) -> impl DoubleEndedIterator<Item = Item<'_>> + ExactSizeIterator {
-        positions.map(|position| self.get(position))
+    /// Works like [`get`](Collection::get) for each position, but is faster.
+    pub fn items(&self, positions: Range<usize>) -> Items<'_> {
+        let order = match &self.form {
+            Form::Packed(_) | Form::Edited(_) => Order::Positions(positions),
+            Form::Large(large) => Order::Records(large.kind, large.records(positions)),
+        };
+        Items {
+            collection: self,
+            order,
+        }
     }
 
-    pub fn iter(&self) -> impl DoubleEndedIterator<Item = Item<'_>> + ExactSizeIterator {
+    pub fn iter(&self) -> Items<'_> {
         self.items(0..self.len())
     }
 
-    /// Returns the number of items that satisfy `is_before`, which must be the first items.
-    pub fn partition_point(&self, is_before: impl Fn(Item<'_>) -> bool) -> usize {
-        bisect(self.len(), |position| is_before(self.get(position)))
+    /// Returns the number of members of a sorted set that satisfy `is_before`, which must be the first members. If a
+    /// `score` is given, those with a lower score must satisfy it, and those with a higher score must not.
+    pub fn partition_point(
+        &self,
+        score: Option<f64>,
+        is_before: impl Fn(Item<'_>) -> bool,
+    ) -> usize {
+        match &self.form {
+            Form::Large(large) => self.unless_damaged(large.partition_point(score, is_before).ok()),
+            _ => bisect(self.len(), |position| is_before(self.get(position))),
+        }
     }
 
     /// Returns the item with this name. The collection must not be a list.
     pub fn find(&self, name: &[u8]) -> Option<Item<'_>> {
-        if let Form::Edited(edits) = &self.form {
-            return edits.find(name);
+        match &self.form {
+            Form::Packed(_) => self
+                .index_from(hash_of(name), name)
+                .next()
+                .filter(|next| next.name == name),
+            Form::Edited(edits) => edits.find(name),
+            Form::Large(large) => self.unless_damaged(large.find(name).ok()),
         }
-        let next = self.index_from(hash_of(name), name).next()?;
-        (next.name == name).then_some(next)
     }
 
     /// Yields the items from `cursor` on, each with its own cursor. A cursor is the hash of a name, so several
     /// items can share one. The collection must not be a list.
     pub fn scan(&self, cursor: u32) -> impl Iterator<Item = (u32, Item<'_>)> {
-        self.index_from(cursor, b"")
-            .map(|item| (hash_of(item.name), item))
+        let items: Box<dyn Iterator<Item = Item<'_>>> = match &self.form {
+            Form::Large(large) => {
+                let found = self.unless_damaged(large.scan(cursor).ok().map(Some));
+                Box::new(
+                    found
+                        .into_iter()
+                        .flatten()
+                        .map(|item| self.unless_damaged(item.ok())),
+                )
+            }
+            _ => Box::new(self.index_from(cursor, b"")),
+        };
+        items.map(|item| (hash_of(item.name), item))
     }
 
     /// Inserts an element into a list.
     pub fn insert(&mut self, position: usize, element: &[u8]) -> Result<(), Damaged> {
-        self.edit(|edits| edits.insert(position, element))
+        self.longest_added = self.longest_added.max(element.len());
+        self.edit(
+            |edits| edits.insert(position, element),
+            |large| large.insert(position, element),
+        )
     }
 
     /// Adds an item, or replaces the item with its name. The collection must not be a list.
     pub fn put(&mut self, name: &[u8], value: &[u8]) -> Result<(), Damaged> {
-        self.edit(|edits| edits.put(Item { name, value }))
+        let item = Item { name, value };
+        self.longest_added = self.longest_added.max(item.len());
+        self.edit(|edits| edits.put(item), |large| large.put(item))
     }
 
     /// Removes the item with this name, if there is one. The collection must not be a list.
@@ -147,17 +217,28 @@ impl<'a> Collection<'a> {
         if self.find(name).is_none() {
             return Ok(());
         }
-        self.edit(|edits| edits.remove(name))
+        self.edit(|edits| edits.remove(name), |large| large.remove(name))
     }
 
     /// Removes the items at these positions, which must ascend.
-    pub fn remove_at(
-        &mut self,
-        positions: impl DoubleEndedIterator<Item = usize>,
-    ) -> Result<(), Damaged> {
-        positions
-            .rev()
-            .try_for_each(|position| self.edit(|edits| edits.remove_at(position)))
+    pub fn remove_at(&mut self, positions: &[usize]) -> Result<(), Damaged> {
+        let mut runs = positions.chunk_by(|one, next| one + 1 == *next).rev();
+        runs.try_for_each(|run| self.remove_range(run[0]..run[0] + run.len()))
+    }
+
+    pub fn remove_range(&mut self, positions: Range<usize>) -> Result<(), Damaged> {
+        if positions.is_empty() {
+            return Ok(());
+        }
+        self.edit(
+            |edits| {
+                positions
+                    .clone()
+                    .rev()
+                    .for_each(|position| edits.remove_at(position))
+            },
+            |large| large.remove_range(positions.clone()),
+        )
     }
 
     /// Does the work of the first change in advance, so that clones need not repeat it.
@@ -173,38 +254,66 @@ impl<'a> Collection<'a> {
     /// Frees the removed items if they take much memory. A script can replace a large field any number of times.
     /// The conditions of [`encode`](Collection::encode) apply.
     pub fn compact(&mut self) {
-        if self.added_bytes() > 2 * self.encoded_len() + MAX_GARBAGE {
-            let packed = Packed::open(Source::Owned(self.encode().into_owned().into()));
+        if let Form::Edited(edits) = &self.form
+            && edits.added_bytes() > 2 * self.encoded_len() + MAX_GARBAGE
+        {
+            let packed = Packed::open(Source::Owned(edits.encode().into()));
             self.form = Form::Packed(packed.expect("an encoded collection can be opened"));
         }
     }
 
-    /// Returns the value to store. The collection must be neither empty nor too large for a value.
-    pub fn encode(&self) -> Cow<'_, [u8]> {
-        match &self.form {
+    /// Returns the flat value. The collection must be neither empty nor above the limit for collections.
+    pub fn encode(&self) -> Result<Cow<'_, [u8]>, Damaged> {
+        Ok(match &self.form {
             Form::Packed(packed) => packed.bytes().into(),
             Form::Edited(edits) => edits.encode().into(),
+            Form::Large(large) => large.encode()?.into(),
+        })
+    }
+
+    /// Converts the collection unless it is large already.
+    pub(super) fn as_large(&mut self) -> Result<&LargeCollection, Damaged> {
+        if let Form::Packed(_) = self.form {
+            self.unpack()?;
         }
+        if let Form::Edited(edits) = &self.form {
+            let large =
+                LargeCollection::build(self.kind(), self.len(), |position| edits.get(position));
+            self.form = Form::Large(Arc::new(large));
+        }
+        let Form::Large(large) = &self.form else {
+            unreachable!("the collection has been converted");
+        };
+        Ok(large)
     }
 
     fn layout(&self) -> Layout {
         match &self.form {
             Form::Packed(packed) => packed.layout,
             Form::Edited(edits) => edits.layout(),
+            Form::Large(large) => large.layout(),
         }
     }
 
-    fn edit(&mut self, change: impl FnOnce(&mut Edits<'a>)) -> Result<(), Damaged> {
+    /// Makes one change, in the way that suits the form.
+    fn edit(
+        &mut self,
+        if_flat: impl FnOnce(&mut Edits<'a>),
+        if_large: impl FnOnce(&mut LargeCollection) -> Result<(), Damaged>,
+    ) -> Result<(), Damaged> {
         self.unpack()?;
-        let Form::Edited(edits) = &mut self.form else {
-            unreachable!("the collection has been unpacked");
-        };
-        change(Arc::make_mut(edits));
+        match &mut self.form {
+            Form::Packed(_) => unreachable!("the collection has been unpacked"),
+            Form::Edited(edits) => if_flat(Arc::make_mut(edits)),
+            Form::Large(large) => {
+                if_large(Arc::make_mut(large)).inspect_err(|_| self.is_damaged.set(true))?
+            }
+        }
         self.changes += 1;
         Ok(())
     }
 
-    /// Yields the items in the order of the index, from this hash and name on.
+    /// Yields the items of a flat collection in the order of the index, from this hash and name on.
     fn index_from<'s>(
         &'s self,
         hash: u32,
@@ -217,6 +326,7 @@ impl<'a> Collection<'a> {
                     .and_then(|position| packed.get(position)),
             ),
             Form::Edited(edits) => edits.indexed(slot),
+            Form::Large(_) => unreachable!("a large collection searches its own index"),
         };
         let first = bisect(self.len(), |slot| {
             let other = indexed(slot).name;
@@ -225,16 +335,69 @@ impl<'a> Collection<'a> {
         (first..self.len()).map(indexed)
     }
 
-    fn unless_damaged<'i>(&self, item: Option<Item<'i>>) -> Item<'i> {
-        match item {
-            Some(item) if !self.is_damaged.get() => item,
+    fn unless_damaged<T: Default>(&self, found: Option<T>) -> T {
+        match found {
+            Some(found) if !self.is_damaged.get() => found,
             _ => {
                 self.is_damaged.set(true);
-                Item::default()
+                T::default()
             }
         }
     }
 }
+
+/// Yields consecutive items from either end.
+pub(crate) struct Items<'a> {
+    collection: &'a Collection<'a>,
+    order: Order<'a>,
+}
+
+enum Order<'a> {
+    Positions(Range<usize>),
+    Records(Kind, Cursor<'a>),
+}
+
+impl<'a> Items<'a> {
+    fn decode(&self, kind: Kind, record: Result<&'a [u8], Damaged>) -> Item<'a> {
+        self.collection
+            .unless_damaged(record.ok().and_then(|record| decode(kind, record)))
+    }
+}
+
+impl<'a> Iterator for Items<'a> {
+    type Item = Item<'a>;
+
+    fn next(&mut self) -> Option<Item<'a>> {
+        match &mut self.order {
+            Order::Positions(positions) => Some(self.collection.get(positions.next()?)),
+            Order::Records(kind, records) => {
+                let (kind, record) = (*kind, records.next()?);
+                Some(self.decode(kind, record))
+            }
+        }
+    }
+
+    fn size_hint(&self) -> (usize, Option<usize>) {
+        match &self.order {
+            Order::Positions(positions) => positions.size_hint(),
+            Order::Records(_, records) => records.size_hint(),
+        }
+    }
+}
+
+impl<'a> DoubleEndedIterator for Items<'a> {
+    fn next_back(&mut self) -> Option<Item<'a>> {
+        match &mut self.order {
+            Order::Positions(positions) => Some(self.collection.get(positions.next_back()?)),
+            Order::Records(kind, records) => {
+                let (kind, record) = (*kind, records.next_back()?);
+                Some(self.decode(kind, record))
+            }
+        }
+    }
+}
+
+impl ExactSizeIterator for Items<'_> {}
 
 /// Returns the first number below `end` that does not satisfy `is_before`, or else `end`.
 fn bisect(end: usize, is_before: impl Fn(usize) -> bool) -> usize {

@@ -4,8 +4,9 @@
 //! the ids of the added items follow.
 
 use super::item::{Item, Kind};
-use super::packed::{Damaged, Layout, Packed, hash_of};
+use super::packed::{Layout, Packed, hash_of};
 use super::rope::Rope;
+use crate::protocol::large::Damaged;
 
 type Id = u32;
 

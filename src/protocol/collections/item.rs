@@ -12,6 +12,12 @@ pub(crate) enum Kind {
 impl Kind {
     pub const ALL: [Kind; 4] = [Kind::Hash, Kind::Set, Kind::SortedSet, Kind::List];
 
+    pub(super) fn numbered(type_number: u8) -> Option<Kind> {
+        Kind::ALL
+            .into_iter()
+            .find(|kind| *kind as u8 == type_number)
+    }
+
     /// Returns the name that Redis has for the type.
     pub fn name(self) -> &'static str {
         match self {

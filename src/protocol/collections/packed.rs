@@ -1,10 +1,10 @@
-//! `Packed`: a collection in encoding 1, which is read in place.
+//! `Packed`: a collection in encoding 1 or 2, which is read in place.
 //!
 //! These parts follow the [header](crate::protocol::header). Each *number* is little-endian, and has W bytes.
 //!
 //! | part | content |
 //! |---|---|
-//! | one byte | W, which is 1, 2 or 3 |
+//! | one byte | W, which is 1, 2 or 3 in encoding 1, and 4 in encoding 2 |
 //! | a number | the count of the items, at least 1 |
 //! | the ends | for each item, where it ends in the data; in a hash, first where its name ends |
 //! | the index | except in a list: the positions of the items, ordered by [`hash_of`] their names and then by name |
@@ -13,24 +13,21 @@
 //! A sorted set is ordered by score and then by name. A hash and a set keep the order of insertion, as small ones do
 //! in Redis, because scripts rely on the order of `HGETALL`.
 //!
+//! Encoding 2 is needed only above 16 MiB, so it occurs in dumps but not in a node.
+//!
 //! A Thrift client can write any bytes, so every number is checked when it is used.
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::item::{Item, Kind};
 use crate::protocol::header::{ENCODING, HEADER_LEN, Header, begin_value};
-use crate::protocol::limits::MAX_VALUE;
 use crate::protocol::versions::Value;
 
-const MAX_WIDTH: usize = 3;
-const _: () = assert!(MAX_VALUE <= 1 << (8 * MAX_WIDTH));
+const MAX_WIDTH: usize = 4;
+const WIDEST_ENCODING: u8 = 2;
 
 /// The most bytes that an item takes in addition to its name and, in a hash, its value.
 pub(crate) const MAX_ITEM_OVERHEAD: usize = 2 * MAX_WIDTH + size_of::<f64>();
-
-/// A stored collection breaks the rules of its encoding. It has not been changed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Damaged;
 
 /// Returns the low 32 bits of a name's XXH3. They order the index, so that they can be the cursor of a scan.
 ///
@@ -58,6 +55,7 @@ impl Layout {
         let width = match count.max(data_len) {
             0..0x100 => 1,
             0x100..0x1_0000 => 2,
+            0x1_0000..0x100_0000 => 3,
             _ => MAX_WIDTH,
         };
         Layout {
@@ -81,6 +79,14 @@ impl Layout {
         .len()
     }
 
+    fn encoding(self) -> u8 {
+        if self.width == MAX_WIDTH {
+            WIDEST_ENCODING
+        } else {
+            ENCODING
+        }
+    }
+
     /// Returns which number is the first of the index. The count is number 0.
     fn first_of_index(self) -> usize {
         1 + self.count * if self.kind == Kind::Hash { 2 } else { 1 }
@@ -99,6 +105,7 @@ impl Layout {
             (1, &[low, ..]) => [low, 0, 0, 0],
             (2, &[low, high, ..]) => [low, high, 0, 0],
             (3, &[low, middle, high, ..]) => [low, middle, high, 0],
+            (4, &[low, second, third, high, ..]) => [low, second, third, high],
             _ => return None,
         };
         Some(u32::from_le_bytes(padded) as usize)
@@ -119,7 +126,7 @@ impl Layout {
         index: impl Iterator<Item = usize>,
     ) -> Vec<u8> {
         let (mut bytes, data_at) = (
-            begin_value(self.kind as u8, ENCODING, self.len()),
+            begin_value(self.kind as u8, self.encoding(), self.len()),
             self.data_at(),
         );
         bytes.push(self.width as u8);
@@ -181,13 +188,11 @@ impl<'a> Packed<'a> {
         }
     }
 
-    /// Returns None unless the bytes have the header of a collection in this encoding, and parts that fill them.
+    /// Returns None unless the bytes have the header of a collection in these encodings, and parts that fill them.
     pub fn open(source: Source<'a>) -> Option<Packed<'a>> {
         let value = source.bytes();
-        let header = Header::of(value).filter(|header| header.encoding == ENCODING)?;
-        let kind = Kind::ALL
-            .into_iter()
-            .find(|kind| *kind as u8 == header.type_number)?;
+        let header = Header::of(value)?;
+        let kind = Kind::numbered(header.type_number)?;
         let width = usize::from(*value.get(HEADER_LEN)?);
         let mut layout = Layout {
             kind,
@@ -195,9 +200,13 @@ impl<'a> Packed<'a> {
             data_len: 0,
             width,
         };
-        layout.count = layout.read(value, 0)?;
-        layout.data_len = layout.read(value, layout.first_of_index() - 1)?;
-        if layout.count == 0 || layout.len() != value.len() {
+        let is_possible = |number: &usize| *number < value.len();
+        layout.count = layout.read(value, 0).filter(is_possible)?;
+        layout.data_len = layout
+            .read(value, layout.first_of_index() - 1)
+            .filter(is_possible)?;
+        if layout.count == 0 || layout.len() != value.len() || layout.encoding() != header.encoding
+        {
             return None;
         }
         Some(Packed { source, layout })

@@ -4,9 +4,11 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::{Index, select};
 
+use super::large_collection::LargeCollection;
 use super::packed::hash_of;
 use super::*;
 use crate::protocol::header::{ENCODING, HEADER_LEN, begin_value};
+use crate::protocol::large::Draft;
 
 type Model = Vec<(Vec<u8>, Vec<u8>)>;
 
@@ -19,15 +21,17 @@ enum Step {
     Remove(String),
     RemoveAt(Index, usize),
     Store,
+    StoreLarge,
 }
 
 fn steps(value_lengths: &'static [usize]) -> impl Strategy<Value = Vec<Step>> {
-    let name = || prop_oneof![4 => "[a-e]{0,2}", 1 => select(&TWINS[..]).prop_map(String::from)];
+    let name = || prop_oneof![8 => "[a-h]{0,2}", 1 => select(&TWINS[..]).prop_map(String::from)];
     let step = prop_oneof![
         8 => (name(), select(value_lengths), any::<Index>()).prop_map(|(name, size, at)| Step::Add(name, size, at)),
         1 => name().prop_map(Step::Remove),
         1 => (any::<Index>(), 0..5_usize).prop_map(|(at, count)| Step::RemoveAt(at, count)),
         1 => Just(Step::Store),
+        1 => Just(Step::StoreLarge),
     ];
     vec(step, 1..60)
 }
@@ -84,14 +88,21 @@ fn follow(collection: &mut Collection<'_>, steps: Vec<Step>) {
             Step::RemoveAt(at, count) => {
                 let start = at.index(model.len() + 1);
                 let positions = start..model.len().min(start + count);
-                collection.remove_at(positions.clone()).unwrap();
+                collection.remove_range(positions.clone()).unwrap();
                 model.drain(positions);
             }
             Step::Store if !model.is_empty() => {
-                assert_eq!(collection.encode().len(), collection.encoded_len());
-                *collection = decode(&collection.encode()).unwrap();
+                assert_eq!(collection.encode().unwrap().len(), collection.encoded_len());
+                *collection = decode(&collection.encode().unwrap()).unwrap();
             }
-            Step::Remove(_) | Step::Store => (),
+            Step::StoreLarge if !model.is_empty() => {
+                let flat = collection.encode().unwrap().into_owned();
+                let value = collection.clone().into_value(b"", true, usize::MAX);
+                assert_eq!(verify(value.large().unwrap(), usize::MAX), Ok(()));
+                assert_eq!(*to_flat(value.clone(), usize::MAX).unwrap(), flat);
+                *collection = Collection::of_large(value.large().unwrap()).unwrap();
+            }
+            Step::Remove(_) | Step::Store | Step::StoreLarge => (),
         }
         assert!(model_of(collection) == model && model_of(&before) == model_before);
         if kind != Kind::List {
@@ -101,6 +112,7 @@ fn follow(collection: &mut Collection<'_>, steps: Vec<Step>) {
                     .all(|(name, value)| collection.find(name) == Some(Item { name, value }))
             );
             assert_eq!(collection.scan(0).count(), model.len());
+            assert!(collection.scan(0).is_sorted_by_key(|(cursor, _)| cursor));
         }
     }
 }
@@ -109,6 +121,57 @@ proptest! {
     #[test]
     fn a_collection_behaves_like_a_vector(kind in select(&Kind::ALL[..]), steps in steps(&[0, 1, 2, 3, 100, 40_000])) {
         follow(&mut Collection::empty(kind), steps);
+    }
+
+    #[test]
+    fn a_large_string_behaves_like_a_vector(
+        mut model in vec(any::<u8>(), 1..700),
+        parts in vec((0..1_500_usize, vec(any::<u8>(), 0..600), any::<[Index; 2]>()), 1..8),
+    ) {
+        let mut string = LargeString::build(&model);
+        for (offset, part, [start, length]) in parts {
+            string.overwrite(offset, &part).unwrap();
+            model.resize(model.len().max(offset + part.len()), 0);
+            model[offset..offset + part.len()].copy_from_slice(&part);
+            let start = start.index(model.len() + 1);
+            let range = start..start + length.index(model.len() - start + 1);
+            prop_assert_eq!(&string.read(range.clone()).unwrap(), &model[range]);
+            prop_assert_eq!(&string.whole().unwrap()[..], &model);
+        }
+    }
+
+    #[test]
+    fn uploaded_records_are_refused_or_work(
+        kind in select(&Kind::ALL[..]),
+        [building, using] in [steps(&[0, 1, 30]), steps(&[0, 1])],
+        mutations in vec((any::<[Index; 3]>(), prop_oneof![0..5_u8, any::<u8>()], 0..5), 20),
+    ) {
+        let mut collection = Collection::empty(kind);
+        follow(&mut collection, building);
+        prop_assume!(!collection.is_empty());
+        let tree = collection.as_large().unwrap().draft.tree();
+        for ([one, other, at], byte, how) in mutations {
+            let mut records = Vec::from_iter(tree.records(0..tree.len()).map(|record| record.unwrap().to_vec()));
+            let (one, other) = (one.index(records.len()), other.index(records.len()));
+            let at = at.index(records[one].len() + 1);
+            match how {
+                0 => records.swap(one, other),
+                1 => records[one] = records[other].clone(),
+                2 => records[one].truncate(at),
+                3 => records = records.into_iter().flat_map(|record| [record.clone(), record]).collect(),
+                _ => records[one].get_mut(at).into_iter().for_each(|old| *old = byte),
+            }
+            let draft = Draft::build(|put| records.iter().for_each(|record| put(&[record])));
+            let size = LargeCollection { kind, draft: draft.clone() }.layout().len();
+            let content = draft.finish(kind as u8, size, 0).1.contents.remove(0);
+            let mut mutant = Collection::of_large(&content).unwrap();
+            if verify(&content, usize::MAX).is_ok() {
+                follow(&mut mutant, using.iter().take(5).cloned().chain([Step::Store]).collect());
+            } else {
+                // What other nodes send is not checked, and must cause no panic either.
+                let _ = (mutant.encode().map(drop), mutant.scan(0).count(), mutant.remove_range(0..mutant.len()));
+            }
+        }
     }
 
     #[test]
@@ -121,7 +184,7 @@ proptest! {
         follow(&mut collection, building);
         prop_assume!(!collection.is_empty());
         for mutations in mutations.chunks(1).chain(mutations.chunks(4)) {
-            let (mut type_number, mut body) = (kind as u8, collection.encode()[HEADER_LEN..].to_vec());
+            let (mut type_number, mut body) = (kind as u8, collection.encode().unwrap()[HEADER_LEN..].to_vec());
             for &(at, byte, how) in mutations {
                 let at = at.index(body.len());
                 match how {
@@ -142,7 +205,7 @@ proptest! {
             prop_assert!(mutant.clone().iter().map(Item::len).sum::<usize>() < mutant.encoded_len());
             match mutant.unpack() {
                 Ok(()) => follow(&mut mutant, using.iter().take(5).cloned().chain([Step::Store]).collect()),
-                Err(Damaged) => prop_assert_eq!(mutant.remove_at(0..1), Err(Damaged)),
+                Err(Damaged) => prop_assert_eq!(mutant.remove_range(0..1), Err(Damaged)),
             }
         }
     }
@@ -173,17 +236,58 @@ fn encoding_1_keeps_its_bytes() {
         let mut collection = decode(&bytes).unwrap();
         assert_eq!(display::line(&collection), shown);
         collection.unpack().unwrap();
-        assert_eq!(collection.encode(), bytes);
+        assert_eq!(collection.encode().unwrap(), bytes);
     }
     assert_eq!(hash_of(&b"abc".repeat(400)), 0xeaec_f8ca);
     assert_eq!(TWINS.map(|name| hash_of(name.as_bytes())), [0xf9b5_6aa5; 2]);
 }
 
 #[test]
+fn a_collection_above_16_mib_has_encoding_2() {
+    let mut hash = Collection::empty(Kind::Hash);
+    for name in [b"b", b"a"] {
+        hash.put(name, &vec![7; 8 << 20]).unwrap();
+    }
+    let bytes = hash.encode().unwrap();
+    let numbers = [2, 1, 0x80_0001, 0x80_0002, 0x100_0002, 1, 0].map(u32::to_le_bytes);
+    assert_eq!((&bytes[16..18], bytes[HEADER_LEN]), (&[1, 2][..], 4));
+    assert_eq!(&bytes[HEADER_LEN + 1..][..28], numbers.as_flattened());
+    assert!(model_of(&decode(&bytes).unwrap()) == model_of(&hash));
+}
+
+#[test]
+fn the_records_of_a_large_collection_keep_their_bytes() {
+    let records = |kind, value: &[u8]| {
+        let large = LargeCollection::build(kind, 1, |_| Item { name: b"a", value });
+        let tree = large.draft.tree();
+        Vec::from_iter(
+            tree.records(0..tree.len())
+                .map(|it| it.unwrap().escape_ascii().to_string()),
+        )
+    };
+    let all = [
+        records(Kind::List, b""),
+        records(Kind::Set, b""),
+        records(Kind::Hash, b"v"),
+        records(Kind::SortedSet, &1.5_f64.to_le_bytes()),
+    ];
+    // The hash of the name, and the number that keeps the order of insertion.
+    let (hash, first) = (r"\x1e\x96N\x1f\xe6\xc6", r"\x00\x00\x00\x00\x00\x00");
+    let score = r"\x00\x00\x00\x00\x00\x00\xf8?";
+    let expected = [
+        "a".to_owned(),
+        format!("{hash}{first} {first}a"),
+        format!(r"{hash}{first} {first}\x00\x00\x01av"),
+        format!("{hash}{score}a {score}a"),
+    ];
+    assert_eq!(all.map(|records| records.join(" ")), expected);
+}
+
+#[test]
 fn only_a_value_with_a_whole_header_is_more_than_a_string() {
     let mut list = Collection::empty(Kind::List);
     list.insert(0, b"a").unwrap();
-    let mut bytes = list.encode().into_owned();
+    let mut bytes = list.encode().unwrap().into_owned();
     let is_string = |stored: &[u8], string: &[u8]| match Contents::of(stored.into()) {
         Contents::String(found) => *found == *string,
         _ => false,

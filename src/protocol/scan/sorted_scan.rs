@@ -33,7 +33,7 @@ pub(crate) struct SortedScan<'a, N> {
 
 impl<'a, N: Network> SortedScan<'a, N> {
     /// Creates a scan of the keys that start with `prefix` and are not smaller than `first`. No member is called
-    /// yet.
+    /// yet. A value of more than 16 MiB is returned as a link.
     pub fn new(network: &'a N, (prefix, first): (&'a [u8], &[u8]), with_values: bool) -> Self {
         SortedScan {
             members: Members::new(network),
@@ -59,7 +59,10 @@ impl<'a, N: Network> SortedScan<'a, N> {
             return Ok(None);
         };
         let processor_time_before = processor_time();
-        let range = KeyRange::new(self.prefix.to_vec(), first.clone(), None);
+        let range = KeyRange {
+            accepts_links: self.with_values.then_some(true),
+            ..KeyRange::new(self.prefix.to_vec(), first.clone(), None)
+        };
         let with_values = self.with_values;
         let pages = self.members.ask(deadline, |network, member, placement| {
             let share = wanted / placement.members().len();

@@ -15,6 +15,7 @@ use crate::protocol::placement::{Key, Placement, ProcessId};
 use crate::protocol::stripes::{Cursor, STRIPES, stripe_of};
 use crate::protocol::versions::{Entry, Value};
 
+pub(crate) use self::updates::take_attachment;
 pub use self::updates::{from_update, has_updates, to_updates};
 pub(crate) use self::writes::request_decoder;
 pub use self::writes::{from_request, to_requests};

@@ -3,20 +3,26 @@
 use std::borrow::Borrow;
 
 use super::DecodeError;
+use crate::base::location::Location;
 use crate::diststore::{self as wire, UpdateKind};
+use crate::locator;
+use crate::protocol::large::{Attachment, Link, Patch};
 use crate::protocol::lifetime::Lifetime;
 use crate::protocol::request::{Condition, WriteRequest};
 use crate::protocol::transactions::{Comparison, Expected, RecordId, Round, Step, Verdict};
 use crate::protocol::updates::Update;
 
 /// Returns true if the requests must be sent as updates. As plain writes, they would overwrite or delete values,
-/// or lose their exact expiry or condition.
+/// or lose their exact expiry, their condition or their patch.
 pub fn has_updates(requests: &[impl Borrow<WriteRequest>]) -> bool {
     requests
         .iter()
         .map(Borrow::borrow)
         .any(|request: &WriteRequest| {
-            request.update.is_some() || exact_expiry(request).is_some() || wants_no_entry(request)
+            request.update.is_some()
+                || exact_expiry(request).is_some()
+                || wants_no_entry(request)
+                || request.attachment().is_some()
         })
 }
 
@@ -44,7 +50,19 @@ pub fn to_updates(
             Some(Update::KeepTtl) => (UpdateKind::KEEP_TTL, None),
             Some(Update::Step(step)) => from_step(step),
         };
+        let (write, linked) = match request.attachment() {
+            Some(attachment) => {
+                let patch = attachment
+                    .patch
+                    .as_ref()
+                    .map(|patch| patch.bytes().to_vec());
+                let holder = attachment.holder.as_ref().map(locator::Location::from);
+                (None, Some(wire::LinkedWrite::new(write, patch, holder)))
+            }
+            None => (Some(write), None),
+        };
         wire::Update {
+            linked,
             expires_at: exact_expiry(request),
             if_no_entry: wants_no_entry(request).then_some(true),
             round: round.map(from_round),
@@ -57,6 +75,38 @@ pub fn to_updates(
         .zip(writes)
         .map(wrap)
         .collect()
+}
+
+/// Turns an update whose value is a link into an ordinary update, and returns the attachment for its value.
+///
+/// # Errors
+/// Fails if the value is no link, or if the holder or the patch is malformed.
+pub(crate) fn take_attachment(
+    update: &mut wire::Update,
+) -> Result<Option<Attachment>, DecodeError> {
+    let Some(wire::LinkedWrite {
+        request,
+        patch,
+        holder,
+    }) = update.linked.take()
+    else {
+        return Ok(None);
+    };
+    let link = request
+        .as_ref()
+        .and_then(|write| Link::within(write.value.as_ref()?));
+    let link = link.ok_or("received a linked write without a link")?;
+    let patch = match patch.map(Patch::decode) {
+        Some(Ok(patch)) if patch.result == link => Some(patch.into()),
+        Some(_) => return Err("received a patch that does not lead to its link".into()),
+        None => None,
+    };
+    update.request = request;
+    Ok(Some(Attachment {
+        patch,
+        holder: Some(Location::try_from(&holder.unwrap_or_default()).map_err(|e| e.to_string())?),
+        ..Attachment::default()
+    }))
 }
 
 /// Splits an update into its write and what it does. The second part is None for a plain write.

@@ -1,9 +1,11 @@
 //! The commands on the bits of a string. Bit 0 is the highest bit of the first byte.
 
+use std::borrow::Cow;
 use std::ops::{Range, RangeInclusive};
 
 use super::definition::{Access, Call, Command, KeyUse, Touch, across, reads, writes};
 use super::key_state::KeyState;
+use super::meter::Meter;
 use super::operation::procedure::procedure;
 use super::operation::{Growth, OnExpiry, Operation, Parsed};
 use super::strings::{clamped_range, range_of};
@@ -86,22 +88,23 @@ impl Field {
     }
 
     /// Returns the field's bytes as one number, and how many of its bits follow the field.
-    fn window(self, string: &[u8]) -> (i128, u64) {
-        let bytes = self.bytes().map(|at| *string.get(at).unwrap_or(&0));
+    fn window(self, state: &KeyState) -> Result<(i128, u64), Reply> {
+        let part = state.part(self.bytes())?;
+        let bytes = (0..self.bytes().len()).map(|at| *part.get(at).unwrap_or(&0));
         let number = bytes.fold(0, |number, byte| number << 8 | i128::from(byte));
-        (
+        Ok((
             number,
             8 * self.bytes().end as u64 - self.offset - self.width,
-        )
+        ))
     }
 
-    fn get(self, string: Option<&[u8]>) -> i64 {
-        let (window, shift) = self.window(string.unwrap_or_default());
-        self.wrap(window >> shift)
+    fn get(self, state: &KeyState) -> Result<i64, Reply> {
+        let (window, shift) = self.window(state)?;
+        Ok(self.wrap(window >> shift))
     }
 
     fn set(self, state: &mut KeyState, value: i64) -> Result<(), Reply> {
-        let (window, shift) = self.window(state.string()?.unwrap_or_default());
+        let (window, shift) = self.window(state)?;
         let mask = ((1 << self.width) - 1) << shift;
         let bytes = ((window & !mask) | (i128::from(value) << shift & mask)).to_be_bytes();
         state.overwrite(
@@ -123,7 +126,7 @@ fn bit_offset(argument: &[u8], step: i64) -> Result<u64, Reply> {
 
 fn get_bit(call: &Call<'_>) -> Parsed {
     let field = Field::bit(call.rest[0])?;
-    Operation::read(move |state| Ok(Reply::Integer(field.get(state.string()?))))
+    Operation::read(move |state| field.get(state).map(Reply::Integer))
 }
 
 fn set_bit(call: &Call<'_>) -> Parsed {
@@ -135,7 +138,7 @@ fn set_bit(call: &Call<'_>) -> Parsed {
         Growth::To(field.bytes().end),
         OnExpiry::Inherits,
         move |state| {
-            let old = field.get(state.string()?);
+            let old = field.get(state)?;
             field.set(state, bit)?;
             Ok(Reply::Integer(old))
         },
@@ -165,10 +168,31 @@ impl Span {
         Ok(Span { first, last, unit })
     }
 
-    fn bits(&self, string: &[u8], resolve: fn(usize, i64, i64) -> Range<usize>) -> Range<usize> {
-        let positions = resolve(string.len() * 8 / self.unit, self.first, self.last);
-        positions.start * self.unit..positions.end * self.unit
+    /// Reads the part of the string that the span covers.
+    fn read<'a>(
+        &self,
+        state: &'a KeyState,
+        meter: &mut Meter<'_>,
+        resolve: fn(usize, i64, i64) -> Range<usize>,
+    ) -> Result<Bits<'a>, Reply> {
+        let positions = resolve(state.string_len()? * 8 / self.unit, self.first, self.last);
+        let (start, end) = (positions.start * self.unit, positions.end * self.unit);
+        let (bytes, skipped) = (start / 8..end.div_ceil(8), start / 8 * 8);
+        meter.spend(bytes.len() / 8 + state.copied_for(bytes.len()))?;
+        Ok(Bits {
+            string: state.part(bytes)?,
+            bits: start - skipped..end - skipped,
+            skipped,
+        })
     }
+}
+
+/// Some bits in a part of a string.
+struct Bits<'a> {
+    string: Cow<'a, [u8]>,
+    bits: Range<usize>,
+    /// The number of bits before that part.
+    skipped: usize,
 }
 
 /// Divides bits into those before the first whole byte, the whole bytes, and the bits after them.
@@ -185,9 +209,8 @@ fn is_set(string: &[u8], bit: usize) -> bool {
 fn count_bits(call: &Call<'_>) -> Parsed {
     let span = Span::parse(call.rest)?;
     Operation::metered_read(move |state, meter| {
-        let string = state.string()?.unwrap_or_default();
-        let [head, bytes, tail] = split(span.bits(string, range_of));
-        meter.spend(bytes.len() / 8)?;
+        let Bits { string, bits, .. } = span.read(state, meter, range_of)?;
+        let [head, bytes, tail] = split(bits);
         let (words, rest) = string[bytes].as_chunks();
         let in_words = words
             .iter()
@@ -195,7 +218,7 @@ fn count_bits(call: &Call<'_>) -> Parsed {
         let in_bytes: u32 = in_words
             .chain(rest.iter().map(|byte| byte.count_ones()))
             .sum();
-        let at_ends = head.chain(tail).filter(|bit| is_set(string, *bit)).count();
+        let at_ends = head.chain(tail).filter(|bit| is_set(&string, *bit)).count();
         Ok(count(in_bytes as usize + at_ends))
     })
 }
@@ -208,21 +231,24 @@ fn find_bit(call: &Call<'_>) -> Parsed {
     };
     let (span, has_end) = (Span::parse(&call.rest[1..])?, call.rest.len() > 2);
     Operation::metered_read(move |state, meter| {
-        let Some(string) = state.string()? else {
+        if !state.exists() {
             return Ok(Reply::Integer(-i64::from(wanted)));
-        };
-        let bits = span.bits(string, clamped_range);
+        }
+        let Bits {
+            string,
+            bits,
+            skipped,
+        } = span.read(state, meter, clamped_range)?;
         let [head, bytes, _] = split(bits.clone());
-        meter.spend(bytes.len() / 8)?;
-        let skipped = string[bytes]
+        let without = string[bytes]
             .iter()
             .take_while(|byte| **byte == byte_without);
-        let rest = head.end + 8 * skipped.count()..bits.end;
+        let rest = head.end + 8 * without.count()..bits.end;
         Ok(
-            match head.chain(rest).find(|bit| is_set(string, *bit) == wanted) {
-                Some(bit) => count(bit),
+            match head.chain(rest).find(|bit| is_set(&string, *bit) == wanted) {
+                Some(bit) => count(skipped + bit),
                 // Without an end, the string counts as padded with zeros.
-                None if !wanted && !has_end && !bits.is_empty() => count(bits.end),
+                None if !wanted && !has_end && !bits.is_empty() => count(skipped + bits.end),
                 None => Reply::Integer(-1),
             },
         )
@@ -285,7 +311,7 @@ impl Step {
     }
 
     fn run(&self, state: &mut KeyState) -> Outcome {
-        let (old, values) = (self.field.get(state.string()?), self.field.values());
+        let (old, values) = (self.field.get(state)?, self.field.values());
         let exact = match self.action {
             Action::Get => return Ok(Reply::Integer(old)),
             Action::Set(value) if self.field.is_signed => i128::from(value),
@@ -314,9 +340,9 @@ fn bit_field(call: &Call<'_>) -> Parsed {
     let written = steps.iter().filter(|step| step.action != Action::Get);
     let Some(end) = written.map(|step| step.field.bytes().end).max() else {
         return Operation::metered_read(move |state, meter| {
-            let string = state.string()?;
+            state.string_len()?;
             let values = meter.collect(steps.iter(), |_, step| {
-                Ok(Reply::Integer(step.field.get(string)))
+                step.field.get(state).map(Reply::Integer)
             });
             values.map(Reply::Array)
         });
@@ -329,7 +355,7 @@ fn bit_field(call: &Call<'_>) -> Parsed {
     Operation::update(Growth::To(end), OnExpiry::Inherits, move |state| {
         // No step can fail once the string has its final length.
         state.check_length(end)?;
-        if state.string()?.unwrap_or_default().len() < end {
+        if state.string_len()? < end {
             state.overwrite(end, &[])?;
         }
         let replies = steps.iter().map(|step| step.run(state));

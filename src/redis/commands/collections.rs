@@ -53,11 +53,17 @@ impl End {
         }
     }
 
-    /// Yields the positions, beginning at this end.
-    pub fn walk(self, positions: Range<usize>) -> impl ExactSizeIterator<Item = usize> {
-        (0..positions.len()).map(move |step| match self {
-            End::Front => positions.start + step,
-            End::Back => positions.end - 1 - step,
+    /// Yields the elements, beginning at this end.
+    pub fn walk<I>(self, mut elements: I) -> impl ExactSizeIterator<Item = I::Item>
+    where
+        I: DoubleEndedIterator + ExactSizeIterator,
+    {
+        (0..elements.len()).map(move |_| {
+            let next = match self {
+                End::Front => elements.next(),
+                End::Back => elements.next_back(),
+            };
+            next.expect("the iterator knows its length")
         })
     }
 
@@ -70,10 +76,8 @@ impl End {
         build: impl Fn(&mut Meter<'_>, Item<'_>) -> Result<T, Reply>,
     ) -> Result<Vec<T>, Reply> {
         let positions = self.part(0..collection.len(), 0, count);
-        let built = meter.collect(self.walk(positions.clone()), |meter, at| {
-            build(meter, collection.get(at))
-        })?;
-        collection.remove_at(positions)?;
+        let built = meter.collect(self.walk(collection.items(positions.clone())), build)?;
+        collection.remove_range(positions)?;
         Ok(built)
     }
 }

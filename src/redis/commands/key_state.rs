@@ -5,12 +5,22 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use crate::node::redis_errors::Refusal;
-use crate::protocol::collections::{Collection, Contents, Damaged, Kind, stored_string};
+use crate::protocol::collections::{
+    Collection, Contents, Damaged, Kind, LargeString, stored_string,
+};
+use crate::protocol::large::Content;
 use crate::redis::wire::reply::{Outcome, Reply, WRONG_TYPE};
+use crate::store::store::Store;
 use crate::store::{Entry, Value};
 
 /// The longest text of a number that an increment can compute.
 const MAX_NUMBER: usize = 512;
+
+/// The bytes of chunks that a round is taken to copy for a large value, besides those of its patch.
+const PATH_BYTES: usize = 4096;
+
+/// Changing a large value takes about as long as computing this many bytes for each byte of the patch.
+const PATCH_FACTOR: usize = 16;
 
 /// The expiry that a write leaves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,8 +47,11 @@ impl Expiry {
 enum Form {
     /// A string in a form that replies can share.
     Stored(Value),
+    /// The same for a string that a command has given as a whole. It stays flat, because it may never be changed.
+    Given(Value),
     /// A string that is changed in place. It is copied only while an earlier state is kept for a rollback.
     Edited(Arc<Vec<u8>>),
+    LargeString(Arc<LargeString>),
     /// A collection with at least one item.
     Collection(Collection<'static>),
     Unreadable(Value),
@@ -48,6 +61,7 @@ impl Form {
     fn of(value: Value) -> Form {
         match Contents::of(value) {
             Contents::String(string) => Form::Stored(string),
+            Contents::LargeString(string) => Form::LargeString(Arc::new(string)),
             Contents::Collection(collection) => Form::Collection(collection),
             Contents::Unreadable(value) => Form::Unreadable(value),
         }
@@ -71,13 +85,19 @@ pub(crate) struct KeyState {
     pub version: i64,
     /// The instant at which all operations take effect.
     pub now: i64,
+    /// The limit for a string or an item, and the limit for a collection.
     pub max_value: usize,
+    pub max_collection: usize,
+    /// The content that was read, if its chunks are at another node.
+    remote: Option<Arc<Content>>,
 }
 
 impl KeyState {
-    pub fn new(entry: Option<Entry>, now: i64, max_value: usize) -> KeyState {
+    pub fn new(entry: Option<Entry>, now: i64, store: &Store) -> KeyState {
         let entry = entry.unwrap_or_default();
+        let content = entry.value.as_ref().and_then(Value::large);
         KeyState {
+            remote: content.filter(|content| !content.is_whole()).cloned(),
             expiry: entry.expires_at().map_or(Expiry::Never, Expiry::At),
             version: entry.version,
             value: entry.value.map(Form::of),
@@ -86,17 +106,59 @@ impl KeyState {
             hits: 0,
             misses: 0,
             now,
-            max_value,
+            max_value: store.max_value(),
+            max_collection: store.max_collection(),
         }
     }
 
-    /// Returns the string, if there is a value. Fails for a value of another type.
+    /// Returns true if using the value may have to wait for another node.
+    pub fn is_remote(&self) -> bool {
+        self.remote.is_some()
+    }
+
+    /// Returns true if a part of the value could not be fetched. No reply and no change counts then, and the key must
+    /// be read again.
+    pub fn is_lost(&self) -> bool {
+        self.remote
+            .as_ref()
+            .is_some_and(|content| content.is_lost())
+    }
+
+    /// Returns the string, if there is a value. Fails for a value of another type. A large string is copied.
     pub fn string(&self) -> Result<Option<&[u8]>, Reply> {
         match &self.value {
             None => Ok(None),
-            Some(Form::Stored(value)) => Ok(Some(value)),
+            Some(Form::Stored(value) | Form::Given(value)) => Ok(Some(value)),
             Some(Form::Edited(bytes)) => Ok(Some(bytes)),
+            Some(Form::LargeString(string)) => Ok(Some(string.whole()?)),
             Some(_) => Err(self.wrong_type()),
+        }
+    }
+
+    /// Returns the length of the string, or 0 if there is no value. Fails for a value of another type.
+    pub fn string_len(&self) -> Result<usize, Reply> {
+        match &self.value {
+            Some(Form::Collection(_) | Form::Unreadable(_)) => Err(self.wrong_type()),
+            _ => Ok(self.len()),
+        }
+    }
+
+    /// Returns as much of a range as lies within the string.
+    pub fn part(&self, range: Range<usize>) -> Result<Cow<'_, [u8]>, Reply> {
+        let length = self.string_len()?;
+        let range = range.start.min(length)..range.end.min(length);
+        Ok(match &self.value {
+            Some(Form::LargeString(string)) => string.read(range)?.into(),
+            _ => self.string()?.unwrap_or_default()[range].into(),
+        })
+    }
+
+    /// Returns the bytes that are copied to read this many bytes of the string.
+    pub fn copied_for(&self, length: usize) -> usize {
+        if matches!(self.value, Some(Form::LargeString(_))) {
+            length
+        } else {
+            0
         }
     }
 
@@ -111,7 +173,9 @@ impl KeyState {
     pub fn type_name(&self) -> &'static str {
         match &self.value {
             None => "none",
-            Some(Form::Stored(_) | Form::Edited(_)) => "string",
+            Some(Form::Stored(_) | Form::Given(_) | Form::Edited(_) | Form::LargeString(_)) => {
+                "string"
+            }
             Some(Form::Collection(collection)) => collection.kind().name(),
             Some(Form::Unreadable(_)) => "unknown",
         }
@@ -132,10 +196,26 @@ impl KeyState {
     pub fn len(&self) -> usize {
         match &self.value {
             None => 0,
-            Some(Form::Stored(value) | Form::Unreadable(value)) => value.len(),
+            Some(Form::Stored(value) | Form::Given(value) | Form::Unreadable(value)) => value.len(),
+            Some(Form::LargeString(string)) => string.len(),
             Some(Form::Edited(bytes)) => bytes.len(),
             Some(Form::Collection(collection)) => collection.encoded_len(),
         }
+    }
+
+    /// Returns the bytes of the patch so far, or None unless the value is large.
+    fn patch_len(&self) -> Option<usize> {
+        match &self.value {
+            Some(Form::LargeString(string)) => Some(string.patch_len()),
+            Some(Form::Collection(collection)) => collection.patch_len(),
+            _ => None,
+        }
+    }
+
+    /// Returns about how many bytes a round holds and writes for the value. For a large one, that is only its changes.
+    pub fn footprint(&self) -> usize {
+        self.patch_len()
+            .map_or_else(|| self.len(), |patch| PATH_BYTES + patch)
     }
 
     pub fn has_expired(&self) -> bool {
@@ -172,18 +252,38 @@ impl KeyState {
     /// Returns a part of the string as a reply.
     pub fn slice(&self, range: Range<usize>) -> Outcome {
         Ok(match &self.value {
-            Some(Form::Stored(value)) => Reply::Stored(value.clone(), range),
-            _ => Reply::Bytes(self.string()?.unwrap_or_default()[range].to_vec()),
+            Some(Form::Stored(value) | Form::Given(value)) => Reply::Stored(value.clone(), range),
+            Some(Form::LargeString(string)) if range.len() == string.len() => {
+                Reply::Stored(string.whole()?.clone(), range)
+            }
+            _ => Reply::Bytes(self.part(range)?.into_owned()),
         })
     }
 
-    /// Takes the value out, in the form in which it is written to `key`.
-    pub fn take_value(&mut self, key: &[u8]) -> Option<Value> {
+    /// Takes the value out, in the form in which it is written to `key`. Blocks if it is remote.
+    pub fn take_value(&mut self, key: &[u8], store: &Store) -> Option<Value> {
+        let is_large = store.prefers_large(self.len(), self.patch_len().is_some());
+        let flat = |string: &[u8]| Value::of(key, &stored_string(string));
+        let string = |string: &[u8]| {
+            if is_large {
+                LargeString::build(string).to_large(key, store.max_linked())
+            } else {
+                flat(string)
+            }
+        };
         Some(match self.value.take()? {
-            Form::Stored(value) => Value::of(key, &stored_string(&value)),
-            Form::Edited(bytes) => Value::of(key, &stored_string(&bytes)),
-            Form::Collection(collection) => Value::of(key, &collection.encode()),
-            Form::Unreadable(value) => Value::of(key, &value),
+            Form::Given(value) => flat(&value),
+            Form::Stored(value) => string(&value),
+            Form::Edited(bytes) => string(&bytes),
+            // A value keeps its form if it is damaged, or if its chunks cannot be fetched.
+            Form::LargeString(string) => match (!is_large).then(|| string.whole()) {
+                Some(Ok(whole)) => flat(whole),
+                _ => string.to_large(key, store.max_linked()),
+            },
+            Form::Collection(collection) => {
+                collection.into_value(key, is_large, store.max_linked())
+            }
+            Form::Unreadable(value) => value.copy_until(key, None),
         })
     }
 
@@ -220,9 +320,12 @@ impl KeyState {
             Some(Form::Collection(collection)) if collection.kind() == kind => collection,
             Some(_) => return Err(self.wrong_type()),
         };
-        let (changes, mut before) = (collection.changes(), None);
+        let (changes, patch_len, mut before) = (collection.changes(), collection.patch_len(), None);
         // A clone makes the change slower, so there is one only near the limit.
-        if growth > 0 && collection.widest_len() + growth + MAX_NUMBER > self.max_value {
+        let most = growth + MAX_NUMBER;
+        if growth > 0
+            && (collection.widest_len() + most > self.max_collection || most > self.max_value)
+        {
             collection.unpack()?;
             self.computed_bytes += collection.added_bytes();
             before = Some(collection.clone());
@@ -232,12 +335,18 @@ impl KeyState {
         if collection.changes() == changes {
             return outcome;
         }
-        if let Some(before) = before
-            && collection.encoded_len() > self.max_value
-        {
-            *collection = before;
-            return Err(self.too_large(kind.name()));
+        if let Some(before) = before {
+            if collection.encoded_len() > self.max_collection {
+                *collection = before;
+                return Err(too_large(kind.name(), self.max_collection));
+            }
+            if collection.longest_added() > self.max_value {
+                *collection = before;
+                return Err(too_large("item", self.max_value));
+            }
         }
+        self.computed_bytes +=
+            PATCH_FACTOR * (collection.patch_len().unwrap_or(0) - patch_len.unwrap_or(0));
         if collection.is_empty() {
             self.delete();
             return outcome;
@@ -251,14 +360,21 @@ impl KeyState {
     /// Writes `part` into the string at `offset`, and fills any gap with zeros.
     pub fn overwrite(&mut self, offset: usize, part: &[u8]) -> Result<(), Reply> {
         let end = offset.saturating_add(part.len());
-        self.string()?;
+        self.string_len()?;
         self.check_length(end)?;
+        self.is_changed = true;
+        if let Some(Form::LargeString(string)) = &mut self.value {
+            let before = string.patch_len();
+            Arc::make_mut(string).overwrite(offset, part)?;
+            self.computed_bytes += string.patch_len() - before;
+            return Ok(());
+        }
         let (reused, mut edited) = match self.value.take() {
             Some(Form::Edited(bytes)) => match Arc::try_unwrap(bytes) {
                 Ok(bytes) => (bytes.len(), bytes),
                 Err(shared) => (0, shared.to_vec()),
             },
-            Some(Form::Stored(value)) => (0, value.to_vec()),
+            Some(Form::Stored(value) | Form::Given(value)) => (0, value.to_vec()),
             _ => (0, Vec::new()),
         };
         if end > edited.len() {
@@ -267,29 +383,29 @@ impl KeyState {
         edited[offset..end].copy_from_slice(part);
         self.computed_bytes += edited.len() - reused;
         self.value = Some(Form::Edited(Arc::new(edited)));
-        self.is_changed = true;
         Ok(())
     }
 
     pub fn check_length(&self, length: usize) -> Result<(), Reply> {
         if length > self.max_value {
-            return Err(self.too_large("string"));
+            return Err(too_large("string", self.max_value));
         }
         Ok(())
     }
 
-    fn too_large(&self, type_name: &str) -> Reply {
-        Reply::refused(
-            Refusal::OverLimit,
-            format!(
-                "{type_name} exceeds maximum allowed size ({} bytes, see --max-value)",
-                self.max_value
-            ),
-        )
+    /// Checks that the value is within the limit for its type.
+    pub fn check_size(&self) -> Result<(), Reply> {
+        match self.kind() {
+            Some(kind) if self.len() > self.max_collection => {
+                Err(too_large(kind.name(), self.max_collection))
+            }
+            Some(_) => Ok(()),
+            None => self.check_length(self.len()),
+        }
     }
 
     pub fn replace(&mut self, bytes: &[u8]) {
-        self.value = Some(Form::Stored(Value::of(&[], bytes)));
+        self.value = Some(Form::Given(Value::of(&[], bytes)));
         self.computed_bytes += bytes.len();
         self.is_changed = true;
     }
@@ -324,4 +440,9 @@ impl KeyState {
         self.is_changed |= expiry != Expiry::Never || self.expiry != Expiry::Never;
         self.expiry = expiry;
     }
+}
+
+fn too_large(what: &str, max: usize) -> Reply {
+    let reason = format!("{what} exceeds maximum allowed size ({max} bytes, see --max-value)");
+    Reply::refused(Refusal::OverLimit, reason)
 }

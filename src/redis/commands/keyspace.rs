@@ -155,7 +155,7 @@ fn of_type(survey: &Survey<'_>, keys: &[Vec<u8>], wanted: &str) -> Result<Vec<Ve
         for (key, found) in keys.iter().zip(found) {
             match found {
                 Found::Entry(entry) => {
-                    if KeyState::new(entry, store.date(), store.max_value()).type_name() == wanted {
+                    if KeyState::new(entry, store.date(), store).type_name() == wanted {
                         matching.push(key.to_vec());
                     }
                 }

@@ -135,7 +135,7 @@ fn set(call: &Call<'_>) -> Parsed {
             return Err(Reply::error("ERR no such key"));
         }
         let position = position_of(&index, list)?.ok_or(Reply::error("ERR index out of range"))?;
-        list.remove_at(position..=position)?;
+        list.remove_range(position..position + 1)?;
         list.insert(position, &element)?;
         Ok(OK)
     })
@@ -154,7 +154,8 @@ fn trim(call: &Call<'_>) -> Parsed {
     let (first, last) = (integer(call.rest[0])?, integer(call.rest[1])?);
     Operation::removal(List, move |list, _| {
         let kept = between(first, last, list.len());
-        list.remove_at((0..kept.start).chain(kept.end..list.len()))?;
+        list.remove_range(kept.end..list.len())?;
+        list.remove_range(0..kept.start)?;
         Ok(OK)
     })
 }
@@ -183,8 +184,10 @@ impl Search {
     /// Returns the positions of the occurrences, in the order of the search.
     fn run(&self, list: &Collection<'_>, meter: &mut Meter<'_>) -> Result<Vec<usize>, Reply> {
         let mut found = Vec::new();
-        for position in self.from.walk(0..list.len()).take(self.max_length) {
-            let element = list.get(position).name;
+        let positions = self.from.part(0..list.len(), 0, self.max_length);
+        for (position, Item { name: element, .. }) in
+            self.from.walk(positions.clone().zip(list.items(positions)))
+        {
             meter.spend(size_of::<usize>() + element.len())?;
             if element == self.element {
                 found.push(position);
@@ -256,7 +259,7 @@ fn remove(call: &Call<'_>) -> Parsed {
     Operation::removal(List, move |list, meter| {
         let mut found = search.run(list, meter)?;
         found.sort_unstable();
-        list.remove_at(found.iter().copied())?;
+        list.remove_at(&found)?;
         Ok(count(found.len()))
     })
 }

@@ -62,9 +62,9 @@ fn encoding(state: &KeyState) -> Outcome {
             Ok(Reply::string(encoding_of(collection)))
         });
     }
-    Ok(Reply::string(match state.string()?.unwrap_or_default() {
-        string if string.len() > 44 => "raw",
-        string if parse_number(string).is_some() => "int",
+    Ok(Reply::string(match state.string_len()? {
+        45.. => "raw",
+        _ if state.string()?.and_then(parse_number).is_some() => "int",
         _ => "embstr",
     }))
 }

@@ -194,20 +194,32 @@ impl Operation {
         }
     }
 
-    /// Returns about the length of the value that must be written after the operation, or 0 if there is none.
+    /// Returns about the [footprint](KeyState::footprint) of the value that must be written after the operation, or 0
+    /// if there is none.
     pub fn written_length(&self, state: &KeyState) -> usize {
         let length = match self {
-            Self::Get | Self::GetOrNil | Self::Version | Self::Read(_) | Self::Query(..) => 0,
-            Self::Delete | Self::Deletion(_) | Self::Across(_) => 0,
-            Self::Addition(_, more, _) => state.max_value.min(state.len() + more),
-            Self::Removal(..) => state.len(),
+            Self::Get | Self::GetOrNil | Self::Version | Self::Read(_) | Self::Query(..) => {
+                return 0;
+            }
+            Self::Delete | Self::Deletion(_) | Self::Across(_) => return 0,
+            Self::Addition(_, more, _) => {
+                return state.max_collection.min(state.footprint() + more);
+            }
+            Self::Removal(..)
+            | Self::Increment(_)
+            | Self::Touch(_)
+            | Self::Update(Growth::None, ..) => return state.footprint(),
+            Self::Put(put) if put.value.len() <= state.max_value => return put.value.len(),
             Self::Put(put) => put.value.len(),
-            Self::Increment(_) | Self::Touch(_) | Self::Update(Growth::None, ..) => state.len(),
             Self::Update(Growth::By(more), ..) => state.len() + more,
             Self::Update(Growth::To(end), ..) => state.len().max(*end),
         };
         // A string that would be too long is refused before it is built.
-        if length > state.max_value { 0 } else { length }
+        if length > state.max_value {
+            0
+        } else {
+            state.footprint() + length - state.len()
+        }
     }
 
     /// Applies the operation and returns its reply. An operation that fails changes nothing.
@@ -238,9 +250,8 @@ impl Operation {
         };
         store.inspect_at_hand(key, |value| {
             let collection = match value {
-                Some(value) => {
-                    Collection::within(value).filter(|collection| collection.kind() == *kind)?
-                }
+                Some((value, attachment)) => Collection::stored(value, attachment)
+                    .filter(|collection| collection.kind() == *kind)?,
                 None => Collection::empty(*kind),
             };
             let reply = query(&collection, &mut Meter::new(&mut |_| false)).ok()?;
@@ -250,6 +261,9 @@ impl Operation {
     }
 
     fn try_apply(&self, store: &Store, state: &mut KeyState, meter: &mut Meter<'_>) -> Outcome {
+        if matches!(self, Self::Get | Self::GetOrNil) {
+            meter.spend(state.copied_for(state.len()))?;
+        }
         Ok(match self {
             Self::Get => state.get()?,
             Self::GetOrNil => state.get().unwrap_or(Reply::Nil),

@@ -66,7 +66,7 @@ fn pop(call: &Call<'_>) -> Parsed {
         let mut random = Rng::new(seed);
         let positions = draw(&mut random, meter, count.unwrap_or(1), set.len())?;
         let mut members = meter.names(positions.iter().map(|position| set.get(*position)))?;
-        set.remove_at(positions.into_iter())?;
+        set.remove_at(&positions)?;
         random.shuffle(&mut members);
         Ok(match count {
             Some(_) => Reply::Set(members),

@@ -181,8 +181,11 @@ fn rank(call: &Call<'_>, from: End) -> Parsed {
             });
         };
         let rank = count(match from {
-            Front => set.partition_point(|other| other.precedes(member)),
-            Back => set.len() - set.partition_point(|other| !member.precedes(other)),
+            Front => set.partition_point(Some(member.score()), |other| other.precedes(member)),
+            Back => {
+                set.len()
+                    - set.partition_point(Some(member.score()), |other| !member.precedes(other))
+            }
         });
         Ok(if with_score {
             Reply::Array(vec![rank, double(member.score())])
@@ -244,7 +247,11 @@ impl Bound {
     /// Returns the position at which this bound cuts the set, if it is the given end of a range.
     fn cut(&self, set: &Collection<'_>, end: End) -> usize {
         let equal_is_before = self.is_inclusive == (end == Back);
-        set.partition_point(|member| {
+        let score = match self.point {
+            Point::Score(score) => Some(score),
+            _ => None,
+        };
+        set.partition_point(score, |member| {
             let order = match &self.point {
                 Point::Score(score) => member.score().partial_cmp(score).expect("no score is NaN"),
                 Point::Name(name) => member.name.cmp(name),
@@ -299,7 +306,7 @@ fn remove_range(call: &Call<'_>, by: By) -> Parsed {
     let selection = Selection::parse(call.rest, by, Front)?;
     Operation::removal(SortedSet, move |set, _| {
         let positions = selection.positions(set);
-        set.remove_at(positions.clone())?;
+        set.remove_range(positions.clone())?;
         Ok(count(positions.len()))
     })
 }
@@ -368,7 +375,7 @@ impl MemberRange {
         let positions = self
             .from
             .part(self.selection.positions(set), self.offset, self.count);
-        self.from.walk(positions).map(|position| set.get(position))
+        self.from.walk(set.items(positions))
     }
 }
 

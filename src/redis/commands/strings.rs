@@ -255,7 +255,7 @@ fn increment_by_float(call: &Call<'_>) -> Parsed {
 }
 
 fn length(state: &KeyState) -> Outcome {
-    Ok(count(state.string()?.unwrap_or_default().len()))
+    Ok(count(state.string_len()?))
 }
 
 fn append(call: &Call<'_>) -> Parsed {
@@ -268,7 +268,11 @@ fn append(call: &Call<'_>) -> Parsed {
 
 fn get_range(call: &Call<'_>) -> Parsed {
     let (first, last) = (integer(call.rest[0])?, integer(call.rest[1])?);
-    Operation::read(move |state| state.slice(range_of(state.len(), first, last)))
+    Operation::metered_read(move |state, meter| {
+        let range = range_of(state.len(), first, last);
+        meter.spend(state.copied_for(range.len()))?;
+        state.slice(range)
+    })
 }
 
 /// Returns the range from `first` to `last` inclusive in a value. Negative positions count from the end.

@@ -240,7 +240,7 @@ impl Batch {
         let asking = mem::take(&mut self.asking).into_iter();
         match answer {
             Answer::Read(Ok(entries)) => {
-                let (now, max_value) = (service.store.date(), service.store.max_value());
+                let now = service.store.date();
                 // From here on, only the values that replies keep take memory.
                 self.memory.begin_step();
                 for (lane, found) in asking.zip(entries) {
@@ -248,7 +248,7 @@ impl Batch {
                         Found::Entry(entry) => self.finish_read(
                             service,
                             lane,
-                            KeyState::new(entry, now, max_value),
+                            KeyState::new(entry, now, &service.store),
                             effort,
                         ),
                         Found::Dropped(length) => self.park(lane, Shortfall(length)),

@@ -167,7 +167,7 @@ impl<'a> Evaluation<'a> {
         {
             let position = self.workspace.open(key)?;
             self.workspace.pay_for(position, 0, memory)?;
-            memory.cover(self.workspace.state(position).len())?;
+            memory.cover(self.workspace.state(position).footprint())?;
             let reply = self.apply_within(task, &mut run)?;
             if reply.stored_bytes() > INCLUDED {
                 memory.keep(reply.stored_bytes());

@@ -12,8 +12,6 @@ use std::collections::VecDeque;
 use std::mem;
 use std::time::Duration;
 
-use smallvec::SmallVec;
-
 use super::evaluation::Evaluation;
 use super::memory::Shortfall;
 use super::need::StoreCall;
@@ -23,7 +21,6 @@ use super::workspace::{Reader, Source, Tally, Workspace};
 use super::writes::is_cluster_fault;
 use crate::base::collector::Slot;
 use crate::base::refusal::{RefusalKind, StoreError};
-use crate::protocol::collections::Kind;
 use crate::protocol::placement::KeyBytes;
 use crate::protocol::request::WriteRequest;
 use crate::redis::commands::operation::{Effect, OnExpiry, Operation};
@@ -88,9 +85,8 @@ struct Tentative {
     progress: Vec<Progress>,
     tally: Tally,
     announcement: Option<Announcement>,
-    collections: SmallVec<[(KeyBytes, Kind, usize); 1]>,
+    has_collection: bool,
     is_on_several_keys: bool,
-    began: Instant,
 }
 
 pub(crate) struct Group {
@@ -172,6 +168,9 @@ impl Group {
         effort: Effort,
     ) -> Applied {
         let workspace = Workspace::of_one_key(&service.store, &self.key, entry);
+        if effort == Effort::Brief && workspace.has_remote_value() {
+            return Applied::Restart;
+        }
         self.read_version = workspace.state(0).version;
         let early_jobs = self.jobs.len() - mem::take(&mut self.late_jobs);
         // The condition does not notice that the value has expired since the read.
@@ -217,10 +216,19 @@ impl Group {
         effort: Effort,
     ) -> Applied {
         let (mut evaluation, began) = (Evaluation::new(service, workspace, effort), Instant::now());
+        let evaluated = self.evaluate(&mut evaluation, jobs, effort);
+        if evaluation.workspace.has_lost_value() {
+            self.lose();
+            return if self.jobs.is_empty() {
+                Applied::Done
+            } else {
+                Applied::Restart
+            };
+        }
         let Evaluated {
             mut progress,
             publisher,
-        } = match self.evaluate(&mut evaluation, jobs, effort) {
+        } = match evaluated {
             Ok(evaluated) => evaluated,
             Err(interrupt) => {
                 self.has_strayed |= matches!(interrupt, Interrupt::OtherKey);
@@ -252,9 +260,8 @@ impl Group {
             progress,
             tally,
             announcement,
-            collections: changes.collections,
+            has_collection: changes.has_collection,
             is_on_several_keys,
-            began,
         });
         Applied::Commit(changes.seen, changes.writes)
     }
@@ -263,11 +270,6 @@ impl Group {
     pub fn finish(&mut self, service: &Service, result: Result<Outcome, StoreError>) {
         let mut round = self.tentative.take().expect("the round has been applied");
         if result == Ok(Outcome::Committed) {
-            for (key, kind, length) in &round.collections {
-                service
-                    .slow_keys
-                    .record(key, *kind, *length, round.began.elapsed());
-            }
             service
                 .statistics
                 .record_reads(round.tally.hits, round.tally.misses);
@@ -320,10 +322,7 @@ impl Group {
             }
         }
         // The writes to a collection fail together, because a round for each of them would take quadratic time.
-        if tasks > 1
-            && !is_fault
-            && (round.collections.is_empty() || !self.only_writes(&round.progress))
-        {
+        if tasks > 1 && !is_fault && (!round.has_collection || !self.only_writes(&round.progress)) {
             self.single_rounds = tasks;
             return;
         }

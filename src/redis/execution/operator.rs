@@ -16,7 +16,8 @@ use crate::redis::workers::Effort;
 use crate::store::access::OPERATION_TIMEOUT;
 use crate::sys::Instant;
 
-/// The error with which an interrupt passes through a procedure. No client sees it.
+/// The error with which an interrupt passes through a procedure, or through a round that starts again. No client sees
+/// it.
 const INTERRUPTED: Reply = Reply::error("TRYAGAIN the command was interrupted");
 
 const TOO_MANY_LISTINGS: Reply = Reply::error(
@@ -70,6 +71,22 @@ impl<'w, 'a> Operator<'w, 'a> {
 
     /// Applies an operation, and returns its reply. It changes nothing if it fails or is interrupted.
     pub fn run(&mut self, key: &[u8], operation: &Operation) -> Result<Reply, Interrupt> {
+        let began = self
+            .workspace
+            .has_remote_value()
+            .then(|| (Instant::now(), self.workspace.waiting_time));
+        let result = self.run_untimed(key, operation);
+        // Nearly all of that time goes into fetching chunks.
+        if let Some((began, waited)) = began {
+            self.workspace.waiting_time = waited + began.elapsed();
+        }
+        if self.workspace.has_lost_value() {
+            return Err(Interrupt::Failed(INTERRUPTED));
+        }
+        result
+    }
+
+    fn run_untimed(&mut self, key: &[u8], operation: &Operation) -> Result<Reply, Interrupt> {
         if let Operation::Across(procedure) = operation {
             return self.run_procedure(procedure);
         }
@@ -162,8 +179,8 @@ impl Keys for Operator<'_, '_> {
 
     fn write(&mut self, key: &[u8], state: &KeyState) -> Result<(), Reply> {
         self.workspace.store.check_key(key)?;
-        state.check_length(state.len())?;
-        let position = self.open_and_pay(key, state.len())?;
+        state.check_size()?;
+        let position = self.open_and_pay(key, state.footprint())?;
         self.workspace.with(position, true, |own| own.assign(state));
         self.workspace.tally.has_writer = true;
         Ok(())

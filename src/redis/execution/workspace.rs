@@ -16,7 +16,6 @@ use smallvec::SmallVec;
 use super::memory::{JobMemory, Shortfall};
 use super::task::{Interrupt, KeyTask};
 use super::writes::client_write;
-use crate::protocol::collections::Kind;
 use crate::protocol::placement::KeyBytes;
 use crate::protocol::request::{Condition, Terms, WriteRequest};
 use crate::redis::commands::key_state::KeyState;
@@ -116,8 +115,8 @@ struct Savepoint {
 pub(super) struct Changes {
     pub seen: Vec<Seen>,
     pub writes: Vec<WriteRequest>,
-    /// The key, the kind and the length of each collection that is written.
-    pub collections: SmallVec<[(KeyBytes, Kind, usize); 1]>,
+    /// True if one of the writes is of a collection.
+    pub has_collection: bool,
 }
 
 pub(super) struct Workspace<'a> {
@@ -135,6 +134,8 @@ pub(super) struct Workspace<'a> {
     /// The positions of the slots, once there are more than a few.
     index: Option<HashMap<KeyBytes, usize, RandomState>>,
     savepoints: SmallVec<[Savepoint; 1]>,
+    /// The positions of the slots whose values are at other nodes.
+    remote: Vec<usize>,
     /// The number of the job that is running.
     job: usize,
 }
@@ -152,6 +153,7 @@ impl<'a> Workspace<'a> {
             slots: SmallVec::new(),
             index: None,
             savepoints: SmallVec::new(),
+            remote: Vec::new(),
             job: 0,
         }
     }
@@ -171,8 +173,20 @@ impl<'a> Workspace<'a> {
         matches!(self.source, Source::Cluster(_))
     }
 
+    /// Returns true if the tasks may have to wait for the chunks of a large value.
+    pub fn has_remote_value(&self) -> bool {
+        !self.remote.is_empty()
+    }
+
+    /// Returns true if such chunks could not be fetched, so that the round must start again.
+    pub fn has_lost_value(&self) -> bool {
+        self.remote
+            .iter()
+            .any(|position| self.state(*position).is_lost())
+    }
+
     pub fn blank(&self) -> KeyState {
-        KeyState::new(None, self.now, self.store.max_value())
+        KeyState::new(None, self.now, self.store)
     }
 
     /// Lets the next job pay for the values that it uses, although earlier jobs have paid too.
@@ -189,7 +203,7 @@ impl<'a> Workspace<'a> {
         let mut lengths = BTreeMap::new();
         task.visit_keys(key, &mut |key| {
             let length = match self.position_of(key) {
-                Some(position) => self.state(position).len(),
+                Some(position) => self.state(position).footprint(),
                 None => reader.dropped.get(key).copied().unwrap_or(0),
             };
             lengths.insert(KeyBytes::from(key), length);
@@ -268,10 +282,12 @@ impl<'a> Workspace<'a> {
         let slot = &mut self.slots[position];
         // The only key of a round may be written on behalf of any of its jobs.
         let bytes = match (is_one_of_many, written) {
-            (false, _) => WRITE_COPIES * written.max(slot.state.len()),
-            (true, 0) => size_of::<Slot>() + slot.key.len() + slot.state.len(),
+            (false, _) => WRITE_COPIES * written.max(slot.state.footprint()),
+            (true, 0) => size_of::<Slot>() + slot.key.len() + slot.state.footprint(),
             (true, _) => {
-                size_of::<Slot>() + slot.key.len() + WRITE_COPIES * (written + slot.state.len())
+                size_of::<Slot>()
+                    + slot.key.len()
+                    + WRITE_COPIES * (written + slot.state.footprint())
             }
         };
         let paid = if slot.paid.0 == self.job {
@@ -369,13 +385,11 @@ impl<'a> Workspace<'a> {
                 condition: Some(condition),
                 ..Terms::default()
             };
-            let (collection, value) = (state.kind().zip(Some(state.len())), state.take_value(&key));
+            changes.has_collection |= state.kind().is_some();
+            let value = state.take_value(&key, self.store);
             changes
                 .writes
                 .push(client_write(self.store, &key, value, terms, state.expiry));
-            changes
-                .collections
-                .extend(collection.map(|(kind, length)| (key, kind, length)));
         }
         changes
     }
@@ -388,10 +402,13 @@ impl<'a> Workspace<'a> {
     }
 
     fn add(&mut self, key: KeyBytes, entry: Option<Entry>) -> usize {
-        let mut state = KeyState::new(entry, self.now, self.store.max_value());
+        let mut state = KeyState::new(entry, self.now, self.store);
         let (position, version) = (self.slots.len(), state.version);
         if let Source::Cluster(reader) = &self.source {
             state.version = reader.transaction.version_without_attempts(&key, version);
+        }
+        if state.is_remote() {
+            self.remote.push(position);
         }
         if position >= FEW_KEYS {
             let keys = self.slots.iter().map(|slot| slot.key.clone());

@@ -6,6 +6,5 @@ pub(super) mod cursors;
 pub(super) mod logins;
 pub(super) mod password;
 pub(super) mod service;
-pub(super) mod slow_keys;
 pub(super) mod slow_log;
 pub(super) mod statistics;

@@ -8,7 +8,6 @@ use super::clients::Clients;
 use super::cursors::Cursors;
 use super::logins::Logins;
 use super::password::Password;
-use super::slow_keys::SlowKeys;
 use super::slow_log::SlowLog;
 use super::statistics::Statistics;
 use crate::auth::Gate;
@@ -85,7 +84,6 @@ pub(crate) struct Service {
     pub interpreters: Interpreters,
     pub cursors: Cursors,
     pub logins: Logins,
-    pub slow_keys: SlowKeys,
     pub slow_log: SlowLog,
     pub clients: Clients,
     pub sentinel: Option<Arc<Sentinel>>,
@@ -176,7 +174,6 @@ impl Service {
             statistics,
             scripts: ScriptCache::default(),
             interpreters: Interpreters::default(),
-            slow_keys: SlowKeys::default(),
             slow_log: SlowLog::default(),
             clients: Clients::default(),
             cursors: Cursors::default(),

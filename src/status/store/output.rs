@@ -32,6 +32,7 @@ impl StoreStatus {
             .into_iter()
             .chain(self.incidents(|stats| &stats.denials))
             .chain(self.incidents(|stats| &stats.redis_refusals))
+            .chain(self.incidents(|stats| &stats.size_warnings))
             .map(|warning| warning + "\n")
             .collect();
         let notes = self.redis_traffic()
@@ -136,6 +137,7 @@ impl StoreStatus {
             "access_warnings": self.access_warnings(),
             "denials": self.incidents(|stats| &stats.denials),
             "redis_refusals": self.incidents(|stats| &stats.redis_refusals),
+            "size_warnings": self.incidents(|stats| &stats.size_warnings),
             "nodes": self.nodes.iter().map(NodeStatus::json).collect::<Vec<_>>(),
         })
     }

@@ -10,7 +10,9 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use log::debug;
 
+use super::flat::first_that_fit;
 use crate::base::refusal::StoreError;
+use crate::protocol::large::Attachment;
 use crate::protocol::placement::{Key, KeyBytes, ProcessId};
 use crate::protocol::transactions::Intent;
 use crate::protocol::types::{TOMBSTONE_LIFE, call_deadline};
@@ -106,7 +108,7 @@ impl Fetcher {
     pub fn inspect_at_hand<T>(
         &self,
         key: Key<'_>,
-        inspect: impl Fn(Option<&[u8]>) -> T,
+        inspect: impl Fn(Option<(&[u8], Option<&Attachment>)>) -> T,
     ) -> Option<T> {
         let mut result = None;
         self.read_at_hand(key, Purpose::Value, |row| {
@@ -114,7 +116,7 @@ impl Fetcher {
                 return row.entry();
             }
             let value = (!row.is_tombstone).then(|| row.value());
-            result = Some(inspect(value));
+            result = Some(inspect(value.map(|value| (value, row.attachment()))));
             // The checks of a read need only the version and the expiry.
             Entry {
                 version: row.version,
@@ -233,6 +235,7 @@ impl Fetcher {
     pub fn fetch_many(&self, keys: &[impl AsRef<[u8]>]) -> Result<Vec<Option<Entry>>, StoreError> {
         let keys: Vec<Key<'_>> = keys.iter().map(|key| Key::new(key.as_ref())).collect();
         self.fetch_first(&keys, call_deadline(), Purpose::Version)
+            .map(first_that_fit)
     }
 
     /// Works like [`fetch_many`](Fetcher::fetch_many), with a deadline.

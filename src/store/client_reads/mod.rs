@@ -10,6 +10,7 @@
 //! it is never told that a key is missing if the key may exist on the other side of a network partition.
 
 pub(super) mod fetch;
+pub(super) mod flat;
 pub(super) mod lister;
 pub(super) mod scan;
 pub(super) mod turn_taker;

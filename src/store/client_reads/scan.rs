@@ -12,7 +12,9 @@ use crate::base::refusal::{RefusalKind, StoreError};
 use crate::diststore::{
     KeyCount, KeyRange, ListedKey, RingKeys, ScannedKeys, SnapshotStep, SortedKeys,
 };
+use crate::protocol::collections::to_flat;
 use crate::protocol::databases::is_listed;
+use crate::protocol::limits::MAX_VALUE;
 use crate::protocol::placement::{Key, KeyBytes};
 use crate::protocol::scan::pages::OVERHEAD;
 use crate::protocol::scan::pages::{PAGE, SMALL_PAGE};
@@ -124,7 +126,7 @@ impl Scanner {
             None => self.make_visible(&mut page.entries, &mut page.pending)?,
         }
         self.check_page(placement_id, &page.pending)?;
-        let listed = self.listed(page.entries, with_values);
+        let listed = self.listed(page.entries, range, with_values)?;
         let next_page = page.next.as_ref().map(Into::into);
         Ok(ScannedKeys::new(listed, next_page, is_busy))
     }
@@ -153,7 +155,7 @@ impl Scanner {
         let mut page = table.sorted_page(span_of(range), (max_keys, max_bytes), select);
         self.make_visible(&mut page.entries, &mut page.pending)?;
         self.check_page(placement_id, &page.pending)?;
-        let listed = self.listed(page.entries, with_values);
+        let listed = self.listed(page.entries, range, with_values)?;
         Ok(SortedKeys::new(listed, page.next, is_busy))
     }
 
@@ -251,7 +253,7 @@ impl Scanner {
                 }
                 if is_wanted(key.bytes) {
                     kept.insert(key.bytes.to_vec(), Listed::from(entry.clone()));
-                    bytes += key.bytes.len() + entry.value_len() + OVERHEAD;
+                    bytes += key.bytes.len() + entry.size() + OVERHEAD;
                     if bytes >= PAGE {
                         let (stripe, after) = (stripe_of(key), Some(key.bytes.to_vec()));
                         page.next = Some(Cursor { stripe, after });
@@ -357,18 +359,38 @@ impl Scanner {
         Ok(())
     }
 
-    fn listed(&self, entries: Vec<(Vec<u8>, Listed)>, with_values: bool) -> Vec<ListedKey> {
-        let listed = entries.into_iter().map(|(key, entry)| ListedKey {
-            key,
-            bytes: entry.value_len as i64,
-            version: entry.version,
-            expires_at: entry.expires_at.map(|time| self.view.node.date_of(time)),
-            value: match entry.value {
-                Some(value) if with_values => Some(value.to_vec()),
-                _ => None,
-            },
-        });
-        listed.collect()
+    /// Encodes the entries of a page. A failure is not a refusal, because asking again would not help.
+    fn listed(
+        &self,
+        entries: Vec<(Vec<u8>, Listed)>,
+        range: &KeyRange,
+        with_values: bool,
+    ) -> Result<Vec<ListedKey>, String> {
+        let mut listed = Vec::with_capacity(entries.len());
+        for (key, entry) in entries {
+            let value = match entry.value.filter(|_| with_values) {
+                Some(link) if entry.value_len > MAX_VALUE && range.accepts_links == Some(true) => {
+                    Some(link)
+                }
+                value => value
+                    .map(|value| to_flat(value, MAX_VALUE))
+                    .transpose()
+                    .map_err(|why| {
+                        format!(
+                            "cannot list the value of {}: {why} of version 0.1.4 or later",
+                            Key::new(&key)
+                        )
+                    })?,
+            };
+            listed.push(ListedKey {
+                key,
+                bytes: entry.value_len as i64,
+                version: entry.version,
+                expires_at: entry.expires_at.map(|time| self.view.node.date_of(time)),
+                value: value.map(|value| value.to_vec()),
+            });
+        }
+        Ok(listed)
     }
 
     /// Checks that this node may answer a scan in the given placement, and returns the routing snapshot.

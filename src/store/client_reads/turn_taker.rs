@@ -13,6 +13,7 @@ use crate::protocol::types::wait_millis;
 use crate::protocol::wire::from_read_result;
 use crate::store::cluster::peers::Peers;
 use crate::store::cluster::view::View;
+use crate::store::large_values::LargeValues;
 use crate::store::replica_reads::{Answer, Purpose};
 use crate::store::storage::Storage;
 use crate::store::writing::turns::{Turn, Turns};
@@ -28,6 +29,7 @@ pub(crate) struct TurnTaker {
     peers: Arc<Peers>,
     storage: Arc<Storage>,
     fetcher: Arc<Fetcher>,
+    large_values: Arc<LargeValues>,
     turns: Arc<Turns>,
 }
 
@@ -37,6 +39,7 @@ impl TurnTaker {
         peers: &Arc<Peers>,
         storage: &Arc<Storage>,
         fetcher: &Arc<Fetcher>,
+        large_values: &Arc<LargeValues>,
         turns: &Arc<Turns>,
     ) -> Arc<TurnTaker> {
         Arc::new(TurnTaker {
@@ -44,6 +47,7 @@ impl TurnTaker {
             peers: peers.clone(),
             storage: storage.clone(),
             fetcher: fetcher.clone(),
+            large_values: large_values.clone(),
             turns: turns.clone(),
         })
     }
@@ -62,7 +66,11 @@ impl TurnTaker {
                     turn.is_exclusive,
                 )
             });
-            from_read_result(read.ok()?)
+            let mut entry = from_read_result(read.ok()?);
+            entry
+                .iter_mut()
+                .for_each(|entry| self.large_values.open(key, entry, &primary));
+            entry
         };
         self.fetcher.accept_forwarded(Key::new(key), entry, returns)
     }

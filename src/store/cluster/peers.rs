@@ -81,6 +81,15 @@ impl Peers {
         peer: &ProcessId,
         body: impl Fn(&mut Client) -> thrift::Result<T>,
     ) -> Result<T, Error> {
+        self.on_result(peer, self.pull_from(&peer.location, body))
+    }
+
+    /// Like [`ask`](Peers::ask), but with the timeouts of [`pull`](Peers::pull).
+    pub fn pull_from<T>(
+        &self,
+        location: &Location,
+        body: impl Fn(&mut Client) -> thrift::Result<T>,
+    ) -> Result<T, Error> {
         // The check runs after the connection has been taken, when `cancel_pulls` can already find it. With
         // an earlier check, a stop in between would be missed, and the shutdown would wait for the page.
         let body = |client: &mut Client| {
@@ -89,7 +98,7 @@ impl Peers {
             }
             body(client)
         };
-        self.on_result(peer, self.pages.call(&peer.location, body))
+        self.pages.call(location, body)
     }
 
     fn on_result<T>(&self, peer: &ProcessId, result: Result<T, Error>) -> Result<T, Error> {

@@ -178,8 +178,8 @@ impl Releases {
         }
         Err(format!(
             "transactions on several keys are paused, because {peer} wants to add a node of version 0.1.3. That node \
-             is refused until their traces are gone at all members, which can take a minute. Unless you mean to \
-             downgrade, stop the node of 0.1.3"
+             is refused until their traces are gone at all members, which can take a minute, and while any \
+             collection has more than 16 MiB. Unless you mean to downgrade, stop the node of 0.1.3"
         ))
     }
 

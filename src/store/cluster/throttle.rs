@@ -52,7 +52,7 @@ impl Throttle {
         let sizes = page
             .entries
             .iter()
-            .map(|(key, entry)| key.len() + entry.value_len());
+            .map(|(key, entry)| key.len() + entry.size());
         if sizes.sum::<usize>() >= LARGE_PAGE {
             *self.transferred_at.lock() = Some(Instant::now());
         }

@@ -15,12 +15,14 @@
 //! * `waste` and `reclaimer` decide when to free the space of deleted and overwritten rows, and free it.
 //! * `damage` detects corruption that fjall would ignore.
 //! * [`row`] defines the on-disk encoding of an entry.
+//! * `archive` stores the contents of large values in further rows.
 //! * [`committer`] groups many row writes into one sync.
 //! * `sync_timer` measures how long those syncs take, for the health checks.
 //!
 //! The `restart` module decides what a node does with its recovered entries. The decisions that the nodes of
 //! a cluster make together are in [rebalance](super::rebalance).
 
+pub(crate) mod archive;
 mod ballast;
 pub mod committer;
 mod damage;

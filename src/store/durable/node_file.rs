@@ -5,6 +5,7 @@
 //! | 1 | Rows with values, tombstones and expiries. |
 //! | 2 | Nodes with zones in its state. |
 //! | 3 | Rows with the [intents, commit records and receipts](crate::protocol::transactions) of transactions. |
+//! | 4 | Rows with links to large values, and the rows of the [archive](super::archive). |
 //!
 //! The file states the lowest format that fits, so that earlier releases can open the directory as long as possible.
 //!
@@ -33,10 +34,18 @@ use crate::store::rebalance::Saved;
 use crate::sys::{Mutex, sync_all, sync_directory};
 
 const WITH_ZONES: u64 = 2;
-const WITH_TRANSACTIONS: u64 = 3;
 
 /// The newest directory format.
-const FORMAT: u64 = WITH_TRANSACTIONS;
+const FORMAT: u64 = Rows::WithLargeValues as u64;
+
+/// What the rows may include, and the format that this needs. Each kind includes the earlier ones.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+pub(crate) enum Rows {
+    #[default]
+    Plain = 1,
+    WithTransactions = 3,
+    WithLargeValues = 4,
+}
 
 pub(super) const STATE: &str = "node.json";
 const NEW_STATE: &str = "node.json.new";
@@ -60,7 +69,7 @@ pub struct State {
 struct Contents {
     /// None while the directory is new. Earlier releases save no provenance.
     saved: Option<(State, Option<Provenance>)>,
-    has_transactions: bool,
+    rows: Rows,
 }
 
 /// Shared between threads.
@@ -95,25 +104,34 @@ impl NodeFile {
     /// Replaces the saved state atomically and durably. Blocks for two syncs.
     pub fn save(&self, state: &State, provenance: Option<&Provenance>) -> io::Result<()> {
         let mut contents = self.contents.lock();
-        self.replace(state, provenance, contents.has_transactions)?;
+        self.replace(state, provenance, contents.rows)?;
         contents.saved = Some((state.clone(), provenance.cloned()));
         Ok(())
     }
 
-    /// Returns true if the rows may include intents, commit records or receipts.
-    pub fn has_transactions(&self) -> bool {
-        self.contents.lock().has_transactions
+    pub fn rows(&self) -> Rows {
+        self.contents.lock().rows
     }
 
-    /// Raises or lowers the format. Blocks for two syncs if that is a change.
-    pub fn set_has_transactions(&self, has_transactions: bool) -> io::Result<()> {
+    /// Raises the format unless it is high enough. Blocks for two syncs if that is a change.
+    pub fn allow(&self, rows: Rows) -> io::Result<()> {
+        self.change(|allowed| allowed.max(rows))
+    }
+
+    /// Lowers the format in the same way.
+    pub fn restrict(&self, rows: Rows) -> io::Result<()> {
+        self.change(|allowed| allowed.min(rows))
+    }
+
+    fn change(&self, change: impl FnOnce(Rows) -> Rows) -> io::Result<()> {
         let mut contents = self.contents.lock();
-        if contents.has_transactions != has_transactions
+        let rows = change(contents.rows);
+        if contents.rows != rows
             && let Some((state, provenance)) = &contents.saved
         {
-            self.replace(state, provenance.as_ref(), has_transactions)?;
+            self.replace(state, provenance.as_ref(), rows)?;
         }
-        contents.has_transactions = has_transactions;
+        contents.rows = rows;
         Ok(())
     }
 
@@ -121,18 +139,18 @@ impl NodeFile {
         &self,
         state: &State,
         provenance: Option<&Provenance>,
-        has_transactions: bool,
+        rows: Rows,
     ) -> io::Result<()> {
         let new = self.directory.join(NEW_STATE);
         let mut file = File::create(&new)?;
-        file.write_all(&write_state(state, provenance, has_transactions))?;
+        file.write_all(&write_state(state, provenance, rows))?;
         sync_all(&file)?;
         fs::rename(&new, self.directory.join(STATE))?;
         sync_directory(&self.directory)
     }
 }
 
-fn write_state(state: &State, provenance: Option<&Provenance>, has_transactions: bool) -> Vec<u8> {
+fn write_state(state: &State, provenance: Option<&Provenance>, rows: Rows) -> Vec<u8> {
     let nodes = |nodes: &mut dyn Iterator<Item = &ProcessId>| -> Vec<String> {
         nodes.map(ToString::to_string).collect()
     };
@@ -146,11 +164,7 @@ fn write_state(state: &State, provenance: Option<&Provenance>, has_transactions:
         .iter()
         .chain(placed)
         .any(|node| node.zone.is_some());
-    let format = match (has_transactions, has_zones) {
-        (true, _) => WITH_TRANSACTIONS,
-        (false, true) => WITH_ZONES,
-        (false, false) => 1,
-    };
+    let format = (rows as u64).max(if has_zones { WITH_ZONES } else { 1 });
     let mut text = json!({
         "format": format,
         "network": state.network,
@@ -210,7 +224,11 @@ fn read_state(bytes: &[u8]) -> Result<Contents, String> {
     let provenance = Provenance::from_json(&state["identity"]);
     Ok(Contents {
         saved: Some((parse_state(&state).ok_or_else(damaged)?, provenance)),
-        has_transactions: format >= WITH_TRANSACTIONS,
+        rows: match format {
+            ..=WITH_ZONES => Rows::Plain,
+            FORMAT => Rows::WithLargeValues,
+            _ => Rows::WithTransactions,
+        },
     })
 }
 
@@ -264,7 +282,7 @@ mod tests {
         let file = format!(r#"{{ {fields}, "checksum": "{sum}" }}"#);
         let (state, _) = read_state(file.as_bytes()).unwrap().saved.unwrap();
         assert_eq!(state.network, r#"a " b\"#);
-        let written = read_state(&write_state(&state, None, false)).unwrap();
+        let written = read_state(&write_state(&state, None, Rows::Plain)).unwrap();
         assert_eq!(written.saved, Some((state, None)));
         assert!(read_state(file.replace("a ", "a").as_bytes()).is_err());
     }

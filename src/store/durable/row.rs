@@ -6,6 +6,7 @@
 //!
 //! A tombstone stays on disk until it is swept, and takes the size of its key plus about 40 bytes.
 
+use crate::protocol::large::Attachment;
 use crate::protocol::placement::Key;
 use crate::protocol::request::{WriteId, WriteOutcome};
 use crate::protocol::transactions::{Intent, is_record};
@@ -42,6 +43,8 @@ pub struct RowWrite {
     pub version: i64,
     /// The encoded row, or `None` to remove the key.
     pub row: Option<Vec<u8>>,
+    /// The contents of the value's links, for the `archive`.
+    pub(super) attachment: Option<Box<Attachment>>,
 }
 
 /// An entry that was loaded from disk, together with the write that created it, if that is known.
@@ -67,7 +70,7 @@ impl RowWrite {
         }
         let expires_at = entry.expires_at();
         flags |= if expires_at.is_some() { EXPIRES } else { 0 };
-        let mut row = Vec::with_capacity(HEAD + ID + entry.value_len());
+        let mut row = Vec::with_capacity(HEAD + ID + entry.value.as_deref().map_or(0, <[u8]>::len));
         row.push(flags);
         row.extend(entry.version.to_be_bytes());
         if let Some((id, _)) = write {
@@ -79,6 +82,17 @@ impl RowWrite {
         RowWrite {
             row: Some(row),
             version: entry.version,
+            attachment: entry.attachment().cloned().map(Box::new),
+            ..RowWrite::remove(key)
+        }
+    }
+
+    /// Returns the row write that stores these bytes with version 1.
+    pub(super) fn of_bytes(key: Key<'_>, value: &[u8]) -> RowWrite {
+        let version = 1_i64;
+        RowWrite {
+            row: Some([&[0], &version.to_be_bytes()[..], value].concat()),
+            version,
             ..RowWrite::remove(key)
         }
     }
@@ -89,6 +103,7 @@ impl RowWrite {
             key: [&key.point.to_be_bytes(), key.bytes].concat(),
             version: i64::MAX,
             row: None,
+            attachment: None,
         }
     }
 
@@ -104,6 +119,11 @@ impl RowWrite {
     /// Returns the key in the form that the table uses.
     pub fn table_key(&self) -> Key<'_> {
         key_of(&self.key).unwrap_or(Key::new(&self.key))
+    }
+
+    /// Returns true if the row holds a link to a large value.
+    pub(crate) fn has_links(&self) -> bool {
+        self.attachment.is_some()
     }
 
     /// Returns true if the row holds an intent, a commit record or a receipt.
@@ -126,7 +146,8 @@ impl RowWrite {
 
     /// Returns the approximate size of the row write in memory, in bytes.
     pub fn size(&self) -> usize {
-        self.key.len() + self.row.as_ref().map_or(0, Vec::len)
+        let patch = self.attachment.as_deref().map_or(0, Attachment::patch_len);
+        self.key.len() + self.row.as_ref().map_or(0, Vec::len) + patch
     }
 }
 

@@ -59,7 +59,8 @@ impl Cleaner {
         }
     }
 
-    /// Stops transactions for a while, and ends those that have begun. Returns true if none has left anything here.
+    /// Stops transactions for a while, and ends those that have begun. Returns true if none has left anything here,
+    /// and if version 0.1.3 could also copy all large values.
     pub fn pause_transactions(&self) -> bool {
         self.view.levels.pause_transactions();
         let deadline = Instant::now() + PAUSE_TIMEOUT;
@@ -84,7 +85,9 @@ impl Cleaner {
                 return false;
             }
         }
-        self.storage.table.internal.are_gone(self.view.node.time())
+        let table = &self.storage.table;
+        table.internal.are_gone(self.view.node.time())
+            && table.large.above(self.view.max_stored()).is_empty()
     }
 
     fn clean_until(&self, deadline: Instant) {

@@ -17,10 +17,12 @@ use crate::base::location::Location;
 use crate::diststore::{StoreSyncClient, TStoreSyncClient};
 use crate::locator;
 use crate::locator::{TBaseSyncClient, TLocatorSyncClient};
+use crate::protocol::collections::to_flat;
+use crate::protocol::limits::MAX_VALUE;
 use crate::protocol::placement::Key;
 use crate::protocol::transactions::is_internal;
 use crate::protocol::types::Client;
-use crate::protocol::versions::{Entry, written_at};
+use crate::protocol::versions::{Entry, Value, written_at};
 use crate::rpc::dialer::Timeouts;
 use crate::store::cluster::view::View;
 use crate::store::storage::Storage;
@@ -129,8 +131,7 @@ impl LegacyNodes {
                     }
                     for index in some {
                         let (key, entry) = &entries[*index];
-                        if !is_hidden(*key, entry) {
-                            let value = entry.value.as_deref().unwrap_or_default();
+                        if let Some(value) = legacy_value(*key, entry) {
                             client.put(key.bytes.to_vec(), value.to_vec())?;
                         }
                     }
@@ -254,7 +255,8 @@ impl LegacyNodes {
         value: Vec<u8>,
         copy: bool,
     ) {
-        let known = held.as_ref().and_then(|entry| entry.value.as_deref());
+        let known = held.as_ref().and_then(|entry| legacy_value(key, entry));
+        let known = known.as_deref();
         if value.is_empty() {
             if known.is_some_and(|known| !known.is_empty()) {
                 // The legacy node has lost this value, so it may have lost others too.
@@ -280,7 +282,16 @@ impl LegacyNodes {
     }
 }
 
-/// Returns true if the entry belongs to a transaction, so that a legacy node must not get it.
-pub(super) fn is_hidden(key: Key<'_>, entry: &Entry) -> bool {
-    is_internal(key.bytes, entry.value.as_deref().unwrap_or_default())
+/// Returns true if a legacy node must not get the entry, because it belongs to a transaction or fits into no message.
+fn is_hidden(key: Key<'_>, entry: &Entry) -> bool {
+    is_internal(key.bytes, entry.value.as_deref().unwrap_or_default()) || entry.size() > MAX_VALUE
+}
+
+/// Returns the value that a legacy node should have for an entry, or None if it must keep what it has.
+pub(super) fn legacy_value(key: Key<'_>, entry: &Entry) -> Option<Value> {
+    if is_hidden(key, entry) {
+        return None;
+    }
+    let value = entry.value.clone().unwrap_or_else(|| Vec::new().into());
+    to_flat(value, MAX_VALUE).ok()
 }

@@ -294,11 +294,11 @@ impl LegacyNodes {
             return Ok(());
         };
         // The release of an intent sends the value.
-        if super::calls::is_hidden(key, &entry) {
+        let Some(ours) = super::calls::legacy_value(key, &entry) else {
             return Ok(());
-        }
+        };
         let has_value = usize::from(!entry.is_tombstone());
-        let ours = entry.value.as_deref().unwrap_or_default();
+        let ours = &ours[..];
         let theirs = client.get(key.bytes.to_vec())?;
         let must_have = written_at(entry.version) >= since || theirs.is_empty();
         if theirs == ours || !must_have {

@@ -1,9 +1,11 @@
 //! Encodes and decodes the entries that nodes send each other: replicated writes, and pages of keys.
 
 use crate::diststore as wire;
+use crate::protocol::large::{Attachment, Patch};
 use crate::protocol::limits::StoreLimits;
 use crate::protocol::request::{WriteId, WriteOutcome};
 use crate::protocol::stripes::Cursor;
+use crate::protocol::transactions::links_in;
 use crate::protocol::versions::{Entry, Value, is_valid};
 use crate::protocol::wire::DecodeError;
 use crate::store::replicated_write::{PendingWrite, Sum};
@@ -36,18 +38,33 @@ pub(super) fn check_entry(key: &[u8], version: i64) -> Result<(), DecodeError> {
     StoreLimits::default().check(key.len(), 0, 0, 0)
 }
 
+/// Attaches the patch that came with a value. Without a sound patch, the receiver copies the whole content.
+pub(super) fn with_patch(value: Value, patch: Option<Vec<u8>>) -> Value {
+    let Some(Ok(patch)) = patch.map(Patch::decode) else {
+        return value;
+    };
+    if !links_in(&value).any(|link| link == patch.result) {
+        return value;
+    }
+    value.with_attachment(Attachment {
+        patch: Some(patch.into()),
+        ..Attachment::default()
+    })
+}
+
 /// Decodes a replicated write and its key.
 ///
 /// # Errors
 /// Fails if the key is missing or too long, or if the version is invalid.
 pub fn decode_replicated(encoded: wire::Copy) -> Result<(Vec<u8>, PendingWrite), DecodeError> {
     let pair = wire::KeyValue::new(
-        encoded.key,
+        encoded.key.or(encoded.linked_key),
         encoded.value,
         encoded.version,
         encoded.expires_at,
     );
-    let (key, entry) = from_key_value(pair)?;
+    let (key, mut entry) = from_key_value(pair)?;
+    entry.value = entry.value.map(|value| with_patch(value, encoded.patch));
     let outcome = WriteOutcome {
         version: entry.version,
         existed: encoded.existed.unwrap_or(false),

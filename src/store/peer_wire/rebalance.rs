@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::diststore as wire;
-use crate::protocol::features::own_level;
+use crate::protocol::features::{Feature, own_level};
 use crate::protocol::placement::{Placement, ProcessId};
 use crate::protocol::stripes::{Cursor, STRIPES};
 use crate::protocol::wire::{DecodeError, MAX_LISTED_NODES, members};
@@ -299,6 +299,7 @@ impl From<&Pull> for wire::Pull {
             cursor: Some((&pull.cursor).into()),
             digests: Some(Vec::new()),
             range_digests: pull.range_digests.as_ref().map(to_range_digests),
+            accepts_links: Feature::LargeValues.is_in(own_level()).then_some(true),
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Encodes and decodes the `replicate` call without the generated code, which takes several times as long as storing
 //! the writes does. The bytes are the same, and any call that this module does not accept goes to the generated code.
 
-use super::entries::check_entry;
+use super::entries::{check_entry, with_patch};
 use crate::base::location::Location;
 use crate::protocol::placement::{Key, ProcessId};
 use crate::protocol::request::WriteOutcome;
@@ -16,7 +16,7 @@ use crate::store::replicated_write::{PendingWrite, Sum};
 pub(crate) const METHOD: &[u8] = b"replicate";
 
 /// The most bytes that a write without increments takes in addition to its key and value.
-const MAX_OVERHEAD: usize = 101;
+const MAX_OVERHEAD: usize = 108;
 
 /// The fewest bytes that a write takes.
 const MIN_WRITE: usize = 46;
@@ -38,15 +38,20 @@ pub(crate) struct EncodedWrite<'a> {
     key: &'a [u8],
     value: Option<&'a [u8]>,
     expires_at: Option<i64>,
+    patch: Option<&'a [u8]>,
     /// Its entry has no value yet.
     write: PendingWrite,
 }
 
 impl<'a> EncodedWrite<'a> {
     pub fn decode(mut self) -> (Key<'a>, PendingWrite) {
-        self.write.entry.value = self
+        let value = self
             .value
             .map(|value| Value::of(self.key, value).until(self.expires_at));
+        self.write.entry.value = match self.patch {
+            Some(patch) => value.map(|value| with_patch(value, Some(patch.into()))),
+            None => value,
+        };
         (Key::new(self.key), self.write)
     }
 }
@@ -86,7 +91,10 @@ pub(crate) fn encode_call<'a>(
 
 /// Appends a `Copy`.
 fn put_write(key: &[u8], write: &PendingWrite, message: &mut Vec<u8>) {
-    put_bytes_field(1, key, message);
+    let attachment = write.entry.attachment();
+    if attachment.is_none() {
+        put_bytes_field(1, key, message);
+    }
     if let Some(value) = &write.entry.value {
         put_bytes_field(2, value, message);
     }
@@ -121,6 +129,12 @@ fn put_write(key: &[u8], write: &PendingWrite, message: &mut Vec<u8>) {
             message.push(STOP);
         }
     }
+    if let Some(attachment) = attachment {
+        put_bytes_field(13, key, message);
+        if let Some(patch) = &attachment.patch {
+            put_bytes_field(14, patch.bytes(), message);
+        }
+    }
     message.push(STOP);
 }
 
@@ -153,7 +167,7 @@ fn read_process(reader: &mut Reader<'_>) -> Option<ProcessId> {
 }
 
 fn read_write<'a>(reader: &mut Reader<'a>) -> Option<EncodedWrite<'a>> {
-    let key = reader.field(STRING, 1)?.bytes()?;
+    let key = reader.optional(STRING, 1, Reader::bytes)?;
     let value = reader.optional(STRING, 2, Reader::bytes)?;
     let version = reader.field(I64, 3)?.i64()?;
     let sequence = reader.field(I64, 4)?.i64()?;
@@ -165,7 +179,10 @@ fn read_write<'a>(reader: &mut Reader<'a>) -> Option<EncodedWrite<'a>> {
     let expires_at = reader.optional(I64, 10, Reader::i64)?;
     let replaces = reader.optional(I64, 11, Reader::i64)?;
     let sums = reader.optional(LIST, 12, |reader| reader.list(STRUCT, SUM_SIZE, read_sum))?;
+    let linked_key = reader.optional(STRING, 13, Reader::bytes)?;
+    let patch = reader.optional(STRING, 14, Reader::bytes)?;
     reader.stop()?;
+    let key = key.or(linked_key)?;
     check_entry(key, version).ok()?;
     let write = PendingWrite {
         id,
@@ -188,6 +205,7 @@ fn read_write<'a>(reader: &mut Reader<'a>) -> Option<EncodedWrite<'a>> {
         key,
         value,
         expires_at,
+        patch,
         write,
     })
 }

@@ -20,11 +20,13 @@ use crate::diststore::TStoreSyncClient;
 use crate::protocol::placement::{Key, ProcessId};
 use crate::protocol::scan::pages::yield_to_clients;
 use crate::protocol::stripes::STRIPES;
+use crate::protocol::transactions::has_links;
 use crate::store::cluster::peers::Peers;
 use crate::store::cluster::throttle::Throttle;
 use crate::store::cluster::view::View;
 use crate::store::dedup::deduplicator::Deduplicator;
 use crate::store::durable::committer::Receipt;
+use crate::store::large_values::{LargeValues, Missing, PATIENCE};
 use crate::store::partitions::losses::PartitionLosses;
 use crate::store::peer_wire::from_page;
 use crate::store::rebalance::Pull;
@@ -51,6 +53,7 @@ pub(crate) struct Puller {
     throttle: Arc<Throttle>,
     losses: Arc<PartitionLosses>,
     dedup: Arc<Deduplicator>,
+    large_values: Arc<LargeValues>,
     /// The number of keys received in the current rebalance.
     pub received: AtomicU64,
     /// Whether the source of the last page reported that it is busy serving clients.
@@ -69,6 +72,7 @@ impl Puller {
         throttle: &Arc<Throttle>,
         losses: &Arc<PartitionLosses>,
         dedup: &Arc<Deduplicator>,
+        large_values: &Arc<LargeValues>,
     ) -> Puller {
         Puller {
             view: view.clone(),
@@ -77,6 +81,7 @@ impl Puller {
             throttle: throttle.clone(),
             losses: losses.clone(),
             dedup: dedup.clone(),
+            large_values: large_values.clone(),
             received: AtomicU64::default(),
             source_is_busy: AtomicBool::default(),
             #[cfg(feature = "testing")]
@@ -151,7 +156,11 @@ impl Puller {
                 self.view.rest(FULL_DISK_PAUSE);
                 false
             }
-            Ok(page) => {
+            Ok(mut page) => {
+                if !self.add_contents(&mut page, source, attempt_id) {
+                    self.view.pause();
+                    return false;
+                }
                 self.throttle.record_page(&page);
                 self.received.fetch_add(page.entries.len() as u64, Relaxed);
                 if !self.restore_matching_buckets(digested, &omitted_buckets(&pull, &page)) {
@@ -195,6 +204,47 @@ impl Puller {
                 false
             }
         }
+    }
+
+    /// Waits until the large values of a page have been copied. Returns false if that fails, or if the attempt ends.
+    fn add_contents(&self, page: &mut Page, source: &ProcessId, attempt_id: u64) -> bool {
+        for (key, entry) in page
+            .entries
+            .iter_mut()
+            .filter(|(_, entry)| has_links(entry))
+        {
+            let key = Key::new(key);
+            loop {
+                // A write may have brought a later version, which replaces this one in the same way as any other value.
+                if let Some(held) = self
+                    .storage
+                    .table
+                    .look_up(key)
+                    .filter(|it| it.entry.version > entry.version && it.is_committed)
+                {
+                    self.losses.compare(&self.storage.table, key, entry);
+                    self.dedup.on_missed(key, entry.version);
+                    *entry = held.entry;
+                    break;
+                }
+                let deadline = Instant::now() + PATIENCE;
+                match self
+                    .large_values
+                    .complete_entry(key, entry, Some(&source.location), deadline)
+                {
+                    Ok(()) => break,
+                    Err(Missing::OnItsWay)
+                        if self.view.rebalance().attempt_id() == attempt_id
+                            && !self.view.is_stopped() =>
+                    {
+                        ()
+                    }
+                    Err(_) => return false,
+                }
+                self.view.pause();
+            }
+        }
+        true
     }
 
     /// Adds digests of the keys that this node already has to `pull`, if there are enough to be worth

@@ -21,6 +21,7 @@ use crate::protocol::versions::Entry;
 use crate::protocol::wire::from_read_result;
 use crate::rpc::batcher::{Batcher, Item, Recipient, SendMode};
 use crate::rpc::pool::Pool;
+use crate::store::large_values::LargeValues;
 use crate::sys::{Instant, Mutex};
 
 /// The maximum size of the keys in one call, in bytes, including [`OVERHEAD`] for each key.
@@ -87,12 +88,22 @@ pub(crate) enum ReadReply {
 
 impl ReadForwarder {
     /// Creates a forwarder that calls replicas through `pool` and reports unreachable replicas to `node`.
-    pub fn new(node: Node, pool: Arc<Pool<SplitStoreClient>>) -> ReadForwarder {
+    pub fn new(
+        node: Node,
+        pool: Arc<Pool<SplitStoreClient>>,
+        large_values: Arc<LargeValues>,
+    ) -> ReadForwarder {
         let last_large = Arc::new(Mutex::new(None));
         let arrival = last_large.clone();
         let call = move |replica: &Location, requests: &[ReadRequest], on_sent: &dyn Fn()| {
             let replies = pool.call(replica, |client| fetch_batch(client, requests, on_sent));
-            let replies = replies.unwrap_or_else(|e| on_failed_call(&node, replica, requests, &e));
+            let mut replies =
+                replies.unwrap_or_else(|e| on_failed_call(&node, replica, requests, &e));
+            for (reply, request) in replies.iter_mut().zip(requests) {
+                if let ReadReply::Held(Some(entry)) = reply {
+                    large_values.open(&request.key, entry, replica);
+                }
+            }
             if let Some(ReadReply::Held(Some(entry))) = replies.first()
                 && entry.value_len() > MAX_REPLY
             {

@@ -13,7 +13,7 @@
 //! 4. The replica checks again that it may answer for the key. It may have been paused or replaced while it
 //!    was reading, and its entry could then be stale.
 //!
-//! This module calls `cluster`, `storage` and `legacy`.
+//! This module calls `cluster`, `storage`, `large_values` and `legacy`.
 
 mod forwarder;
 mod local;
@@ -37,6 +37,7 @@ use crate::rpc::batcher::SendMode;
 use crate::store::cluster::peers::Peers;
 use crate::store::cluster::throttle::Throttle;
 use crate::store::cluster::view::View;
+use crate::store::large_values::LargeValues;
 use crate::store::legacy::LegacyNodes;
 use crate::store::rebalance::ReadRoute;
 use crate::store::storage::Storage;
@@ -74,6 +75,7 @@ pub(crate) struct Lookup {
     storage: Arc<Storage>,
     throttle: Arc<Throttle>,
     legacy: Arc<LegacyNodes>,
+    pub large_values: Arc<LargeValues>,
     forwarder: ReadForwarder,
     pub local: LocalReads,
     /// How many of its clients' reads this node has answered from its table, and how many it has forwarded.
@@ -88,6 +90,7 @@ impl Lookup {
         storage: &Arc<Storage>,
         throttle: &Arc<Throttle>,
         legacy: &Arc<LegacyNodes>,
+        large_values: &Arc<LargeValues>,
     ) -> Arc<Lookup> {
         Arc::new(Lookup {
             view: view.clone(),
@@ -95,7 +98,12 @@ impl Lookup {
             storage: storage.clone(),
             throttle: throttle.clone(),
             legacy: legacy.clone(),
-            forwarder: ReadForwarder::new(view.node.clone(), peers.owners.clone()),
+            large_values: large_values.clone(),
+            forwarder: ReadForwarder::new(
+                view.node.clone(),
+                peers.owners.clone(),
+                large_values.clone(),
+            ),
             local: LocalReads::new(view, storage),
             local_reads: AtomicU64::default(),
             forwarded_reads: AtomicU64::default(),
@@ -350,7 +358,8 @@ impl Lookup {
                 return None;
             }
             let entry = self.read_local(*key, may_answer)?;
-            copied += copied_bytes(&entry);
+            let entry = entry.map(|entry| self.large_values.for_peer(key.bytes, entry));
+            copied += entry.as_ref().map_or(0, Entry::value_len);
             entries.push(entry);
             if copied > MAX_REPLY {
                 break;

@@ -25,6 +25,7 @@ use crate::store::cluster::peers::Peers;
 use crate::store::cluster::view::View;
 use crate::store::dedup::deduplicator::Deduplicator;
 use crate::store::durable::committer::Receipt;
+use crate::store::large_values::LargeValues;
 use crate::store::legacy::LegacyNodes;
 use crate::store::partitions::losses::PartitionLosses;
 use crate::store::rebalance::Routing;
@@ -48,6 +49,7 @@ pub(crate) struct Coordinator {
     losses: Arc<PartitionLosses>,
     legacy: Arc<LegacyNodes>,
     dedup: Arc<Deduplicator>,
+    large_values: Arc<LargeValues>,
     pub full_replicas: FullReplicas,
     pub notices: CommitNotices,
     stragglers: Stragglers,
@@ -64,6 +66,7 @@ impl Coordinator {
         losses: &Arc<PartitionLosses>,
         legacy: &Arc<LegacyNodes>,
         dedup: &Arc<Deduplicator>,
+        large_values: &Arc<LargeValues>,
     ) -> Arc<Coordinator> {
         Arc::new(Coordinator {
             view: view.clone(),
@@ -72,6 +75,7 @@ impl Coordinator {
             losses: losses.clone(),
             legacy: legacy.clone(),
             dedup: dedup.clone(),
+            large_values: large_values.clone(),
             full_replicas: FullReplicas::default(),
             notices: CommitNotices::default(),
             stragglers: Stragglers::default(),
@@ -128,6 +132,9 @@ impl Coordinator {
         // A newer primary may have skipped a replayed write since then, which invalidates its result.
         for execution in executions.iter_mut() {
             execution.drop_id_if_skipped(&self.dedup);
+            execution
+                .writes
+                .change_forms(|entry| self.large_values.flatten_if_needed(entry));
         }
         // The local disk syncs while the calls are in flight, so that the two delays overlap.
         let receipt = self.append_to_disk(executions);
@@ -167,7 +174,18 @@ impl Coordinator {
                     Some(Failure::Newer(newer, committed)) => {
                         // The replica has sent a committed entry that this node missed. Storing it replaces the
                         // outdated write here, and lets this node pass the entry on to the other replicas.
-                        if let Some(entry) = committed {
+                        // If its content has yet to be copied, a later replay gets the entry again.
+                        if let Some(mut entry) = committed
+                            && self
+                                .large_values
+                                .complete_entry(
+                                    writes.key(),
+                                    &mut entry,
+                                    Some(&replica.location),
+                                    Instant::now(),
+                                )
+                                .is_ok()
+                        {
                             self.losses
                                 .compare(&self.storage.table, writes.key(), &entry);
                             self.dedup.on_missed(writes.key(), entry.version);

@@ -43,7 +43,7 @@ use smallvec::{SmallVec, smallvec};
 use crate::base::refusal::{RefusalKind, StoreError};
 use crate::protocol::placement::{Key, KeyBytes, ProcessId};
 use crate::protocol::request::{WriteId, WriteOutcome};
-use crate::protocol::versions::{Entry, rollback_of};
+use crate::protocol::versions::{Entry, Value, rollback_of};
 use crate::store::rebalance::{Routing, WriteTicket};
 use crate::store::replicated_write::{PendingWrite, Sum};
 use crate::store::storage::pending_writes::PendingEntry;
@@ -255,7 +255,7 @@ impl KeyWrites {
         let State::Writing { before, .. } = &self.state else {
             return false;
         };
-        let size = |entry: &Entry| entry.value.as_ref().map(|value| value.len());
+        let size = |entry: &Entry| entry.value.as_ref().map(Value::size);
         let previous = before.as_ref().and_then(size);
         self.entries().any(|(_, entry)| size(entry) > previous)
     }
@@ -291,6 +291,13 @@ impl KeyWrites {
                 write.id = None;
             }
         }
+    }
+
+    /// Lets `change` give the value of each write another form, which clients must not be able to tell from the first.
+    pub(super) fn change_forms(&mut self, change: impl Fn(&mut Entry)) {
+        self.writes
+            .iter_mut()
+            .for_each(|write| change(&mut write.entry));
     }
 
     /// Returns the ticket that makes a rebalance wait for these writes.

@@ -37,7 +37,7 @@
 //! | `full_replicas` | Remembers which replicas have no room. |
 //! | `stragglers` | Remembers which replicas do not answer, so that batches need not wait for them. |
 //!
-//! This module calls `cluster`, `storage`, `partitions`, `legacy` and `dedup`.
+//! This module calls `cluster`, `storage`, `partitions`, `legacy`, `large_values` and `dedup`.
 
 mod commit_notices;
 pub(super) mod coordinator;

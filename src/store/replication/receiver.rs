@@ -4,6 +4,7 @@
 //! A stored write is pending, so nobody can read it. Each `replicate` call also reports which earlier writes
 //! the coordinator has committed, and the receiver then marks those writes as committed.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
@@ -11,10 +12,12 @@ use std::time::Duration;
 use crate::base::refusal::{RefusalKind, StoreError};
 use crate::diststore::{Rejection, ReplicateResult};
 use crate::protocol::placement::{Key, KeyBytes, ProcessId};
+use crate::protocol::transactions::has_links;
 use crate::protocol::wire::{DecodeError, to_read_result};
 use crate::store::cluster::view::View;
 use crate::store::dedup::deduplicator::Deduplicator;
 use crate::store::durable::row::RowWrite;
+use crate::store::large_values::{LargeValues, PATIENCE};
 use crate::store::partitions::losses::PartitionLosses;
 use crate::store::rebalance::sequence::WriteSequence;
 use crate::store::replicated_write::PendingWrite;
@@ -37,6 +40,8 @@ struct Call<'a> {
     row_writes: Vec<RowWrite>,
     /// The writes that have been offered to the table, in order.
     offered: Vec<Offered<'a>>,
+    /// The rejections of the writes whose large values this node does not have, by their positions.
+    lacking: BTreeMap<usize, Box<Rejection>>,
 }
 
 /// A write that has been offered to the table.
@@ -57,6 +62,7 @@ pub(crate) struct ReplicaReceiver {
     storage: Arc<Storage>,
     losses: Arc<PartitionLosses>,
     dedup: Arc<Deduplicator>,
+    large_values: Arc<LargeValues>,
     /// The last time that a write arrived from a coordinator with a different placement. The lock is held
     /// only to read or set the time.
     stale_write_at: Mutex<Option<Instant>>,
@@ -71,12 +77,14 @@ impl ReplicaReceiver {
         storage: &Arc<Storage>,
         losses: &Arc<PartitionLosses>,
         dedup: &Arc<Deduplicator>,
+        large_values: &Arc<LargeValues>,
     ) -> Arc<ReplicaReceiver> {
         Arc::new(ReplicaReceiver {
             view: view.clone(),
             storage: storage.clone(),
             losses: losses.clone(),
             dedup: dedup.clone(),
+            large_values: large_values.clone(),
             stale_write_at: Mutex::default(),
             leftovers: AtomicU64::default(),
             unqueued: WriteSequence::new(view.routing().me().clone()),
@@ -103,7 +111,7 @@ impl ReplicaReceiver {
     pub fn apply_replicated(
         &self,
         primary: &ProcessId,
-        writes: Vec<Received<'_>>,
+        mut writes: Vec<Received<'_>>,
         placement_id: u64,
         committed_before: i64,
     ) -> ReplicateResult {
@@ -113,6 +121,7 @@ impl ReplicaReceiver {
         if is_fenced() || self.view.routing().awaits_verdict {
             return fenced_reply(self.view.routing().current().id());
         }
+        let lacking = self.add_contents(primary, &mut writes);
         let pending = self.storage.pending.of(primary);
         let current = self.view.routing().current().id();
         // Check again now that the list is locked. If the sender has just been declared down, this node may
@@ -154,6 +163,7 @@ impl ReplicaReceiver {
             clock_ms: self.view.clock_ms(),
             row_writes: Vec::new(),
             offered: Vec::with_capacity(writes.len()),
+            lacking,
         };
         let rejections = self.store_writes(writes, &mut call);
         let Call {
@@ -243,6 +253,46 @@ impl ReplicaReceiver {
         self.leftovers.load(SeqCst)
     }
 
+    /// Attaches the contents of large values to the writes. Returns the rejections of those for which that fails.
+    fn add_contents(
+        &self,
+        sender: &ProcessId,
+        writes: &mut [Received<'_>],
+    ) -> BTreeMap<usize, Box<Rejection>> {
+        let (mut lacking, mut deadline) = (BTreeMap::new(), None);
+        for (index, write) in writes.iter_mut().enumerate() {
+            let Ok((
+                key,
+                PendingWrite {
+                    entry, must_keep, ..
+                },
+            )) = write
+            else {
+                continue;
+            };
+            if !has_links(entry) {
+                continue;
+            }
+            // A content must not take the memory before its write is refused for that.
+            if !*must_keep && let Err(refusal) = self.storage.check_replicated_write(*key, entry) {
+                lacking.insert(index, rejected(refusal));
+                continue;
+            }
+            let deadline = *deadline.get_or_insert_with(|| Instant::now() + PATIENCE);
+            if self
+                .large_values
+                .complete_entry(*key, entry, Some(&sender.location), deadline)
+                .is_err()
+            {
+                let mut rejection =
+                    rejected(RefusalKind::Unavailable.because("this replica is copying the value"));
+                rejection.lacks_content = Some(true);
+                lacking.insert(index, rejection);
+            }
+        }
+        lacking
+    }
+
     /// Stores the writes of a call as pending, and returns the rejections.
     fn store_writes<'a>(&self, writes: Vec<Received<'a>>, call: &mut Call<'a>) -> Vec<Rejection> {
         let mut rejections = Vec::new();
@@ -307,6 +357,9 @@ impl ReplicaReceiver {
             cache_results();
         }
         check_own_write(own_version, version)?;
+        if let Some(rejection) = call.lacking.remove(&index) {
+            return Err(rejection);
+        }
         if !write.must_keep {
             self.storage
                 .check_replicated_write(key, &write.entry)
@@ -346,6 +399,14 @@ impl ReplicaReceiver {
             self.dedup.record_sums(&write.sums, version);
             cache_results();
         }
+        if let Some(base) = write
+            .entry
+            .attachment()
+            .and_then(|it| it.base.clone())
+            .filter(|_| is_pending)
+        {
+            call.pending.keep_replaced(write.sequence, base);
+        }
         if is_pending {
             let entry = PendingEntry {
                 key: KeyBytes::from_slice(key.bytes),
@@ -379,7 +440,9 @@ impl ReplicaReceiver {
             && must_keep
             && !self.view.routing().may_have_deleted_values()
         {
-            committed = Some(to_read_result(Some(held.entry)));
+            committed = Some(to_read_result(Some(
+                self.large_values.for_peer(key.bytes, held.entry),
+            )));
         }
         let reason = "this replica already has a newer version of the key".to_owned();
         Box::new(Rejection::new(0, reason, newer, committed))

@@ -68,7 +68,8 @@ pub(super) enum Failure {
     OutOfStep,
     /// The replica has refused to store the write, for example because it has no room.
     Rejected(StoreError),
-    /// There was no answer, so the replica may or may not have stored the write.
+    /// There was no answer, so the replica may or may not have stored the write. A replica that is still copying a
+    /// large value counts the same, because the write only has to be sent again.
     Unknown,
 }
 
@@ -299,6 +300,9 @@ fn decode_rejection(rejection: wire::Rejection) -> Failure {
     if let Some(newer) = rejection.newer {
         let committed = rejection.finished.and_then(from_read_result);
         return Failure::Newer(newer, committed);
+    }
+    if rejection.lacks_content == Some(true) {
+        return Failure::Unknown;
     }
     let reason = rejection.reason.unwrap_or_default();
     let error = StoreError::from_wire(rejection.kind, reason);

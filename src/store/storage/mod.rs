@@ -4,6 +4,7 @@
 //! the same key, it keeps the entry with the larger version, in whichever order they arrive.
 
 mod awaited_keys;
+mod catalog;
 pub(super) mod hints;
 pub(super) mod key_locks;
 pub(super) mod key_log;
@@ -19,6 +20,7 @@ use arc_swap::ArcSwapOption;
 use log::warn;
 
 use self::awaited_keys::AwaitedKeys;
+use self::catalog::Catalog;
 use self::hints::Hints;
 use self::key_locks::KeyLocks;
 use self::memory::MemoryBudget;
@@ -26,14 +28,16 @@ use self::pending_writes::PendingWrites;
 use self::recovered::Recovered;
 use self::snapshots::Snapshots;
 use crate::base::error::Error;
-use crate::base::refusal::StoreError;
-use crate::protocol::limits::StoreLimits;
+use crate::base::refusal::{RefusalKind, StoreError};
+use crate::protocol::large::Link;
+use crate::protocol::limits::{DEFAULT_COLLECTION, MAX_COLLECTION, MAX_VALUE, StoreLimits};
 use crate::protocol::placement::Key;
 use crate::protocol::transactions::{Intent, is_record};
 use crate::protocol::versions::Entry;
+use crate::store::durable::archive::Archive;
 use crate::store::durable::committer::{Disk, PATIENCE, Receipt};
 use crate::store::durable::directory::Directory;
-use crate::store::durable::node_file::NodeFile;
+use crate::store::durable::node_file::{NodeFile, Rows};
 use crate::store::durable::room::Need;
 use crate::store::durable::row::{RowWrite, STORED_OVERHEAD};
 use crate::store::table::{Page, Table, Usage};
@@ -54,10 +58,14 @@ pub(crate) struct Storage {
     pub snapshots: Snapshots,
     /// The entries that were on disk when this process started, or None once they are not needed any more.
     pub recovered: ArcSwapOption<Recovered>,
+    pub catalog: Catalog,
     pub limits: StoreLimits,
+    /// The limit for collections, if the operator has set one.
+    max_collection: OnceLock<usize>,
     pub memory: MemoryBudget,
     /// The writer of the data directory. If the node has a data directory, this is set before the node joins.
     disk: OnceLock<Disk>,
+    archive: OnceLock<Arc<Archive>>,
     /// The file that states the data directory's format.
     node_file: OnceLock<Arc<NodeFile>>,
 }
@@ -85,8 +93,14 @@ impl Storage {
             let pending = locks.table().pending_version(key);
             pending.max(table.version(key).unwrap_or(0))
         };
-        let (engine, sync) = (directory.engine().clone(), directory.sync());
-        let disk = Disk::start(engine, directory.path(), sync, PATIENCE, Box::new(newest));
+        let (archive, sync) = (recovered.archive.clone(), directory.sync());
+        let disk = Disk::start(
+            archive.clone(),
+            directory.path(),
+            sync,
+            PATIENCE,
+            Box::new(newest),
+        );
         if let Err(second) = self.disk.set(disk.map_err(Error::Io)?) {
             second.close();
             return Err(Error::Usage(
@@ -94,17 +108,25 @@ impl Storage {
             ));
         }
         let recovered = Arc::new(recovered);
+        // The engine keeps this closure, and the archive keeps the engine.
+        let archive = Arc::downgrade(self.archive.get_or_init(|| archive));
         let (table, loaded) = (self.table.clone(), Arc::downgrade(&recovered));
         // The rows that were loaded from disk are not waste while the node still waits to use or discard them.
         directory.engine().track_live_bytes(Box::new(move || {
             let loaded = loaded.upgrade().map_or(0, |rows| rows.totals.stored_bytes);
-            table.bytes_with(STORED_OVERHEAD).max(loaded) as u64
+            let archived = archive.upgrade().map_or(0, |archive| archive.bytes());
+            table.bytes_with(STORED_OVERHEAD).max(loaded) as u64 + archived
         }));
         let (table, loaded) = (self.table.clone(), Arc::downgrade(&recovered));
         let node_file = self.node_file.get_or_init(|| directory.node_file()).clone();
         self.disk().before_each_write(Box::new(move |row_write| {
-            if row_write.is_internal() {
-                node_file.set_has_transactions(true)?;
+            if Archive::owns(row_write.table_key()) {
+                return node_file.allow(Rows::WithLargeValues);
+            }
+            if row_write.has_links() {
+                node_file.allow(Rows::WithLargeValues)?;
+            } else if row_write.is_internal() {
+                node_file.allow(Rows::WithTransactions)?;
             }
             match loaded.upgrade() {
                 Some(recovered) => recovered.displace(row_write.table_key(), &table),
@@ -121,21 +143,42 @@ impl Storage {
         self.disk.get().unwrap_or(&NONE)
     }
 
-    /// Returns true if the data directory may hold anything that transactions have stored.
-    pub fn has_stored_transactions(&self) -> bool {
-        let file = self.node_file.get();
-        file.is_some_and(|file| file.has_transactions())
+    /// Returns the archive of large values, if the node has a data directory.
+    pub fn archive(&self) -> Option<&Arc<Archive>> {
+        self.archive.get()
     }
 
-    /// Lets earlier releases open the data directory again, if no transaction has left anything in it. Call this only
-    /// when no write is in progress or can begin.
+    /// Sets the limit on the size of a collection. Only the first call counts.
+    pub fn limit_collections(&self, bytes: usize) {
+        self.max_collection
+            .get_or_init(|| bytes.min(MAX_COLLECTION));
+    }
+
+    /// Returns the limit on the size of a collection. A lowered limit for values applies to collections too.
+    pub fn max_collection(&self) -> usize {
+        match self.max_collection.get() {
+            Some(bytes) => *bytes,
+            None if self.limits.value == MAX_VALUE => DEFAULT_COLLECTION,
+            None => self.limits.value.min(MAX_COLLECTION),
+        }
+    }
+
+    /// Returns true if the format of the data directory is one that earlier releases cannot open.
+    pub fn has_raised_format(&self) -> bool {
+        self.node_file
+            .get()
+            .is_some_and(|file| file.rows() > Rows::Plain)
+    }
+
+    /// Lets earlier releases open the data directory again, if it holds no large value and nothing of a transaction.
+    /// Call this only when no write is in progress or can begin.
     pub fn lower_format(&self, now: i64) {
-        if let Some(file) = self.node_file.get()
-            && file.has_transactions()
+        if let Some((file, archive)) = self.node_file.get().zip(self.archive())
             && self.table.internal.are_gone(now)
             && self.recovered.load().is_none()
             && self.disk().sync()
-            && let Err(e) = file.set_has_transactions(false)
+            && archive.is_empty()
+            && let Err(e) = file.restrict(Rows::Plain)
         {
             warn!("the data directory keeps a format that earlier versions cannot open: {e}");
         }
@@ -201,7 +244,7 @@ impl Storage {
     /// Fails if the entry exceeds a size limit or the memory limit, or if the disk is full.
     pub fn check_replicated_write(&self, key: Key<'_>, entry: &Entry) -> Result<(), StoreError> {
         // A replica whose memory is full still accepts a deletion for which the primary had room.
-        let deletes = |intent: Intent<'_>| intent.new_len().is_none();
+        let deletes = |intent: Intent<'_>| intent.new_value().is_none();
         let mut used = if entry.is_tombstone() || Intent::of(Some(entry)).is_some_and(deletes) {
             Usage::default()
         } else {
@@ -226,11 +269,11 @@ impl Storage {
                 self.disk().check_room(Need::Deletion)?;
                 continue;
             }
-            let length = match Intent::of(Some(entry)) {
-                Some(intent) => intent.new_len(),
-                None => entry.value.as_ref().map(|value| value.len()),
+            let value = match Intent::of(Some(entry)) {
+                Some(intent) => intent.new_value(),
+                None => entry.value.as_deref(),
             };
-            if let Err(refusal) = self.check_room_for_value(used, key, length) {
+            if let Err(refusal) = self.check_room_for_value(used, key, value) {
                 // The release of an intent needs no more room than the intent has.
                 if Intent::of(self.table.read(key).as_ref()).is_none() {
                     return Err(refusal);
@@ -241,29 +284,39 @@ impl Storage {
         Ok(())
     }
 
-    /// Works like [`check_room`](Storage::check_room) for one value of this length, or else for a tombstone.
+    /// Works like [`check_room`](Storage::check_room) for one value, or else for a tombstone.
     fn check_room_for_value(
         &self,
         used: &mut Usage,
         key: Key<'_>,
-        length: Option<usize>,
+        value: Option<&[u8]>,
     ) -> Result<(), StoreError> {
+        let length = value.map_or(0, <[u8]>::len);
         self.disk()
-            .check_room(length.map_or(Need::Deletion, |_| Need::Value))?;
-        self.limits
-            .check_sizes(key.bytes.len(), length.unwrap_or(0))?;
-        if let Some(container) = self.memory.container() {
-            let stored_length = || {
-                self.table
-                    .look_up(key)
-                    .map_or(0, |held| held.entry.value_len())
-            };
-            let counted = self.memory.counted(*used);
-            container.check_value(length.unwrap_or(0), counted, stored_length)?;
+            .check_room(value.map_or(Need::Deletion, |_| Need::Value))?;
+        let stored_size = || self.table.read(key).map_or(0, |entry| entry.size());
+        if let Some(Link { size, .. }) = value.and_then(Link::within) {
+            self.limits.check_sizes(key.bytes.len(), 0)?;
+            // Clients must be able to remove items, whatever the limits are, and even if that converts the value.
+            if size <= stored_size() {
+                return Ok(());
+            }
+            let max = self.max_collection();
+            if size > max {
+                let reason = format!(
+                    "the collection has {size} bytes; at most {max} are accepted (see --max-value)"
+                );
+                return Err(RefusalKind::OverLimit.because(reason));
+            }
+        } else {
+            self.limits.check_sizes(key.bytes.len(), length)?;
+            if let Some(container) = self.memory.container() {
+                container.check_value(length, self.memory.counted(*used), stored_size)?;
+            }
         }
         // The check costs a lookup in the table, which is wasted if there is no memory limit.
         if self.memory.limit().is_some() {
-            let (old, new) = (self.table.usage_of(key), Usage::of_value(key, length));
+            let (old, new) = (self.table.usage_of(key), Usage::of_value(key, value));
             self.memory.admit(used, old, new)?;
         }
         Ok(())
@@ -297,7 +350,7 @@ impl Storage {
         let mut bytes = 0;
         for (key, entry) in &page.entries {
             if self.table.version(Key::new(key)) < Some(entry.version) {
-                bytes += (key.len() + entry.value_len()) as u64;
+                bytes += (key.len() + entry.size()) as u64;
             }
         }
         self.disk().check_room(Need::Page(bytes)).is_ok()

@@ -16,6 +16,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
+use crate::protocol::large::Content;
 use crate::protocol::placement::{Key, KeyBytes, ProcessId};
 use crate::protocol::request::{WriteId, WriteOutcome};
 use crate::protocol::versions::Entry;
@@ -91,6 +92,8 @@ pub struct PendingWrites {
 pub struct PendingFromPrimary {
     /// The writes with their sequence numbers, in ascending order. Nearly all arrive and commit in that order.
     by_sequence: VecDeque<(i64, PendingEntry)>,
+    /// The large contents that the writes have replaced, with their sequence numbers. A rollback sends only a link.
+    replaced: Vec<(i64, Arc<Content>)>,
     /// All writes of the coordinator with smaller sequence numbers are committed.
     committed_before: i64,
     /// The writes with smaller sequence numbers must not be stored again, because the tombstones that have replaced
@@ -196,6 +199,14 @@ impl PendingFromPrimary {
         true
     }
 
+    /// Keeps a content in memory for as long as the write with this sequence number is pending.
+    pub(crate) fn keep_replaced(&mut self, sequence: i64, content: Arc<Content>) {
+        if !self.is_committed(sequence) && self.replaced.iter().all(|(other, _)| *other != sequence)
+        {
+            self.replaced.push((sequence, content));
+        }
+    }
+
     /// Returns the position of the write with this sequence number, or else the position at which it belongs.
     fn position_of(&self, sequence: i64) -> Result<usize, usize> {
         if self
@@ -219,6 +230,7 @@ impl PendingFromPrimary {
     pub fn commit_before(&mut self, sequence: i64) -> Vec<PendingEntry> {
         // Batches can arrive out of order, and an older batch must not lower the boundary again.
         self.committed_before = self.committed_before.max(sequence);
+        self.replaced.retain(|(own, _)| *own >= sequence);
         let (Ok(count) | Err(count)) = self.position_of(self.committed_before);
         // The next batch is probably as large as this one.
         let needed = KEPT_CAPACITY.max(self.by_sequence.len());
@@ -245,6 +257,7 @@ impl PendingFromPrimary {
             && self.by_sequence[at].1.version == version
         {
             self.by_sequence.remove(at);
+            self.replaced.retain(|(own, _)| *own != sequence);
         }
     }
 }

@@ -163,7 +163,7 @@ impl Snapshots {
             None => before.cloned(),
         };
         let before = before.unwrap_or_default();
-        let size = key.bytes.len() + before.value_len() + OVERHEAD;
+        let size = key.bytes.len() + before.size() + OVERHEAD;
         let place = (key.point, KeyBytes::from_slice(key.bytes));
         for snapshot in self.state.lock().snapshots.values_mut() {
             let Some(kept) = snapshot

@@ -10,7 +10,7 @@
 //! A `stripe` has `rows`, a `point_index` and a `key_index`. Lookups and
 //! `pages` use the first index, and `sorted` pages use the second. Its `census` counts its values. The rows and
 //! the indexes are each packed into an `arena`, so that the memory of a table follows its size. `internal_rows`
-//! tracks what transactions have stored.
+//! tracks what transactions have stored, and `large_rows` tracks the large values.
 
 mod arena;
 mod block;
@@ -19,6 +19,7 @@ mod chunk;
 mod digests;
 mod internal_rows;
 mod key_index;
+mod large_rows;
 mod pages;
 mod point_index;
 mod recency;
@@ -37,6 +38,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32};
 use std::time::Duration;
 
 use self::internal_rows::InternalRows;
+use self::large_rows::LargeRows;
 use self::recency::Stamp;
 pub(crate) use self::row::OVERHEAD;
 use self::rows::Slot;
@@ -105,6 +107,7 @@ pub struct Table {
     brief_bytes: AtomicI64,
     tombstone_bytes: AtomicI64,
     pub(crate) internal: InternalRows,
+    pub(crate) large: LargeRows,
     /// The instant from which the time stamps of the rows count.
     created: Instant,
     /// True if a lookup renews the time stamp of a value.
@@ -127,6 +130,7 @@ impl Default for Table {
             brief_bytes: AtomicI64::new(0),
             tombstone_bytes: AtomicI64::new(0),
             internal: InternalRows::default(),
+            large: LargeRows::default(),
             created: Instant::now(),
             tracks_reads: AtomicBool::new(false),
             coarse_stamp: AtomicU32::new(0),
@@ -351,10 +355,11 @@ impl Table {
         }
     }
 
-    /// Returns the size of all keys and values if each row takes another `overhead` bytes.
+    /// Returns the size of all keys and values if each row takes another `overhead` bytes. Large values count only with
+    /// their links.
     pub(crate) fn bytes_with(&self, overhead: usize) -> usize {
         let rows = self.keys() + self.tombstones();
-        (self.bytes() + rows * overhead).saturating_sub(rows * OVERHEAD)
+        (self.bytes() + rows * overhead).saturating_sub(rows * OVERHEAD + self.large.memory())
     }
 
     /// Changes the totals for a row that is added, for a row that is removed, or for one that replaces another.
@@ -379,6 +384,7 @@ impl Table {
             }
         };
         self.internal.count_change(added, removed);
+        self.large.count_change(added, removed);
         let (added, removed) = (added.map_or([0; 6], share), removed.map_or([0; 6], share));
         for (nth, total) in totals.into_iter().enumerate() {
             // Most writes replace a similar value, and all threads share these counters.

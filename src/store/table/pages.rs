@@ -66,7 +66,7 @@ impl From<Entry> for Listed {
     fn from(entry: Entry) -> Listed {
         Listed {
             version: entry.version,
-            value_len: entry.value_len(),
+            value_len: entry.size(),
             expires_at: entry.expires_at(),
             is_intent: Intent::of(Some(&entry)).is_some(),
             value: entry.value,

@@ -12,8 +12,9 @@
 
 use super::arena::{Address, Arena};
 use super::recency::Stamp;
+use crate::protocol::large::{Attachment, Link};
 use crate::protocol::placement::Key;
-use crate::protocol::transactions::{Intent, is_internal, is_record};
+use crate::protocol::transactions::{Intent, is_internal, is_record, links_in};
 use crate::protocol::versions::{Entry, Value};
 
 /// The estimated memory for a row in addition to its key and value, in bytes.
@@ -68,13 +69,14 @@ pub(crate) struct Usage {
 impl Usage {
     /// Returns the memory that an entry takes in a table.
     pub fn of(key: Key<'_>, entry: &Entry) -> Usage {
-        Usage::of_value(key, entry.value.as_ref().map(|value| value.len()))
+        Usage::of_value(key, entry.value.as_deref())
     }
 
-    /// Returns the memory of a value with this length, or else of a tombstone.
-    pub fn of_value(key: Key<'_>, length: Option<usize>) -> Usage {
-        let size = key.bytes.len() + length.unwrap_or(0) + OVERHEAD;
-        Usage::of_row(size, length.is_none())
+    /// Returns the memory of a stored value, or else of a tombstone.
+    pub fn of_value(key: Key<'_>, value: Option<&[u8]>) -> Usage {
+        let content = value.and_then(Link::within).map_or(0, |link| link.memory());
+        let size = key.bytes.len() + value.map_or(0, <[u8]>::len) + OVERHEAD;
+        Usage::of_row(size.saturating_add(content), value.is_none())
     }
 
     fn of_row(size: usize, is_tombstone: bool) -> Usage {
@@ -110,6 +112,19 @@ impl<'a> Row<'a> {
     /// Returns the allocation that the row of an entry needs, or `None` unless the row is large. The key must be
     /// shorter than 4 GiB.
     pub(super) fn share(key: Key<'_>, entry: &Entry) -> Option<Value> {
+        if let Some(value) = entry.value.as_ref().filter(|it| it.attachment().is_some()) {
+            let is_whole = |link| {
+                value
+                    .attachment()
+                    .and_then(|it| it.content(&link))
+                    .is_some_and(|it| it.is_whole())
+            };
+            assert!(
+                links_in(value).all(is_whole),
+                "a table must have the whole content of each link"
+            );
+            return Some(value.clone().with_key(key.bytes).without_patch());
+        }
         if key.bytes.len() + entry.value_len() < Value::MIN_MAPPED {
             return None;
         }
@@ -182,7 +197,7 @@ impl<'a> Row<'a> {
 
     pub(super) fn encoded_len(&self) -> usize {
         match self.content_len() {
-            len @ ..=MAX_SMALL => HEADER + len,
+            len @ ..=MAX_SMALL if self.shared.is_none() => HEADER + len,
             _ => LONG_KEY_LEN_AT + size_of::<u32>(),
         }
     }
@@ -268,9 +283,18 @@ impl<'a> Row<'a> {
         self.value
     }
 
-    /// Returns the length of the value, or 0 for a tombstone.
+    /// Returns the contents of a large value.
+    #[inline]
+    pub fn attachment(&self) -> Option<&'a Attachment> {
+        self.shared?.attachment()
+    }
+
+    /// Returns the length of the flat value, or 0 for a tombstone. An intent counts with both its values.
     pub fn value_len(&self) -> usize {
-        self.value.len()
+        match self.attachment() {
+            Some(attachment) => attachment.contents.iter().map(|it| it.link.size).sum(),
+            None => self.value.len(),
+        }
     }
 
     /// Returns the expiry time of the value, if it has one.
@@ -318,7 +342,7 @@ impl<'a> Row<'a> {
 
     /// Returns the estimated size of the row in bytes.
     pub fn size(&self) -> usize {
-        self.content_len() + OVERHEAD
+        self.content_len() + OVERHEAD + self.attachment().map_or(0, Attachment::memory)
     }
 
     /// Returns the size of the key, the value and the expiry time in bytes.

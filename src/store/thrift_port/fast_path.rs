@@ -35,6 +35,7 @@ use crate::rpc::dispatch::FastPath;
 use crate::rpc::message::grown_size;
 use crate::rpc::responder::Responder;
 use crate::store::client_reads::fetch::Fetcher;
+use crate::store::client_reads::flat::read_one_flat;
 use crate::store::peer_wire::replicate;
 use crate::store::replica_reads::Purpose;
 use crate::store::writing::writer::Written;
@@ -93,7 +94,11 @@ pub(super) fn fetch_within(
     // A read that is repeated after a wait gets as much time as the first.
     let timeout = deadline.saturating_duration_since(Instant::now());
     let read = || fetcher.fetch_until(key, Instant::now() + timeout, Purpose::Version);
-    tariffs::ordinary(budget).read_within(read, tariffs::of_entry)
+    read_one_flat(|| tariffs::ordinary(budget).read_within(read, tariffs::of_entry))
+}
+
+fn is_flat(entry: &Option<Entry>) -> bool {
+    entry.as_ref().and_then(Entry::attachment).is_none()
 }
 
 fn send_fetched(
@@ -127,8 +132,8 @@ impl FastCalls {
             .dated_entry_at_hand(placed, Purpose::Version);
         let is_local = answer.is_some();
         // A larger value must wait for memory.
-        if let Some(entry) =
-            answer.filter(|entry| entry.as_ref().map_or(0, Entry::value_len) < UNIT)
+        if let Some(entry) = answer
+            .filter(|entry| is_flat(entry) && entry.as_ref().map_or(0, Entry::value_len) < UNIT)
         {
             put_fetched(sequence, &Ok(entry), reply);
         } else if !is_local
@@ -162,7 +167,7 @@ impl FastCalls {
         );
         let (owned_key, deadline) = (KeyBytes::from_slice(key.bytes), call_deadline());
         let read = self.store.fetcher.prepare_fetch(key, route, move |answer| {
-            if let Some(entry) = answer {
+            if let Some(entry) = answer.filter(is_flat) {
                 let mut memory = budget.open(Duration::ZERO);
                 if memory.try_cover(tariffs::of_entry(&entry), Use::Step) {
                     return send_fetched(responder, sequence, Ok(entry), Some(memory));

@@ -6,6 +6,7 @@ use log::debug;
 
 use super::StoreHandler;
 use super::fast_path::fetch_within;
+use super::large_calls;
 use super::monitoring::{for_any_user, node_stats};
 use super::rights::{check_prefix, check_read, check_request, check_write};
 use super::tariffs;
@@ -20,10 +21,12 @@ use crate::protocol::rights::TO_READ_ALL;
 use crate::protocol::transactions::{Comparison, Expected, Intent};
 use crate::protocol::types::{call_deadline, ttl_of};
 use crate::protocol::wire::{
-    NOT_AN_OWNER, from_update, invalid, members, refused, to_read_result, to_requests,
+    NOT_AN_OWNER, from_update, invalid, members, refused, take_attachment, to_read_result,
+    to_requests,
 };
 use crate::rpc::call_memory::Tariff;
 use crate::rpc::caller;
+use crate::store::client_reads::flat::{read_flat, read_one_flat};
 use crate::store::peer_wire::decode_replicated;
 use crate::store::rebalance::Pull;
 use crate::store::storage::key_log::Place;
@@ -49,7 +52,9 @@ impl StoreHandler {
     }
 
     /// Decodes incoming updates in the same way.
-    fn update_requests(&self, updates: Vec<wire::Update>) -> thrift::Result<Vec<WriteRequest>> {
+    fn update_requests(&self, mut updates: Vec<wire::Update>) -> thrift::Result<Vec<WriteRequest>> {
+        let attachments: Result<Vec<_>, _> = updates.iter_mut().map(take_attachment).collect();
+        let attachments = attachments.map_err(invalid)?;
         let exact = |update: &wire::Update| (update.expires_at, update.if_no_entry);
         let exact: Vec<_> = updates.iter().map(exact).collect();
         let decoded: Result<(Vec<_>, Vec<_>), _> = updates.into_iter().map(from_update).collect();
@@ -64,6 +69,14 @@ impl StoreHandler {
             }
             if if_no_entry == Some(true) && request.condition == Some(Condition::Version(0)) {
                 request.condition = Some(Condition::NoEntry);
+            }
+        }
+        for (request, attachment) in requests.iter_mut().zip(attachments) {
+            if let Some(attachment) = attachment {
+                request.value = request
+                    .value
+                    .take()
+                    .map(|link| link.with_attachment(attachment));
             }
         }
         Ok(requests)
@@ -221,19 +234,23 @@ impl StoreSyncHandler for StoreHandler {
 
     fn handle_fetch_many(&self, keys: Vec<Vec<u8>>) -> thrift::Result<Vec<wire::ReadResult>> {
         keys.iter().try_for_each(|key| check_read(key))?;
-        let held = self.tariff().read_within(
-            || self.fetcher.fetch_many(&keys),
-            |held| held.iter().map(tariffs::of_entry).sum(),
-        )?;
+        let held = read_flat(|| {
+            self.tariff().read_within(
+                || self.fetcher.fetch_many(&keys),
+                |held| held.iter().map(tariffs::of_entry).sum(),
+            )
+        })?;
         Ok(held.into_iter().map(to_read_result).collect())
     }
 
     fn handle_fetch_atomically(&self, keys: Vec<Vec<u8>>) -> thrift::Result<Vec<wire::ReadResult>> {
         keys.iter().try_for_each(|key| check_read(key))?;
-        let held = self.tariff().read_within(
-            || self.transactions.fetch_atomically(&keys),
-            |held| held.iter().map(tariffs::of_entry).sum(),
-        )?;
+        let held = read_flat(|| {
+            self.tariff().read_within(
+                || self.transactions.fetch_atomically(&keys),
+                |held| held.iter().map(tariffs::of_entry).sum(),
+            )
+        })?;
         Ok(held.into_iter().map(to_read_result).collect())
     }
 
@@ -291,9 +308,9 @@ impl StoreSyncHandler for StoreHandler {
     ) -> thrift::Result<wire::ReadResult> {
         check_read(&key)?;
         let wait = || self.watches.wait_for_change(&key, version, timeout);
-        Ok(to_read_result(
-            self.tariff().read_within(wait, tariffs::of_entry)?,
-        ))
+        Ok(to_read_result(read_one_flat(|| {
+            self.tariff().read_within(wait, tariffs::of_entry)
+        })?))
     }
 
     fn handle_wait_for_prefix(
@@ -383,6 +400,45 @@ impl StoreSyncHandler for StoreHandler {
             .read_within(scan, |page| tariffs::of_values(&page.keys))
     }
 
+    fn handle_fetch_link(&self, key: Vec<u8>) -> thrift::Result<wire::ReadResult> {
+        large_calls::fetch_link(self, &key)
+    }
+
+    fn handle_read_piece(
+        &self,
+        key: Vec<u8>,
+        id: Vec<u8>,
+        first: i32,
+        max_bytes: i32,
+    ) -> thrift::Result<Vec<u8>> {
+        large_calls::read_piece(self, &key, &id, first, max_bytes)
+    }
+
+    fn handle_read_chunk(
+        &self,
+        key: Vec<u8>,
+        id: Vec<u8>,
+        first: i32,
+        count: i32,
+        wants_all: bool,
+    ) -> thrift::Result<Vec<u8>> {
+        large_calls::read_chunk(self, &key, &id, (first, count), wants_all)
+    }
+
+    fn handle_write_piece(
+        &self,
+        key: Vec<u8>,
+        link: Vec<u8>,
+        first: i32,
+        records: Vec<u8>,
+    ) -> thrift::Result<()> {
+        large_calls::write_piece(self, &key, &link, first, &records)
+    }
+
+    fn handle_write_link(&self, write: wire::Write) -> thrift::Result<wire::WriteResult> {
+        large_calls::write_link(self, self.requests(vec![write])?.swap_remove(0))
+    }
+
     fn handle_write_as_primary(
         &self,
         writes: Vec<wire::Write>,
@@ -470,7 +526,9 @@ impl StoreSyncHandler for StoreHandler {
     ) -> thrift::Result<wire::ReadResult> {
         let wait = || self.watches.wait_as_replica(&key, version, timeout);
         let tariff = tariffs::ordinary(&self.work_memory.primary);
-        Ok(to_read_result(tariff.read_within(wait, tariffs::of_entry)?))
+        Ok(to_read_result(read_one_flat(|| {
+            tariff.read_within(wait, tariffs::of_entry)
+        })?))
     }
 
     fn handle_wait_for_commits(
@@ -513,7 +571,13 @@ impl StoreSyncHandler for StoreHandler {
     ) -> thrift::Result<wire::ReadResult> {
         self.storage.limits.check_sizes(key.len(), 0)?;
         let turn = turn_of(id, millis, is_exclusive);
-        let answer = self.turn_taker.grant(&key, turn).map(to_read_result);
+        let for_peer =
+            |entry: Option<_>| entry.map(|entry| self.large_values.for_peer(&key, entry));
+        let answer = self
+            .turn_taker
+            .grant(&key, turn)
+            .map(for_peer)
+            .map(to_read_result);
         answer.ok_or_else(|| refused("this node cannot read the key at once"))
     }
 
@@ -613,8 +677,9 @@ impl StoreSyncHandler for StoreHandler {
     }
 
     fn handle_pull(&self, pull: wire::Pull) -> thrift::Result<wire::Page> {
+        let accepts_links = pull.accepts_links == Some(true);
         let pull = Pull::try_from(pull).map_err(invalid)?;
-        let page = self.source.page_for(&pull);
+        let page = self.source.page_for(&pull, accepts_links);
         page.ok_or_else(|| refused("this node is not ready to send"))
     }
 
@@ -655,11 +720,11 @@ impl StoreSyncHandler for StoreHandler {
             (held.entry, held.is_committed) = (intent.old_entry(&key).unwrap_or_default(), false);
         }
         let value = held.as_ref().and_then(|held| held.entry.value.as_ref());
-        let collection = value.and_then(|value| Collection::within(value));
+        let collection = value.and_then(|value| Collection::stored(value, value.attachment()));
         let expires_at = value.and_then(|value| value.expires_at());
         Ok(wire::HeldCopy {
             version: Some(held.as_ref().map_or(0, |held| held.entry.version)),
-            bytes: value.map(|value| value.len() as i64),
+            bytes: value.map(|value| value.size() as i64),
             collection: collection.as_ref().map(display::summary),
             ttl: expires_at.map(|time| time.saturating_sub(self.view.node.time()).max(0)),
             is_finished: Some(held.as_ref().is_none_or(|held| held.is_committed)),

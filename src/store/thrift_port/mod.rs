@@ -3,6 +3,7 @@
 
 mod codec;
 mod fast_path;
+mod large_calls;
 mod methods;
 mod monitoring;
 mod rights;
@@ -233,7 +234,7 @@ impl LocatorHandler for StoreHandler {
         self.consensus.say_goodbye();
         self.threads.join();
         // A write that is still pending may be on the disk without being in the table.
-        if self.storage.has_stored_transactions()
+        if self.storage.has_raised_format()
             && self
                 .view
                 .routing()

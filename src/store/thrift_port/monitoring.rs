@@ -226,6 +226,7 @@ pub(super) fn node_stats(store: &Store, count_primary: bool) -> wire::NodeStats 
                 .collect(),
         ),
         denials: Some(endpoint.gate.audit.recent()),
+        size_warnings: Some(store.large_values.warnings()),
         redis_refusals: Some(endpoint.redis_errors.recent()),
         redis: if count_primary {
             redis_stats(endpoint)

@@ -14,7 +14,8 @@ pub(super) const METHODS: [(Right<'static>, &str); 4] = [
         Right::Anyone,
         "get put write fetch unset write_if unset_if increment touch write_keeping_ttl write_many update_many \
          fetch_many list_keys wait_for_change wait_for_prefix wait_for_lock scan scan_sorted write_as_primary \
-         update_as_primary held_copy fetch_atomically write_atomically take_snapshot",
+         update_as_primary held_copy fetch_atomically write_atomically take_snapshot fetch_link read_piece \
+         write_piece write_link",
     ),
     (Right::User, "topology stats"),
     (Right::Admin, "forget_directories"),
@@ -22,7 +23,7 @@ pub(super) const METHODS: [(Right<'static>, &str); 4] = [
         Right::Node,
         "replicate wait_until_finished recall_writes fetch_as_owner wait_as_owner wait_for_commits confirm report \
          rebalance_status pull pull_writes count_keys scan_from take_turn end_turn deliver finish_writes \
-         clear_tombstones vet evict idle_times mark_committed take_turns end_turns pause_transactions",
+         clear_tombstones vet evict idle_times mark_committed take_turns end_turns pause_transactions read_chunk",
     ),
 ];
 
@@ -41,6 +42,7 @@ pub(super) fn check_write(key: &[u8]) -> Result<(), StoreError> {
 pub(super) fn check_request(request: &WriteRequest) -> Result<(), StoreError> {
     match request.step() {
         Some(_) => caller::check("a step of a transaction", Right::Node),
+        None if request.attachment().is_some() => caller::check("the write of a link", Right::Node),
         None => check_write(&request.key),
     }
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use crate::base::budget::Budget;
 use crate::diststore::ListedKey;
+use crate::protocol::limits::MAX_VALUE;
 use crate::protocol::types::CALL_TIMEOUT;
 use crate::protocol::versions::Entry;
 use crate::rpc::call_memory::{ELEMENT, Tariff};
@@ -30,7 +31,9 @@ pub(super) fn of_method<'a>(memory: &'a WorkMemory, method: &str) -> Option<Tari
         "write" | "write_if" | "write_keeping_ttl" | "write_many" | "update_many" | "unset"
         | "unset_if" | "increment" | "touch" | "fetch" | "fetch_many" | "list_keys" | "scan"
         | "scan_sorted" | "wait_for_change" | "wait_for_prefix" | "wait_for_lock"
-        | "fetch_atomically" | "write_atomically" => (),
+        | "fetch_atomically" | "write_atomically" | "fetch_link" | "write_piece" | "write_link" => {
+            ()
+        }
         _ => return None,
     }
     Some(tariff)
@@ -54,7 +57,7 @@ pub(super) fn ordinary(budget: &Arc<Budget>) -> Tariff<'_> {
 
 /// Returns the memory that a reply with this entry takes.
 pub(super) fn of_entry(entry: &Option<Entry>) -> usize {
-    REPLY_COPIES * entry.as_ref().map_or(0, Entry::value_len)
+    REPLY_COPIES * entry.as_ref().map_or(0, Entry::size).min(MAX_VALUE)
 }
 
 /// Returns the memory that the values in a page of a scan take. The keys are not charged, because a node scans keys

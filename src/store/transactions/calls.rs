@@ -8,10 +8,12 @@ use std::time::Duration;
 
 use super::{Outcome, Seen, Transaction, Transactions};
 use crate::base::refusal::{RefusalKind, StoreError};
+use crate::protocol::collections::to_flat;
 use crate::protocol::features::Feature;
+use crate::protocol::limits::MAX_VALUE;
 use crate::protocol::placement::{Key, KeyBytes};
 use crate::protocol::request::{Condition, Terms, WriteId, WriteRequest};
-use crate::protocol::transactions::{Comparison, Step, is_record, receipt_key};
+use crate::protocol::transactions::{Comparison, Expected, Step, is_record, receipt_key};
 use crate::protocol::types::call_deadline;
 use crate::protocol::updates::Update;
 use crate::protocol::versions::Entry;
@@ -38,7 +40,7 @@ impl Transactions {
             transaction.begin(keys.iter().map(|key| key.bytes))?;
             let (mut entries, mut bytes) = (Vec::with_capacity(keys.len()), 0);
             self.read_each(&keys, deadline, |_, entry| {
-                bytes += entry.as_ref().map_or(0, Entry::value_len) + REPLY_OVERHEAD;
+                bytes += entry.as_ref().map_or(0, Entry::size) + REPLY_OVERHEAD;
                 if bytes > max {
                     return Err(RefusalKind::OverLimit.because(format!(
                         "the values have more than the {max} bytes that fit into one reply; read fewer keys at once"
@@ -127,7 +129,13 @@ impl Transactions {
         }
         let keys = Vec::from_iter(by_key.keys().map(|key| Key::new(key)));
         let (mut versions, mut differing) = (BTreeMap::new(), BTreeSet::new());
-        self.read_each(&keys, deadline, |key, entry| {
+        self.read_each(&keys, deadline, |key, mut entry| {
+            // A value of another length differs in any form.
+            let size = entry.as_ref().map(Entry::size);
+            let has_size = |nth: &usize| matches!(&comparisons[*nth].expected, Expected::Value(it) if Some(it.len()) == size);
+            if let Some(entry) = entry.as_mut().filter(|_| by_key[&KeyBytes::from(key.bytes)].iter().any(has_size)) {
+                entry.value = entry.value.take().map(|value| to_flat(value, MAX_VALUE)).transpose()?;
+            }
             let Seen { key, version } = Seen::of(key.bytes, entry.as_ref());
             let counted = transaction.version_without_attempts(&key, version);
             let fails = |nth: &&usize| !comparisons[**nth].expected.is_met(entry.as_ref(), counted);

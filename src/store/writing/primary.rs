@@ -11,13 +11,15 @@
 //! 6. Compute the new entries, assign versions and check for room (`preparation`).
 //! 7. Hand the writes to the coordinator, which replicates and commits them.
 //!
-//! The requests that were not selected take the same steps in a further pass. `steps` has the rules for transactions.
+//! The requests that were not selected take the same steps in a further pass. `steps` has the rules for transactions,
+//! and `contents` those for large values.
 //!
 //! A key that cannot proceed does not hold up the other keys in its batch. Every reply starts out as
 //! [`WriteReply::Pending`], so a step can simply drop a request from the batch. The sender then retries
 //! the request with the same write id.
 
 mod batch;
+mod contents;
 mod preparation;
 mod selection;
 mod steps;
@@ -36,6 +38,7 @@ use crate::protocol::versions::Entry;
 use crate::store::cluster::view::View;
 use crate::store::dedup::deduplicator::Deduplicator;
 use crate::store::dedup::result_cache::WriteStatus;
+use crate::store::large_values::LargeValues;
 use crate::store::legacy::LegacyNodes;
 use crate::store::partitions::guard::PartitionGuard;
 use crate::store::rebalance::Routing;
@@ -66,6 +69,7 @@ pub(crate) struct Primary {
     lookup: Arc<Lookup>,
     dedup: Arc<Deduplicator>,
     coordinator: Arc<Coordinator>,
+    large_values: Arc<LargeValues>,
     pub turns: Arc<Turns>,
 }
 
@@ -87,6 +91,7 @@ impl Primary {
             lookup: lookup.clone(),
             dedup: dedup.clone(),
             coordinator: coordinator.clone(),
+            large_values: lookup.large_values.clone(),
             turns: Arc::default(),
         })
     }
@@ -225,7 +230,12 @@ impl Primary {
             if let Some(lock) = locks.lock(key, wait_until) {
                 let mut indexes = Indexes::new();
                 same_key.iter().for_each(|(_, index)| indexes.push(*index));
-                keys.push(LockedKey { key, indexes, lock });
+                keys.push(LockedKey {
+                    key,
+                    indexes,
+                    lock,
+                    large_value: None,
+                });
             }
         }
         drop(locks);

@@ -198,6 +198,7 @@ impl Writer {
     /// Creates a request whose time begins only with [`start_clock`].
     pub fn undated_request(&self, key: &[u8], value: Option<Value>, terms: Terms) -> WriteRequest {
         let (key, id) = (Key::new(key), WriteId::UNASSIGNED);
+        let value = value.map(|value| self.lookup.large_values.offer(value));
         let mut request = WriteRequest::of(key, value, id, self.view.started, Duration::ZERO);
         // A write that was rolled back has had no effect, and its condition is checked again.
         request.may_restart = true;

@@ -14,7 +14,7 @@ use crate::base::error::Error;
 use crate::base::location::Location;
 use crate::base::refusal::RefusalKind;
 use crate::client::bulk::redis_commands::{BEGIN, complete};
-use crate::protocol::limits::MAX_VALUE;
+use crate::protocol::limits::DEFAULT_COLLECTION;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -22,7 +22,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The largest [`Words::size`]. Any value that fits into the store is smaller, even with its scores as text.
-pub(super) const MAX_REPLY: usize = 3 * MAX_VALUE;
+pub(super) const MAX_REPLY: usize = 3 * DEFAULT_COLLECTION;
 
 /// The longest line of a reply. An error message can quote a key.
 const MAX_LINE: u64 = 128 * 1024;

@@ -2,7 +2,7 @@
 
 use super::connection::{Words, number};
 use crate::protocol::collections::{Collection, Kind, stored_string};
-use crate::protocol::limits::MAX_VALUE;
+use crate::protocol::limits::{DEFAULT_COLLECTION, MAX_VALUE};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Type {
@@ -71,10 +71,10 @@ impl Type {
                 }
             };
             added.or(Err(Unfit::Malformed))?;
-            if collection.encoded_len() > MAX_VALUE {
+            if collection.encoded_len() > DEFAULT_COLLECTION {
                 return Err(Unfit::TooLarge);
             }
         }
-        Ok(collection.encode().into())
+        Ok(collection.encode().or(Err(Unfit::Malformed))?.into())
     }
 }

@@ -17,7 +17,7 @@ use super::connection::{Connection, MAX_REPLY, Reply, Words};
 use super::types::{Type, Unfit};
 use crate::base::error::Error;
 use crate::protocol::collections::{Collection, Kind};
-use crate::protocol::limits::MAX_VALUE;
+use crate::protocol::limits::{DEFAULT_COLLECTION, MAX_VALUE};
 use crate::protocol::types::unix_millis;
 use crate::protocol::versions::Value;
 
@@ -32,7 +32,8 @@ const PAGE_ITEMS: usize = 256;
 
 const MAX_ATTEMPTS: u8 = 5;
 
-const TOO_LARGE: &str = "the value is larger than 16 MiB";
+const TOO_LARGE: &str =
+    "the value is too large: a string can have 16 MiB, and a collection 256 MiB";
 
 /// A key with its value, or with the reason why it cannot be copied.
 pub(super) type Outcome = (Vec<u8>, Result<Value, String>);
@@ -128,7 +129,13 @@ impl Values {
                 Type::String => length,
                 Type::Collection(_) => memory.unwrap_or(length.saturating_mul(ASSUMED_ITEM)),
             };
-            if length > MAX_VALUE {
+            if length
+                > if of == Type::String {
+                    MAX_VALUE
+                } else {
+                    DEFAULT_COLLECTION
+                }
+            {
                 self.omit(&key, TOO_LARGE);
             } else {
                 self.sized.push_back((key, of, size));

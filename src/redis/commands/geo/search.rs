@@ -264,7 +264,8 @@ impl Search {
             return Err(Reply::error("ERR the ANY argument requires COUNT argument"));
         }
         let (count, mut found) = (self.count.unwrap_or(usize::MAX), Vec::new());
-        let position = |score: f64| set.partition_point(|member| member.score() < score);
+        let position =
+            |score: f64| set.partition_point(Some(score), |member| member.score() < score);
         let cells = shape.cells(center).into_iter();
         for member in
             cells.flat_map(|scores| set.items(position(scores.start)..position(scores.end)))

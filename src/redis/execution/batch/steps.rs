@@ -15,10 +15,15 @@ use crate::redis::execution::updater::Updater;
 use crate::redis::execution::writes::{Direct, is_cluster_fault};
 use crate::redis::scripts::interpreters::BRIEF_RUN;
 use crate::redis::state::service::Service;
+use crate::redis::wire::reply::Reply;
 use crate::redis::workers::Effort;
+use crate::store::access::OPERATION_TIMEOUT;
 
 /// The most bytes of a write that joins a transaction on its key instead of being direct.
 const MAX_JOINING: usize = 64 * 1024;
+
+const UNREADABLE: Reply =
+    Reply::error("TRYAGAIN the value could not be read from its replicas in time");
 
 impl Batch {
     /// Decides the step of each lane, and returns the direct writes.
@@ -119,6 +124,11 @@ impl Batch {
         mut state: KeyState,
         effort: Effort,
     ) {
+        // Fetching chunks blocks, so a worker reads the key again.
+        if effort == Effort::Brief && state.is_remote() {
+            self.work = self.work.saturating_add(BRIEF_RUN.memory + 1);
+            return self.keep_unfinished(lane);
+        }
         while let Some(index) = lane.waiting().first()
             && let Some(operation) = self.commands.tasks[*index].1.operation()
             && operation.only_reads()
@@ -140,6 +150,12 @@ impl Batch {
             self.work = self
                 .work
                 .saturating_add(mem::take(&mut state.computed_bytes));
+            if state.is_lost() {
+                if self.started.elapsed() > OPERATION_TIMEOUT {
+                    return self.fail(&mut lane, 1, &UNREADABLE);
+                }
+                break;
+            }
             let reply = match result.and_then(|reply| cover(reply.stored_bytes()).map(|()| reply)) {
                 Ok(reply) => reply,
                 Err(Interrupt::NeedsMemory(shortfall)) => return self.park(lane, shortfall),

@@ -22,16 +22,18 @@ use super::Storage;
 use crate::base::parallel::parallel_map;
 use crate::protocol::placement::Key;
 use crate::protocol::stripes::{STRIPES, points_of, stripe_at, stripe_of};
-use crate::protocol::transactions::is_record;
+use crate::protocol::transactions::{has_links, is_record};
 use crate::protocol::versions::Entry;
+use crate::store::durable::archive::{Archive, Inheritance};
 use crate::store::durable::engine::{Engine, OnStored, READERS};
-use crate::store::durable::row::{RowWrite, STORED_OVERHEAD};
+use crate::store::durable::row::{RowWrite, STORED_OVERHEAD, Stored};
 use crate::store::table::{BUCKETS, Digests, Table, Usage, bucket_at};
 use crate::sys::Mutex;
 
 /// Shared between threads. The methods that return an `io::Result` read the disk, and fail if they cannot.
 pub(crate) struct Recovered {
-    engine: Arc<dyn Engine>,
+    pub archive: Arc<Archive>,
+    inheritance: Inheritance,
     /// The marks of each stripe. No lock is held while the disk is read.
     marks: Vec<Mutex<Marks>>,
     displaced: Table,
@@ -57,7 +59,7 @@ impl Recovered {
     /// Reads all rows of `engine`, and passes each of them to `on_stored`.
     pub fn load(engine: &Arc<dyn Engine>, on_stored: &OnStored<'_>) -> io::Result<Recovered> {
         let stripes: Vec<Mutex<(Marks, Totals)>> = (0..STRIPES).map(|_| Mutex::default()).collect();
-        engine.load(&|stored| {
+        let (archive, inheritance) = Archive::open(engine, &|stored| {
             let (key, entry) = (stored.key, &stored.entry);
             let usage = Usage::of(key, entry);
             let mut stripe = stripes[stripe_of(key)].lock();
@@ -70,7 +72,8 @@ impl Recovered {
             on_stored(stored);
         })?;
         let mut recovered = Recovered {
-            engine: engine.clone(),
+            archive,
+            inheritance,
             marks: Vec::new(),
             displaced: Table::default(),
             totals: Totals::default(),
@@ -92,11 +95,23 @@ impl Recovered {
         if !self.may_have(key, version) {
             return Ok(());
         }
-        self.engine.load_key(key, &|stored| {
+        let found = Mutex::new(None);
+        self.archive.load_key(key, &|stored| {
             if stored.entry.version >= version && self.contains(key, &stored.entry) {
-                self.displaced.apply(key, stored.entry);
+                *found.lock() = Some(stored.entry);
             }
-        })
+        })?;
+        if let Some(entry) = found.into_inner() {
+            self.displaced.apply(key, self.with_contents(key, entry)?);
+        }
+        Ok(())
+    }
+
+    fn with_contents(&self, key: Key<'_>, entry: Entry) -> io::Result<Entry> {
+        if !has_links(&entry) {
+            return Ok(entry);
+        }
+        self.archive.attach(key, entry, &self.inheritance)
     }
 
     /// Returns the digests of the `wanted` points in what this node could supply itself: the committed entries of
@@ -196,12 +211,36 @@ impl Recovered {
         wanted: impl Fn(Key<'_>, &Entry) -> bool + Sync,
     ) -> io::Result<usize> {
         let (stripe, accepted) = (stripe_at(*points.start()), AtomicUsize::new(0));
-        self.engine.load_range(points.clone(), &|stored| {
-            // The entry is on disk already, so it does not have to be written again.
-            if wanted(stored.key, &stored.entry) && storage.table.apply(stored.key, stored.entry) {
-                accepted.fetch_add(1, Relaxed);
-            }
-        })?;
+        // The entries are on disk already, so they do not have to be written again.
+        let restore = |key: Key<'_>, entry| {
+            accepted.fetch_add(storage.table.apply(key, entry).into(), Relaxed)
+        };
+        let with_links = Mutex::new(Vec::new());
+        self.archive
+            .load_range(points.clone(), &|Stored { key, entry, .. }| {
+                if !wanted(key, &entry) {
+                    return;
+                }
+                if has_links(&entry) {
+                    with_links.lock().push((key.bytes.to_vec(), entry));
+                } else {
+                    restore(key, entry);
+                }
+            })?;
+        for (key, entry) in with_links.into_inner() {
+            let key = Key::new(&key);
+            // A write that is pending with the same version has its content, and only needs to be marked.
+            let entry = match storage.table.read(key) {
+                Some(held) if held.version > entry.version => continue,
+                Some(held) if held.version == entry.version => held,
+                _ => self.with_contents(key, entry)?,
+            };
+            entry
+                .value
+                .iter()
+                .for_each(|value| storage.catalog.add_contents_of(value));
+            restore(key, entry);
+        }
         // The disk must be read first. An entry that is displaced in between would otherwise be missed in both places.
         for (key, entry) in self
             .displaced
@@ -211,6 +250,10 @@ impl Recovered {
             if wanted(key, &entry) {
                 let is_newer = storage.table.version(key) < Some(entry.version);
                 accepted.fetch_add(is_newer.into(), Relaxed);
+                entry
+                    .value
+                    .iter()
+                    .for_each(|value| storage.catalog.add_contents_of(value));
                 storage.keep(key, entry);
             }
         }
@@ -239,7 +282,7 @@ impl Recovered {
                 }
             };
             // The disk's queue is filled afterwards, because the disk's thread may be waiting for this read.
-            self.engine.load_range(points_of(stripe), &|stored| {
+            self.archive.load_range(points_of(stripe), &|stored| {
                 sort_out(stored.key, &stored.entry)
             })?;
             for (key, entry) in self.displaced.rows_of(stripe, |_| true) {

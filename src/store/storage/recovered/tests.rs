@@ -33,7 +33,7 @@ fn on_disk(storage: &Storage, recovered: &Recovered, name: &str) -> Option<Entry
     assert!(storage.disk().sync());
     let found = Mutex::new(None);
     recovered
-        .engine
+        .archive
         .load_key(key(name), &|stored| *found.lock() = Some(stored.entry))
         .unwrap();
     found.into_inner()

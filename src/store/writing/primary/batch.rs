@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use crate::protocol::placement::Key;
 use crate::protocol::request::{WriteReply, WriteRequest};
+use crate::protocol::versions::Value;
 use crate::store::rebalance::{Routing, WriteTicket};
 use crate::store::replication::execution::Indexes;
 use crate::store::replication::full_replicas::Shortages;
@@ -57,4 +58,6 @@ pub(super) struct LockedKey<'a> {
     /// The positions of the requests in the batch, in ascending order.
     pub indexes: Indexes,
     pub lock: KeyGuard,
+    /// The value of the selected request with its whole content, if it is large.
+    pub large_value: Option<Value>,
 }

@@ -33,6 +33,9 @@ impl Primary {
         mut before: Option<Entry>,
         batch: &mut WriteBatch<'_>,
     ) -> Option<Execution> {
+        if !self.complete_latest(locked.key, &mut before) {
+            return None;
+        }
         let requests = batch.requests;
         let sums = match self.select_requests(&mut locked, before.as_ref(), batch) {
             Selection::Writes(sums) => sums,
@@ -172,9 +175,10 @@ impl Primary {
                 existed,
                 ..WriteOutcome::default()
             };
+            let given = locked.large_value.as_ref().or(request.value.as_ref());
             let value = match request.step() {
-                Some(step) => self.value_after_step(step, request, before.as_ref()),
-                None => self.new_value(request, current, &sums),
+                Some(step) => self.value_after_step(step, request, given, before.as_ref()),
+                None => self.new_value(request, given, current, &sums),
             };
             existed = value.is_some();
             own_ttl = request.own_ttl(current.is_some());
@@ -213,10 +217,11 @@ impl Primary {
     }
 
     /// Returns the value that `request` leaves in a key whose value is `current`. For increments, the value is
-    /// the last number in `sums`.
+    /// the last number in `sums`. `given` is the value of the request.
     fn new_value(
         &self,
         request: &WriteRequest,
+        given: Option<&Value>,
         current: Option<&Value>,
         sums: &[Sum],
     ) -> Option<Value> {
@@ -225,11 +230,15 @@ impl Primary {
             .lifetime
             .map(|lifetime| lifetime.end(self.view.node.time()));
         let Some(update) = request.update else {
-            return request.value.clone().map(|value| value.until(expires_at));
+            return given.cloned().map(|value| value.until(expires_at));
         };
         let number = sums.last().map(|sum| sum.number.to_string().into_bytes());
-        let given = number.as_deref().or(request.value.as_deref());
-        update.apply(&request.key, current, given.unwrap_or_default(), expires_at)
+        let given = number.as_deref().or(given.map(|value| &value[..]));
+        let value = update.apply(&request.key, current, given.unwrap_or_default(), expires_at)?;
+        Some(match update {
+            Update::Touch => self.large_values.for_rewrite(&request.key, value),
+            _ => value,
+        })
     }
 
     /// Returns true if this node or another replica of the writes is above its memory limit, but not for long.

@@ -6,6 +6,7 @@
 //! | first request | selected with it |
 //! |---|---|
 //! | A plain write or deletion | All other plain writes and deletions. |
+//! | A write of a large value | Nothing. |
 //! | An increment | All other increments, unless they overflow. |
 //! | Any other write | Nothing. It is rolled back if it is overtaken, and would take plain writes with it. |
 
@@ -99,6 +100,18 @@ impl Primary {
                 batch.deferred.push(index);
                 continue;
             }
+            // The condition comes first, because the patch of an outdated write has a base that nobody needs.
+            let large_value = match verdict
+                .is_ok()
+                .then(|| self.complete_request(locked.key, request))
+            {
+                Some(Err(reply)) => {
+                    batch.replies[index] = reply;
+                    continue;
+                }
+                Some(Ok(value)) => value,
+                None => None,
+            };
             // This fails if a result has arrived since the deduplication step, or if a peer has asked about
             // the write and may execute it. The sender must then retry.
             if !request.is_only_attempt && !self.dedup.recent.begin(request.id, point, now) {
@@ -108,6 +121,7 @@ impl Primary {
                 Ok(sum) => {
                     sums.extend(sum);
                     locked.indexes.push(index);
+                    locked.large_value = large_value;
                     continue;
                 }
                 Err(unmet) => unmet,
@@ -180,7 +194,7 @@ impl Primary {
     }
 
     /// Refuses a write whose earlier attempts, if it had any, may have taken effect where this node cannot see.
-    fn refuse_this_attempt(
+    pub(super) fn refuse_this_attempt(
         &self,
         key: Key<'_>,
         request: &WriteRequest,
@@ -214,7 +228,8 @@ impl Primary {
 /// Returns true if `request` can be replicated in the same round as `first`.
 fn shares_round(first: &WriteRequest, request: &WriteRequest) -> bool {
     let are_increments = first.amount().is_some() && request.amount().is_some();
-    are_increments || (first.is_plain() && request.is_plain())
+    let is_plain = |request: &WriteRequest| request.is_plain() && request.attachment().is_none();
+    are_increments || (is_plain(first) && is_plain(request))
 }
 
 /// Returns true if a request that cannot be applied now may be applicable to a later entry. A key never returns

@@ -5,8 +5,10 @@ use std::sync::atomic::Ordering::SeqCst;
 use super::Primary;
 use crate::base::refusal::{RefusalKind, StoreError};
 use crate::protocol::features::Feature;
+use crate::protocol::large::Link;
 use crate::protocol::request::{WriteOutcome, WriteRequest};
 use crate::protocol::transactions::{INTENT_OVERHEAD, Intent, Step, Verdict, is_record};
+use crate::protocol::updates::Update;
 use crate::protocol::versions::{Entry, Value, above_next};
 use crate::store::rebalance::WriteTicket;
 
@@ -21,12 +23,19 @@ impl Primary {
             return Err(RefusalKind::Invalid
                 .because("the value begins with bytes that are reserved for transactions"));
         }
+        let is_link = request.value.as_deref().and_then(Link::within).is_some();
+        let keeps_value = matches!(request.update, None | Some(Update::Step(Step::Lock(_))));
+        if is_link && !(keeps_value && request.attachment().is_some()) {
+            return Err(RefusalKind::Invalid
+                .because("the value begins with bytes that are reserved for large values"));
+        }
         match request.step() {
             None if is_record(&request.key) && !request.is_expiry() => {
                 Err(RefusalKind::Invalid.because("the key is reserved for transactions"))
             }
             Some(Step::Lock(_)) if Intent::of(before).is_none() => {
-                let both = before.map_or(0, Entry::value_len) + request.value_len();
+                let both = before.map_or(0, Entry::value_len)
+                    + request.value.as_deref().map_or(0, <[u8]>::len);
                 let max = self.view.max_stored() - INTENT_OVERHEAD;
                 if both <= max {
                     return Ok(());
@@ -83,25 +92,28 @@ impl Primary {
         })
     }
 
-    /// Returns the value that a step leaves in a key whose entry is `before`.
+    /// Returns the value that a step leaves in a key whose entry is `before`. `given` is the value of the request.
     pub(super) fn value_after_step(
         &self,
         step: Step,
         request: &WriteRequest,
+        given: Option<&Value>,
         before: Option<&Entry>,
     ) -> Option<Value> {
         let (key, now) = (&request.key, self.view.node.time());
         match step {
             Step::Lock(round) => {
-                let new = request.value.as_deref();
-                Some(Intent::new(round, before, new, request.lifetime, now).encode(key))
+                let intent = Intent::new(round, before, given, request.lifetime, now).encode(key);
+                // Without the patch, the replicas copy the new content in pieces.
+                let fits = intent.len_with_patch() <= self.view.max_stored();
+                Some(if fits { intent } else { intent.without_patch() })
             }
             Step::Release(_, verdict) => Intent::of(before)
                 .expect("a release is unmet without its intent")
                 .value_after(verdict, key, now),
             Step::Record | Step::Confirm => {
                 let expires_at = request.lifetime.map(|lifetime| lifetime.end(now));
-                request.value.clone().map(|value| value.until(expires_at))
+                given.cloned().map(|value| value.until(expires_at))
             }
         }
     }
@@ -145,7 +157,7 @@ pub(super) enum Demand {
 
 /// Returns the demand of a step, or None for any other request. An intent counts as its new value.
 pub(super) fn demand_of_step(request: &WriteRequest, before: Option<&Entry>) -> Option<Demand> {
-    let length = |value: Option<&Value>| value.map(|value| value.len());
+    let length = |value: Option<&Value>| value.map(Value::size);
     let old = length(before.and_then(|entry| entry.value.as_ref()));
     let new = length(request.value.as_ref());
     Some(match request.step()? {

@@ -55,7 +55,8 @@ class Iface(thrifty_p2p.gen.locator.Locator.Iface):
 
     def fetch(self, key):
         """
-        Reads a key. The result has no value if the key is missing.
+        Reads a key. The result has no value if the key is missing. Like all reads of whole values, it is refused as
+        OVER_LIMIT for a Redis collection of more than 16 MiB.
 
         Parameters:
          - key
@@ -317,6 +318,54 @@ class Iface(thrifty_p2p.gen.locator.Locator.Iface):
         """
         pass
 
+    def fetch_link(self, key):
+        """
+        Works like `fetch`, but returns a value of more than 16 MiB as a link for `read_piece` at this node.
+
+        Parameters:
+         - key
+
+        """
+        pass
+
+    def read_piece(self, key, id, first, max_bytes):
+        """
+        Returns the records of a large value from the position `first` on, in about `max_bytes`. The node keeps the
+        version `id` of the content for some seconds after it has returned the link or a piece.
+
+        Parameters:
+         - key
+         - id
+         - first
+         - max_bytes
+
+        """
+        pass
+
+    def write_piece(self, key, link, first, records):
+        """
+        Gives this node the records of a large collection from the position `first` on. Send all pieces in order, and
+        then call `write_link`. The node drops them after half a minute without a call.
+
+        Parameters:
+         - key
+         - link
+         - first
+         - records
+
+        """
+        pass
+
+    def write_link(self, request):
+        """
+        Works like `write_many` for one write, whose value is the link that was passed to `write_piece`.
+
+        Parameters:
+         - request
+
+        """
+        pass
+
     def write_as_primary(self, writes, generation):
         """
         Executes writes at their primary, which assigns their versions. `generation` names the process
@@ -409,11 +458,25 @@ class Iface(thrifty_p2p.gen.locator.Locator.Iface):
 
     def fetch_as_owner(self, keys, placement_id):
         """
-        Reads keys from this node's own table, as their replica in the given placement.
+        Reads keys from this node's own table, as their replica in the given placement. Large values are links.
 
         Parameters:
          - keys
          - placement_id
+
+        """
+        pass
+
+    def read_chunk(self, key, id, first, count, wants_all):
+        """
+        Returns the chunk of a large value that has `count` records from the position `first` on.
+
+        Parameters:
+         - key
+         - id
+         - first
+         - count
+         - wants_all
 
         """
         pass
@@ -661,7 +724,7 @@ class Iface(thrifty_p2p.gen.locator.Locator.Iface):
     def pause_transactions(self):
         """
         Stops transactions on several keys for some seconds, because a node that does not know them wants to join.
-        Returns true if this node holds no intent, commit record or receipt.
+        Returns true if this node holds no intent, commit record, receipt or value of more than 16 MiB.
 
         """
         pass
@@ -765,7 +828,8 @@ class Client(thrifty_p2p.gen.locator.Locator.Client, Iface):
 
     def fetch(self, key):
         """
-        Reads a key. The result has no value if the key is missing.
+        Reads a key. The result has no value if the key is missing. Like all reads of whole values, it is refused as
+        OVER_LIMIT for a Redis collection of more than 16 MiB.
 
         Parameters:
          - key
@@ -1570,6 +1634,162 @@ class Client(thrifty_p2p.gen.locator.Locator.Client, Iface):
             raise result.refused
         raise TApplicationException(TApplicationException.MISSING_RESULT, "scan_sorted failed: unknown result")
 
+    def fetch_link(self, key):
+        """
+        Works like `fetch`, but returns a value of more than 16 MiB as a link for `read_piece` at this node.
+
+        Parameters:
+         - key
+
+        """
+        self.send_fetch_link(key)
+        return self.recv_fetch_link()
+
+    def send_fetch_link(self, key):
+        self._oprot.writeMessageBegin('fetch_link', TMessageType.CALL, self._seqid)
+        args = fetch_link_args()
+        args.key = key
+        args.write(self._oprot)
+        self._oprot.writeMessageEnd()
+        self._oprot.trans.flush()
+
+    def recv_fetch_link(self):
+        iprot = self._iprot
+        (fname, mtype, rseqid) = iprot.readMessageBegin()
+        if mtype == TMessageType.EXCEPTION:
+            x = TApplicationException()
+            x.read(iprot)
+            iprot.readMessageEnd()
+            raise x
+        result = fetch_link_result()
+        result.read(iprot)
+        iprot.readMessageEnd()
+        if result.success is not None:
+            return result.success
+        if result.refused is not None:
+            raise result.refused
+        raise TApplicationException(TApplicationException.MISSING_RESULT, "fetch_link failed: unknown result")
+
+    def read_piece(self, key, id, first, max_bytes):
+        """
+        Returns the records of a large value from the position `first` on, in about `max_bytes`. The node keeps the
+        version `id` of the content for some seconds after it has returned the link or a piece.
+
+        Parameters:
+         - key
+         - id
+         - first
+         - max_bytes
+
+        """
+        self.send_read_piece(key, id, first, max_bytes)
+        return self.recv_read_piece()
+
+    def send_read_piece(self, key, id, first, max_bytes):
+        self._oprot.writeMessageBegin('read_piece', TMessageType.CALL, self._seqid)
+        args = read_piece_args()
+        args.key = key
+        args.id = id
+        args.first = first
+        args.max_bytes = max_bytes
+        args.write(self._oprot)
+        self._oprot.writeMessageEnd()
+        self._oprot.trans.flush()
+
+    def recv_read_piece(self):
+        iprot = self._iprot
+        (fname, mtype, rseqid) = iprot.readMessageBegin()
+        if mtype == TMessageType.EXCEPTION:
+            x = TApplicationException()
+            x.read(iprot)
+            iprot.readMessageEnd()
+            raise x
+        result = read_piece_result()
+        result.read(iprot)
+        iprot.readMessageEnd()
+        if result.success is not None:
+            return result.success
+        if result.refused is not None:
+            raise result.refused
+        raise TApplicationException(TApplicationException.MISSING_RESULT, "read_piece failed: unknown result")
+
+    def write_piece(self, key, link, first, records):
+        """
+        Gives this node the records of a large collection from the position `first` on. Send all pieces in order, and
+        then call `write_link`. The node drops them after half a minute without a call.
+
+        Parameters:
+         - key
+         - link
+         - first
+         - records
+
+        """
+        self.send_write_piece(key, link, first, records)
+        self.recv_write_piece()
+
+    def send_write_piece(self, key, link, first, records):
+        self._oprot.writeMessageBegin('write_piece', TMessageType.CALL, self._seqid)
+        args = write_piece_args()
+        args.key = key
+        args.link = link
+        args.first = first
+        args.records = records
+        args.write(self._oprot)
+        self._oprot.writeMessageEnd()
+        self._oprot.trans.flush()
+
+    def recv_write_piece(self):
+        iprot = self._iprot
+        (fname, mtype, rseqid) = iprot.readMessageBegin()
+        if mtype == TMessageType.EXCEPTION:
+            x = TApplicationException()
+            x.read(iprot)
+            iprot.readMessageEnd()
+            raise x
+        result = write_piece_result()
+        result.read(iprot)
+        iprot.readMessageEnd()
+        if result.refused is not None:
+            raise result.refused
+        return
+
+    def write_link(self, request):
+        """
+        Works like `write_many` for one write, whose value is the link that was passed to `write_piece`.
+
+        Parameters:
+         - request
+
+        """
+        self.send_write_link(request)
+        return self.recv_write_link()
+
+    def send_write_link(self, request):
+        self._oprot.writeMessageBegin('write_link', TMessageType.CALL, self._seqid)
+        args = write_link_args()
+        args.request = request
+        args.write(self._oprot)
+        self._oprot.writeMessageEnd()
+        self._oprot.trans.flush()
+
+    def recv_write_link(self):
+        iprot = self._iprot
+        (fname, mtype, rseqid) = iprot.readMessageBegin()
+        if mtype == TMessageType.EXCEPTION:
+            x = TApplicationException()
+            x.read(iprot)
+            iprot.readMessageEnd()
+            raise x
+        result = write_link_result()
+        result.read(iprot)
+        iprot.readMessageEnd()
+        if result.success is not None:
+            return result.success
+        if result.refused is not None:
+            raise result.refused
+        raise TApplicationException(TApplicationException.MISSING_RESULT, "write_link failed: unknown result")
+
     def write_as_primary(self, writes, generation):
         """
         Executes writes at their primary, which assigns their versions. `generation` names the process
@@ -1867,7 +2087,7 @@ class Client(thrifty_p2p.gen.locator.Locator.Client, Iface):
 
     def fetch_as_owner(self, keys, placement_id):
         """
-        Reads keys from this node's own table, as their replica in the given placement.
+        Reads keys from this node's own table, as their replica in the given placement. Large values are links.
 
         Parameters:
          - keys
@@ -1902,6 +2122,50 @@ class Client(thrifty_p2p.gen.locator.Locator.Client, Iface):
         if result.refused is not None:
             raise result.refused
         raise TApplicationException(TApplicationException.MISSING_RESULT, "fetch_as_owner failed: unknown result")
+
+    def read_chunk(self, key, id, first, count, wants_all):
+        """
+        Returns the chunk of a large value that has `count` records from the position `first` on.
+
+        Parameters:
+         - key
+         - id
+         - first
+         - count
+         - wants_all
+
+        """
+        self.send_read_chunk(key, id, first, count, wants_all)
+        return self.recv_read_chunk()
+
+    def send_read_chunk(self, key, id, first, count, wants_all):
+        self._oprot.writeMessageBegin('read_chunk', TMessageType.CALL, self._seqid)
+        args = read_chunk_args()
+        args.key = key
+        args.id = id
+        args.first = first
+        args.count = count
+        args.wants_all = wants_all
+        args.write(self._oprot)
+        self._oprot.writeMessageEnd()
+        self._oprot.trans.flush()
+
+    def recv_read_chunk(self):
+        iprot = self._iprot
+        (fname, mtype, rseqid) = iprot.readMessageBegin()
+        if mtype == TMessageType.EXCEPTION:
+            x = TApplicationException()
+            x.read(iprot)
+            iprot.readMessageEnd()
+            raise x
+        result = read_chunk_result()
+        result.read(iprot)
+        iprot.readMessageEnd()
+        if result.success is not None:
+            return result.success
+        if result.refused is not None:
+            raise result.refused
+        raise TApplicationException(TApplicationException.MISSING_RESULT, "read_chunk failed: unknown result")
 
     def wait_as_owner(self, key, version, timeout):
         """
@@ -2671,7 +2935,7 @@ class Client(thrifty_p2p.gen.locator.Locator.Client, Iface):
     def pause_transactions(self):
         """
         Stops transactions on several keys for some seconds, because a node that does not know them wants to join.
-        Returns true if this node holds no intent, commit record or receipt.
+        Returns true if this node holds no intent, commit record, receipt or value of more than 16 MiB.
 
         """
         self.send_pause_transactions()
@@ -2726,6 +2990,10 @@ class Processor(thrifty_p2p.gen.locator.Locator.Processor, Iface, TProcessor):
         self._processMap["scan"] = Processor.process_scan
         self._processMap["take_snapshot"] = Processor.process_take_snapshot
         self._processMap["scan_sorted"] = Processor.process_scan_sorted
+        self._processMap["fetch_link"] = Processor.process_fetch_link
+        self._processMap["read_piece"] = Processor.process_read_piece
+        self._processMap["write_piece"] = Processor.process_write_piece
+        self._processMap["write_link"] = Processor.process_write_link
         self._processMap["write_as_primary"] = Processor.process_write_as_primary
         self._processMap["update_as_primary"] = Processor.process_update_as_primary
         self._processMap["stats"] = Processor.process_stats
@@ -2735,6 +3003,7 @@ class Processor(thrifty_p2p.gen.locator.Locator.Processor, Iface, TProcessor):
         self._processMap["wait_until_finished"] = Processor.process_wait_until_finished
         self._processMap["recall_writes"] = Processor.process_recall_writes
         self._processMap["fetch_as_owner"] = Processor.process_fetch_as_owner
+        self._processMap["read_chunk"] = Processor.process_read_chunk
         self._processMap["wait_as_owner"] = Processor.process_wait_as_owner
         self._processMap["wait_for_commits"] = Processor.process_wait_for_commits
         self._processMap["confirm"] = Processor.process_confirm
@@ -3358,6 +3627,110 @@ class Processor(thrifty_p2p.gen.locator.Locator.Processor, Iface, TProcessor):
         oprot.writeMessageEnd()
         oprot.trans.flush()
 
+    def process_fetch_link(self, seqid, iprot, oprot):
+        args = fetch_link_args()
+        args.read(iprot)
+        iprot.readMessageEnd()
+        result = fetch_link_result()
+        try:
+            result.success = self._handler.fetch_link(args.key)
+            msg_type = TMessageType.REPLY
+        except TTransport.TTransportException:
+            raise
+        except Refused as refused:
+            msg_type = TMessageType.REPLY
+            result.refused = refused
+        except TApplicationException as ex:
+            logging.exception('TApplication exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = ex
+        except Exception:
+            logging.exception('Unexpected exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = TApplicationException(TApplicationException.INTERNAL_ERROR, 'Internal error')
+        oprot.writeMessageBegin("fetch_link", msg_type, seqid)
+        result.write(oprot)
+        oprot.writeMessageEnd()
+        oprot.trans.flush()
+
+    def process_read_piece(self, seqid, iprot, oprot):
+        args = read_piece_args()
+        args.read(iprot)
+        iprot.readMessageEnd()
+        result = read_piece_result()
+        try:
+            result.success = self._handler.read_piece(args.key, args.id, args.first, args.max_bytes)
+            msg_type = TMessageType.REPLY
+        except TTransport.TTransportException:
+            raise
+        except Refused as refused:
+            msg_type = TMessageType.REPLY
+            result.refused = refused
+        except TApplicationException as ex:
+            logging.exception('TApplication exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = ex
+        except Exception:
+            logging.exception('Unexpected exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = TApplicationException(TApplicationException.INTERNAL_ERROR, 'Internal error')
+        oprot.writeMessageBegin("read_piece", msg_type, seqid)
+        result.write(oprot)
+        oprot.writeMessageEnd()
+        oprot.trans.flush()
+
+    def process_write_piece(self, seqid, iprot, oprot):
+        args = write_piece_args()
+        args.read(iprot)
+        iprot.readMessageEnd()
+        result = write_piece_result()
+        try:
+            self._handler.write_piece(args.key, args.link, args.first, args.records)
+            msg_type = TMessageType.REPLY
+        except TTransport.TTransportException:
+            raise
+        except Refused as refused:
+            msg_type = TMessageType.REPLY
+            result.refused = refused
+        except TApplicationException as ex:
+            logging.exception('TApplication exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = ex
+        except Exception:
+            logging.exception('Unexpected exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = TApplicationException(TApplicationException.INTERNAL_ERROR, 'Internal error')
+        oprot.writeMessageBegin("write_piece", msg_type, seqid)
+        result.write(oprot)
+        oprot.writeMessageEnd()
+        oprot.trans.flush()
+
+    def process_write_link(self, seqid, iprot, oprot):
+        args = write_link_args()
+        args.read(iprot)
+        iprot.readMessageEnd()
+        result = write_link_result()
+        try:
+            result.success = self._handler.write_link(args.request)
+            msg_type = TMessageType.REPLY
+        except TTransport.TTransportException:
+            raise
+        except Refused as refused:
+            msg_type = TMessageType.REPLY
+            result.refused = refused
+        except TApplicationException as ex:
+            logging.exception('TApplication exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = ex
+        except Exception:
+            logging.exception('Unexpected exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = TApplicationException(TApplicationException.INTERNAL_ERROR, 'Internal error')
+        oprot.writeMessageBegin("write_link", msg_type, seqid)
+        result.write(oprot)
+        oprot.writeMessageEnd()
+        oprot.trans.flush()
+
     def process_write_as_primary(self, seqid, iprot, oprot):
         args = write_as_primary_args()
         args.read(iprot)
@@ -3579,6 +3952,32 @@ class Processor(thrifty_p2p.gen.locator.Locator.Processor, Iface, TProcessor):
             msg_type = TMessageType.EXCEPTION
             result = TApplicationException(TApplicationException.INTERNAL_ERROR, 'Internal error')
         oprot.writeMessageBegin("fetch_as_owner", msg_type, seqid)
+        result.write(oprot)
+        oprot.writeMessageEnd()
+        oprot.trans.flush()
+
+    def process_read_chunk(self, seqid, iprot, oprot):
+        args = read_chunk_args()
+        args.read(iprot)
+        iprot.readMessageEnd()
+        result = read_chunk_result()
+        try:
+            result.success = self._handler.read_chunk(args.key, args.id, args.first, args.count, args.wants_all)
+            msg_type = TMessageType.REPLY
+        except TTransport.TTransportException:
+            raise
+        except Refused as refused:
+            msg_type = TMessageType.REPLY
+            result.refused = refused
+        except TApplicationException as ex:
+            logging.exception('TApplication exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = ex
+        except Exception:
+            logging.exception('Unexpected exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = TApplicationException(TApplicationException.INTERNAL_ERROR, 'Internal error')
+        oprot.writeMessageBegin("read_chunk", msg_type, seqid)
         result.write(oprot)
         oprot.writeMessageEnd()
         oprot.trans.flush()
@@ -5216,6 +5615,207 @@ scan_sorted_result.thrift_spec = (
 )
 
 
+class fetch_link_args(TBase):
+    """
+    Attributes:
+     - key
+
+    """
+
+    __slots__ = (
+        'key',
+    )
+
+
+    def __init__(self, key=None,):
+        self.key = key
+all_structs.append(fetch_link_args)
+fetch_link_args.thrift_spec = (
+    None,  # 0
+    (1, TType.STRING, 'key', 'BINARY', None, ),  # 1
+)
+
+
+class fetch_link_result(TBase):
+    """
+    Attributes:
+     - success
+     - refused
+
+    """
+
+    __slots__ = (
+        'success',
+        'refused',
+    )
+
+
+    def __init__(self, success=None, refused=None,):
+        self.success = success
+        self.refused = refused
+all_structs.append(fetch_link_result)
+fetch_link_result.thrift_spec = (
+    (0, TType.STRUCT, 'success', [ReadResult, None], None, ),  # 0
+    (1, TType.STRUCT, 'refused', [Refused, None], None, ),  # 1
+)
+
+
+class read_piece_args(TBase):
+    """
+    Attributes:
+     - key
+     - id
+     - first
+     - max_bytes
+
+    """
+
+    __slots__ = (
+        'key',
+        'id',
+        'first',
+        'max_bytes',
+    )
+
+
+    def __init__(self, key=None, id=None, first=None, max_bytes=None,):
+        self.key = key
+        self.id = id
+        self.first = first
+        self.max_bytes = max_bytes
+all_structs.append(read_piece_args)
+read_piece_args.thrift_spec = (
+    None,  # 0
+    (1, TType.STRING, 'key', 'BINARY', None, ),  # 1
+    (2, TType.STRING, 'id', 'BINARY', None, ),  # 2
+    (3, TType.I32, 'first', None, None, ),  # 3
+    (4, TType.I32, 'max_bytes', None, None, ),  # 4
+)
+
+
+class read_piece_result(TBase):
+    """
+    Attributes:
+     - success
+     - refused
+
+    """
+
+    __slots__ = (
+        'success',
+        'refused',
+    )
+
+
+    def __init__(self, success=None, refused=None,):
+        self.success = success
+        self.refused = refused
+all_structs.append(read_piece_result)
+read_piece_result.thrift_spec = (
+    (0, TType.STRING, 'success', 'BINARY', None, ),  # 0
+    (1, TType.STRUCT, 'refused', [Refused, None], None, ),  # 1
+)
+
+
+class write_piece_args(TBase):
+    """
+    Attributes:
+     - key
+     - link
+     - first
+     - records
+
+    """
+
+    __slots__ = (
+        'key',
+        'link',
+        'first',
+        'records',
+    )
+
+
+    def __init__(self, key=None, link=None, first=None, records=None,):
+        self.key = key
+        self.link = link
+        self.first = first
+        self.records = records
+all_structs.append(write_piece_args)
+write_piece_args.thrift_spec = (
+    None,  # 0
+    (1, TType.STRING, 'key', 'BINARY', None, ),  # 1
+    (2, TType.STRING, 'link', 'BINARY', None, ),  # 2
+    (3, TType.I32, 'first', None, None, ),  # 3
+    (4, TType.STRING, 'records', 'BINARY', None, ),  # 4
+)
+
+
+class write_piece_result(TBase):
+    """
+    Attributes:
+     - refused
+
+    """
+
+    __slots__ = (
+        'refused',
+    )
+
+
+    def __init__(self, refused=None,):
+        self.refused = refused
+all_structs.append(write_piece_result)
+write_piece_result.thrift_spec = (
+    None,  # 0
+    (1, TType.STRUCT, 'refused', [Refused, None], None, ),  # 1
+)
+
+
+class write_link_args(TBase):
+    """
+    Attributes:
+     - request
+
+    """
+
+    __slots__ = (
+        'request',
+    )
+
+
+    def __init__(self, request=None,):
+        self.request = request
+all_structs.append(write_link_args)
+write_link_args.thrift_spec = (
+    None,  # 0
+    (1, TType.STRUCT, 'request', [Write, None], None, ),  # 1
+)
+
+
+class write_link_result(TBase):
+    """
+    Attributes:
+     - success
+     - refused
+
+    """
+
+    __slots__ = (
+        'success',
+        'refused',
+    )
+
+
+    def __init__(self, success=None, refused=None,):
+        self.success = success
+        self.refused = refused
+all_structs.append(write_link_result)
+write_link_result.thrift_spec = (
+    (0, TType.STRUCT, 'success', [WriteResult, None], None, ),  # 0
+    (1, TType.STRUCT, 'refused', [Refused, None], None, ),  # 1
+)
+
+
 class write_as_primary_args(TBase):
     """
     Attributes:
@@ -5619,6 +6219,67 @@ class fetch_as_owner_result(TBase):
 all_structs.append(fetch_as_owner_result)
 fetch_as_owner_result.thrift_spec = (
     (0, TType.LIST, 'success', (TType.STRUCT, [ReadResult, None], False), None, ),  # 0
+    (1, TType.STRUCT, 'refused', [Refused, None], None, ),  # 1
+)
+
+
+class read_chunk_args(TBase):
+    """
+    Attributes:
+     - key
+     - id
+     - first
+     - count
+     - wants_all
+
+    """
+
+    __slots__ = (
+        'key',
+        'id',
+        'first',
+        'count',
+        'wants_all',
+    )
+
+
+    def __init__(self, key=None, id=None, first=None, count=None, wants_all=None,):
+        self.key = key
+        self.id = id
+        self.first = first
+        self.count = count
+        self.wants_all = wants_all
+all_structs.append(read_chunk_args)
+read_chunk_args.thrift_spec = (
+    None,  # 0
+    (1, TType.STRING, 'key', 'BINARY', None, ),  # 1
+    (2, TType.STRING, 'id', 'BINARY', None, ),  # 2
+    (3, TType.I32, 'first', None, None, ),  # 3
+    (4, TType.I32, 'count', None, None, ),  # 4
+    (5, TType.BOOL, 'wants_all', None, None, ),  # 5
+)
+
+
+class read_chunk_result(TBase):
+    """
+    Attributes:
+     - success
+     - refused
+
+    """
+
+    __slots__ = (
+        'success',
+        'refused',
+    )
+
+
+    def __init__(self, success=None, refused=None,):
+        self.success = success
+        self.refused = refused
+all_structs.append(read_chunk_result)
+read_chunk_result.thrift_spec = (
+    (0, TType.STRING, 'success', 'BINARY', None, ),  # 0
     (1, TType.STRUCT, 'refused', [Refused, None], None, ),  # 1
 )
 

@@ -383,6 +383,31 @@ class Round(TBase):
         self.number = number
 
 
+class LinkedWrite(TBase):
+    """
+    A write whose value is the link to a large value. `src/protocol/large` defines links, patches, pieces
+    and chunks.
+
+    Attributes:
+     - request
+     - patch
+     - holder: The node that has the content, or at least the base of the patch.
+
+    """
+
+    __slots__ = (
+        'request',
+        'patch',
+        'holder',
+    )
+
+
+    def __init__(self, request=None, patch=None, holder=None,):
+        self.request = request
+        self.patch = patch
+        self.holder = holder
+
+
 class Update(TBase):
     """
     A write that may depend on the key's current entry. Updates have methods of their own, so that an older
@@ -396,6 +421,7 @@ class Update(TBase):
      - expires_at: Replaces `Write.ttl`, which must also be set, by an exact expiry in cluster time. Only nodes send it.
      - if_no_entry: Narrows a `Write.if_version` of 0: the key must not even have a tombstone. Only nodes send it.
      - round
+     - linked: Takes the place of `request` if its value is a link, which an older node would store. Only nodes send it.
 
     """
 
@@ -406,16 +432,18 @@ class Update(TBase):
         'expires_at',
         'if_no_entry',
         'round',
+        'linked',
     )
 
 
-    def __init__(self, kind=None, request=None, amount=None, expires_at=None, if_no_entry=None, round=None,):
+    def __init__(self, kind=None, request=None, amount=None, expires_at=None, if_no_entry=None, round=None, linked=None,):
         self.kind = kind
         self.request = request
         self.amount = amount
         self.expires_at = expires_at
         self.if_no_entry = if_no_entry
         self.round = round
+        self.linked = linked
 
 
 class WriteResult(TBase):
@@ -688,6 +716,8 @@ class KeyRange(TBase):
      - first
      - limit
      - snapshot: Only for `scan`: read the keys as they were in this snapshot (see `take_snapshot`).
+     - accepts_links: True if a value of more than 16 MiB may be returned as a link. Otherwise a scan with values fails at
+    such a value. In a snapshot, pass the link to `read_piece`. Outside one, call `fetch_link`.
 
     """
 
@@ -696,14 +726,16 @@ class KeyRange(TBase):
         'first',
         'limit',
         'snapshot',
+        'accepts_links',
     )
 
 
-    def __init__(self, prefix=None, first=None, limit=None, snapshot=None,):
+    def __init__(self, prefix=None, first=None, limit=None, snapshot=None, accepts_links=None,):
         self.prefix = prefix
         self.first = first
         self.limit = limit
         self.snapshot = snapshot
+        self.accepts_links = accepts_links
 
 
 class ScannedKeys(TBase):
@@ -1047,6 +1079,7 @@ class NodeStats(TBase):
      - waiting: If the node is waiting for other nodes, the reason and the step that ends the wait.
      - cluster_size: The `--cluster-size` that is in force, or before the first vote the node's own. It is 0 if there is none.
      - denials: A sentence for each kind of request or login that the node has denied within the last hour.
+     - size_warnings: A sentence for each of the largest collections that are near their limit and have this node as primary.
 
     """
 
@@ -1091,10 +1124,11 @@ class NodeStats(TBase):
         'waiting',
         'cluster_size',
         'denials',
+        'size_warnings',
     )
 
 
-    def __init__(self, keys=None, primary_keys=None, bytes=None, replicas=None, phase=None, serving=None, keys_received=None, placement_id=None, server=None, silent=None, silent_for=None, superseded=None, cut_links=None, is_stopped=None, stops_on_split=None, program=None, missing=None, full_disk=None, out_of_service=None, fault=None, stalled_by=None, certificate_expires_at=None, tls_warnings=None, full_memory=None, node_id=None, node_age=None, outdated=None, side_keys=None, lacks_keys=None, evicted_keys=None, is_making_room=None, keeps_tombstones_for=None, users_digest=None, access_warnings=None, redis_refusals=None, redis=None, history=None, waiting=None, cluster_size=None, denials=None,):
+    def __init__(self, keys=None, primary_keys=None, bytes=None, replicas=None, phase=None, serving=None, keys_received=None, placement_id=None, server=None, silent=None, silent_for=None, superseded=None, cut_links=None, is_stopped=None, stops_on_split=None, program=None, missing=None, full_disk=None, out_of_service=None, fault=None, stalled_by=None, certificate_expires_at=None, tls_warnings=None, full_memory=None, node_id=None, node_age=None, outdated=None, side_keys=None, lacks_keys=None, evicted_keys=None, is_making_room=None, keeps_tombstones_for=None, users_digest=None, access_warnings=None, redis_refusals=None, redis=None, history=None, waiting=None, cluster_size=None, denials=None, size_warnings=None,):
         self.keys = keys
         self.primary_keys = primary_keys
         self.bytes = bytes
@@ -1135,6 +1169,7 @@ class NodeStats(TBase):
         self.waiting = waiting
         self.cluster_size = cluster_size
         self.denials = denials
+        self.size_warnings = size_warnings
 
 
 class HeldCopy(TBase):
@@ -1208,6 +1243,8 @@ class Copy(TBase):
     between `replaces` and `version` was skipped, and never took effect.
      - sums: The increments that this write combines, in order. The last one has the id `id`. They share the
     version and the result, and take effect together or not at all.
+     - linked_key: Takes the place of `key` if the value has links, so that an older node rejects the write.
+     - patch: The patch that leads to the value's last link.
 
     """
 
@@ -1224,10 +1261,12 @@ class Copy(TBase):
         'expires_at',
         'replaces',
         'sums',
+        'linked_key',
+        'patch',
     )
 
 
-    def __init__(self, key=None, value=None, version=None, sequence=None, id=None, existed=None, is_undo=None, must_keep=None, differs=None, expires_at=None, replaces=None, sums=None,):
+    def __init__(self, key=None, value=None, version=None, sequence=None, id=None, existed=None, is_undo=None, must_keep=None, differs=None, expires_at=None, replaces=None, sums=None, linked_key=None, patch=None,):
         self.key = key
         self.value = value
         self.version = version
@@ -1240,6 +1279,8 @@ class Copy(TBase):
         self.expires_at = expires_at
         self.replaces = replaces
         self.sums = sums
+        self.linked_key = linked_key
+        self.patch = patch
 
 
 class Rejection(TBase):
@@ -1254,6 +1295,7 @@ class Rejection(TBase):
     that replays the rejected write spreads this entry instead.
      - kind: The kind of the refusal, if `newer` is absent.
      - is_disk_full: True if the space that the replica lacks is on its disk, and false if it is memory.
+     - lacks_content: True if the replica is still copying a large value of the write, which must be sent again.
 
     """
 
@@ -1264,16 +1306,18 @@ class Rejection(TBase):
         'finished',
         'kind',
         'is_disk_full',
+        'lacks_content',
     )
 
 
-    def __init__(self, index=None, reason=None, newer=None, finished=None, kind=None, is_disk_full=None,):
+    def __init__(self, index=None, reason=None, newer=None, finished=None, kind=None, is_disk_full=None, lacks_content=None,):
         self.index = index
         self.reason = reason
         self.newer = newer
         self.finished = finished
         self.kind = kind
         self.is_disk_full = is_disk_full
+        self.lacks_content = lacks_content
 
 
 class ReplicateResult(TBase):
@@ -1603,7 +1647,8 @@ class RebalanceStatus(TBase):
      - is_forced: True if the operator passed `--force-bootstrap`, in order not to wait for missing members.
      - saved_in_join: Sent instead of `saved` if the directory has no placement yet.
      - feature_level: Says which operations the sender supports. It is 4 in version 0.1.3, and nodes refuse a peer with less. Level 1
-    has updates, watches and locks, level 2 databases and lock queues, 4 collections, and 5 transactions.
+    has updates, watches and locks, level 2 databases and lock queues, 4 collections, and 5 transactions and
+    large values.
      - holds_store: False if the sender has no keys yet, or has missed writes while it was out of service. It counts as
     true if it is absent.
      - brings_writes: True if the sender may have writes from another side of a network partition that are not merged yet.
@@ -1825,6 +1870,7 @@ class Pull(TBase):
      - cursor
      - digests: Unused since version 0.1.4.
      - range_digests: The digests of the puller's entries. The page ends at `end_bucket` at the latest.
+     - accepts_links: True if large values may be returned as links.
 
     """
 
@@ -1836,10 +1882,11 @@ class Pull(TBase):
         'cursor',
         'digests',
         'range_digests',
+        'accepts_links',
     )
 
 
-    def __init__(self, puller=None, placement_id=None, read_placement_id=None, down=None, cursor=None, digests=None, range_digests=None,):
+    def __init__(self, puller=None, placement_id=None, read_placement_id=None, down=None, cursor=None, digests=None, range_digests=None, accepts_links=None,):
         self.puller = puller
         self.placement_id = placement_id
         self.read_placement_id = read_placement_id
@@ -1847,6 +1894,7 @@ class Pull(TBase):
         self.cursor = cursor
         self.digests = digests
         self.range_digests = range_digests
+        self.accepts_links = accepts_links
 
 
 class Page(TBase):
@@ -2282,6 +2330,13 @@ Round.thrift_spec = (
     (2, TType.I64, 'record', None, None, ),  # 2
     (3, TType.I64, 'number', None, None, ),  # 3
 )
+all_structs.append(LinkedWrite)
+LinkedWrite.thrift_spec = (
+    None,  # 0
+    (1, TType.STRUCT, 'request', [Write, None], None, ),  # 1
+    (2, TType.STRING, 'patch', 'BINARY', None, ),  # 2
+    (3, TType.STRUCT, 'holder', [thrifty_p2p.gen.locator.ttypes.Location, None], None, ),  # 3
+)
 all_structs.append(Update)
 Update.thrift_spec = (
     None,  # 0
@@ -2291,6 +2346,7 @@ Update.thrift_spec = (
     (4, TType.I64, 'expires_at', None, None, ),  # 4
     (5, TType.BOOL, 'if_no_entry', None, None, ),  # 5
     (6, TType.STRUCT, 'round', [Round, None], None, ),  # 6
+    (7, TType.STRUCT, 'linked', [LinkedWrite, None], None, ),  # 7
 )
 all_structs.append(WriteResult)
 WriteResult.thrift_spec = (
@@ -2373,6 +2429,7 @@ KeyRange.thrift_spec = (
     (2, TType.STRING, 'first', 'BINARY', None, ),  # 2
     (3, TType.STRING, 'limit', 'BINARY', None, ),  # 3
     (4, TType.I64, 'snapshot', None, None, ),  # 4
+    (5, TType.BOOL, 'accepts_links', None, None, ),  # 5
 )
 all_structs.append(ScannedKeys)
 ScannedKeys.thrift_spec = (
@@ -2516,6 +2573,7 @@ NodeStats.thrift_spec = (
     (50, TType.STRING, 'waiting', 'UTF8', None, ),  # 50
     (51, TType.I32, 'cluster_size', None, None, ),  # 51
     (52, TType.LIST, 'denials', (TType.STRING, 'UTF8', False), None, ),  # 52
+    (53, TType.LIST, 'size_warnings', (TType.STRING, 'UTF8', False), None, ),  # 53
 )
 all_structs.append(HeldCopy)
 HeldCopy.thrift_spec = (
@@ -2547,6 +2605,8 @@ Copy.thrift_spec = (
     (10, TType.I64, 'expires_at', None, None, ),  # 10
     (11, TType.I64, 'replaces', None, None, ),  # 11
     (12, TType.LIST, 'sums', (TType.STRUCT, [Sum, None], False), None, ),  # 12
+    (13, TType.STRING, 'linked_key', 'BINARY', None, ),  # 13
+    (14, TType.STRING, 'patch', 'BINARY', None, ),  # 14
 )
 all_structs.append(Rejection)
 Rejection.thrift_spec = (
@@ -2557,6 +2617,7 @@ Rejection.thrift_spec = (
     (4, TType.STRUCT, 'finished', [ReadResult, None], None, ),  # 4
     (5, TType.I32, 'kind', None, None, ),  # 5
     (6, TType.BOOL, 'is_disk_full', None, None, ),  # 6
+    (7, TType.BOOL, 'lacks_content', None, None, ),  # 7
 )
 all_structs.append(ReplicateResult)
 ReplicateResult.thrift_spec = (
@@ -2729,6 +2790,7 @@ Pull.thrift_spec = (
     (5, TType.STRUCT, 'cursor', [Cursor, None], None, ),  # 5
     (6, TType.LIST, 'digests', (TType.I64, None, False), None, ),  # 6
     (7, TType.STRUCT, 'range_digests', [RangeDigests, None], None, ),  # 7
+    (8, TType.BOOL, 'accepts_links', None, None, ),  # 8
 )
 all_structs.append(Page)
 Page.thrift_spec = (

@@ -1,0 +1,311 @@
+//! `LargeValues`: brings the contents of [large values](crate::protocol::large) to the nodes that need them.
+//!
+//! The other parts of the store pass links around as they do any value. They call this part where a value crosses
+//! between nodes:
+//!
+//! | a node that | calls | which |
+//! |---|---|---|
+//! | has computed a write | [`offer`](LargeValues::offer) | names a holder of the content. |
+//! | must store a value | [`complete`](LargeValues::complete) | applies the patch, or else starts to copy the content. |
+//! | answers a read | [`lend`](LargeValues::lend) | keeps that version for a moment, whatever is written next. |
+//! | has read a link | [`open`](LargeValues::open) | fetches only the chunks that are used. |
+//!
+//! No write is acknowledged until every replica has its whole content. A replica that is still copying asks for the
+//! write again, so only the writes of that key wait.
+//!
+//! A node of version 0.1.3 knows no links. Beside such a node, values that fit into a message travel in their flat
+//! form, and it cannot join while there are any others (`cluster::releases`).
+//!
+//! - `transfers` copies whole contents on background threads.
+//! - `remote` calls the node that has a content.
+//! - `loans` keeps contents in memory for other nodes and for clients.
+//! - `uploads` collects the pieces that clients send.
+
+mod loans;
+mod remote;
+mod transfers;
+mod uploads;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use log::warn;
+
+use self::loans::Loans;
+pub(crate) use self::loans::Term;
+use self::remote::RemoteContent;
+pub(crate) use self::transfers::Missing;
+use self::transfers::Transfers;
+use self::uploads::Uploads;
+use super::cluster::peers::Peers;
+use super::cluster::view::View;
+use super::storage::Storage;
+use crate::base::location::Location;
+use crate::base::refusal::{RefusalKind, StoreError};
+use crate::protocol::collections::{to_flat, to_large};
+use crate::protocol::features::Feature;
+use crate::protocol::large::{Attachment, Content, ContentId, Link, sizes};
+use crate::protocol::placement::Key;
+use crate::protocol::transactions::{has_links, links_in};
+use crate::protocol::versions::{Entry, Value};
+use crate::sys::Instant;
+
+/// How long a write waits for a short content before it is left for another attempt.
+pub(crate) const PATIENCE: Duration = Duration::from_millis(20);
+
+/// The most keys of which a node's status warns.
+const MAX_WARNINGS: usize = 10;
+
+/// Shared between threads.
+pub(crate) struct LargeValues {
+    view: Arc<View>,
+    peers: Arc<Peers>,
+    storage: Arc<Storage>,
+    loans: Arc<Loans>,
+    transfers: Arc<Transfers>,
+    pub uploads: Uploads,
+}
+
+impl LargeValues {
+    pub fn new(view: &Arc<View>, peers: &Arc<Peers>, storage: &Arc<Storage>) -> Arc<LargeValues> {
+        let loans = Arc::default();
+        Arc::new(LargeValues {
+            view: view.clone(),
+            peers: peers.clone(),
+            storage: storage.clone(),
+            transfers: Transfers::new(view, storage, &loans),
+            uploads: Uploads::new(storage),
+            loans,
+        })
+    }
+
+    /// Returns true if all members understand links. Never blocks.
+    pub fn are_supported(&self) -> bool {
+        self.view.require(Feature::LargeValues).is_ok()
+    }
+
+    /// Returns true if a flat value of this length should become large now. The large form of a collection takes more
+    /// memory, and a full node must still let its clients remove items.
+    pub fn should_convert(&self, length: usize) -> bool {
+        length >= sizes().large_value
+            && self.are_supported()
+            && self.storage.full_memory().is_none()
+    }
+
+    /// Returns the form in which a primary should write a stored value again, so that the next write need not send it.
+    pub fn for_rewrite(&self, key: &[u8], value: Value) -> Value {
+        if !self.should_convert(value.len()) {
+            return value;
+        }
+        let Some(large) = to_large(key, &value, self.view.max_stored()) else {
+            return value;
+        };
+        self.storage.catalog.add_contents_of(&large);
+        large.until(value.expires_at())
+    }
+
+    /// Prepares a new value for its way to the primary. Its content can be found for as long as the result exists.
+    pub fn offer(&self, value: Value) -> Value {
+        let Some(attachment) = value.attachment() else {
+            return value;
+        };
+        self.storage.catalog.add_contents_of(&value);
+        // This node passes on the pieces of a base that it has only read.
+        attachment
+            .base
+            .iter()
+            .for_each(|base| self.storage.catalog.add(base));
+        let attachment = Attachment {
+            holder: Some(self.view.node.location().clone()),
+            ..attachment.clone()
+        };
+        value.with_attachment(attachment)
+    }
+
+    /// Returns `value` with the whole contents of all its links, ready for the table and the disk. Missing contents are
+    /// copied in the background from `holder`, or else from the holder that the value names. The call waits for short
+    /// ones until the deadline.
+    pub fn complete(
+        &self,
+        key: Key<'_>,
+        value: &Value,
+        holder: Option<&Location>,
+        deadline: Instant,
+    ) -> Result<Value, Missing> {
+        let given = value.attachment().cloned().unwrap_or_default();
+        let obtain = |link: Link| {
+            let attached = given
+                .content(&link)
+                .or(given.base.as_ref().filter(|it| it.link == link));
+            if let Some(content) = attached
+                .filter(|it| it.is_whole())
+                .cloned()
+                .or_else(|| self.storage.catalog.find_whole(&link))
+            {
+                return Ok(content);
+            }
+            // A content that this node has only opened knows where its pieces are.
+            let remote = attached.filter(|it| it.is_unchanged_remote()).cloned();
+            let remote =
+                remote.or_else(|| Some(self.remote(key, link, holder.or(given.holder.as_ref())?)));
+            self.transfers
+                .copy(key, remote.ok_or(Missing::Unavailable)?, deadline)
+        };
+        let mut whole = Attachment::default();
+        for link in links_in(value) {
+            let mut content = None;
+            if let Some(patch) = given.patch.as_ref().filter(|patch| patch.result == link) {
+                content = self.storage.catalog.find_whole(&link);
+                // The disk needs the base even if the result is known, but can do without it.
+                let base = match patch.base {
+                    Some(base) if content.is_some() => self.storage.catalog.find_whole(&base),
+                    base => base.map(obtain).transpose()?,
+                };
+                content =
+                    content.or_else(|| Content::patched(base.as_deref(), patch).ok().map(Arc::new));
+                match &content {
+                    Some(_) => (whole.patch, whole.base) = (Some(patch.clone()), base),
+                    None => warn!(
+                        "a patch of {key} does not fit its base, so the whole value is copied"
+                    ),
+                }
+            }
+            let content = content.map_or_else(|| obtain(link), Ok)?;
+            self.storage.catalog.add(&content);
+            match &whole.patch {
+                Some(patch)
+                    if patch.result == link && (patch.base.is_none() || whole.base.is_some()) =>
+                {
+                    whole
+                        .base
+                        .iter()
+                        .try_for_each(|base| self.transfers.save(key, base))?
+                }
+                _ => self.transfers.save(key, &content)?,
+            }
+            whole.contents.push(content);
+        }
+        Ok(value.clone().with_attachment(whole))
+    }
+
+    /// Works like [`complete`](LargeValues::complete) for any entry. It leaves the entry as it is if that fails.
+    #[inline]
+    pub fn complete_entry(
+        &self,
+        key: Key<'_>,
+        entry: &mut Entry,
+        holder: Option<&Location>,
+        deadline: Instant,
+    ) -> Result<(), Missing> {
+        if has_links(entry)
+            && let Some(value) = &mut entry.value
+        {
+            *value = self.complete(key, value, holder, deadline)?;
+        }
+        Ok(())
+    }
+
+    /// Keeps the contents of a value for a caller who gets its links.
+    pub fn lend(&self, key: &[u8], value: &Value, term: Term) {
+        for content in value.attachment().into_iter().flat_map(|it| &it.contents) {
+            self.storage.catalog.add(content);
+            self.loans.keep(key, content, term);
+        }
+    }
+
+    /// Returns an entry of the table in the form in which it answers another node's read.
+    pub fn for_peer(&self, key: &[u8], mut entry: Entry) -> Entry {
+        if entry.attachment().is_some() {
+            self.flatten_if_needed(&mut entry);
+            entry
+                .value
+                .iter()
+                .for_each(|value| self.lend(key, value, Term::Read));
+        }
+        entry
+    }
+
+    /// Gives a whole large value its flat form if some member needs that, and if it fits into a message.
+    pub fn flatten_if_needed(&self, entry: &mut Entry) {
+        if let Some(value) = &mut entry.value
+            && value.attachment().is_some()
+            && !self.are_supported()
+            && let Ok(flat) = to_flat(value.clone(), self.view.max_stored())
+        {
+            *value = flat;
+        }
+    }
+
+    /// Attaches contents to the links in an entry that `holder` has returned. Never blocks.
+    pub fn open(&self, key: &[u8], entry: &mut Entry, holder: &Location) {
+        if !has_links(entry) {
+            return;
+        }
+        let content = |link| {
+            let own = self.storage.catalog.find_whole(&link);
+            own.unwrap_or_else(|| self.remote(Key::new(key), link, holder))
+        };
+        entry.value = entry.value.take().map(|value| {
+            let attachment = Attachment {
+                contents: links_in(&value).map(content).collect(),
+                ..Attachment::default()
+            };
+            value.with_attachment(attachment)
+        });
+    }
+
+    fn remote(&self, key: Key<'_>, link: Link, holder: &Location) -> Arc<Content> {
+        let source = RemoteContent::new(&self.peers, holder, key.bytes, link.id);
+        Arc::new(Content::remote(link, Arc::new(source)))
+    }
+
+    /// Returns a content that a caller is reading, and keeps it for a further term.
+    ///
+    /// # Errors
+    /// Fails if this node does not have that version any more.
+    pub fn borrow(&self, key: &[u8], id: &[u8], term: Term) -> Result<Arc<Content>, StoreError> {
+        let content = ContentId::try_from(id)
+            .ok()
+            .and_then(|id| self.storage.catalog.find(&id));
+        let content = content.ok_or_else(|| {
+            RefusalKind::Unavailable
+                .because("this node does not have that version of the value any more")
+        })?;
+        self.loans.keep(key, &content, term);
+        Ok(content)
+    }
+
+    /// Returns a sentence for each of the largest collections that are near their limit and have this primary.
+    pub fn warnings(&self) -> Vec<String> {
+        let (routing, max) = (self.view.routing(), self.storage.max_collection());
+        let mut large = self.storage.table.large.above(max / 5 * 4);
+        large.retain(|(_, key)| routing.primary(Key::new(key)) == Some(routing.me()));
+        let warning = |(size, key): &(usize, _)| {
+            let key = Key::new(AsRef::<[u8]>::as_ref(key));
+            format!(
+                "holds the key {key}, which has {size} of at most {max} bytes; remove items or raise --max-value"
+            )
+        };
+        large.iter().take(MAX_WARNINGS).map(warning).collect()
+    }
+
+    /// Frees what is not needed any more, and then works on the disk or sleeps until `pause` has passed.
+    pub fn tidy(&self, pause: Duration) {
+        let (until, archive) = (Instant::now() + pause, self.storage.archive());
+        self.uploads.drop_idle();
+        if self.storage.catalog.is_used() {
+            self.loans.drop_expired();
+            self.transfers.forget_failures();
+            self.storage.catalog.forget_unused();
+        }
+        if let Some(archive) = archive {
+            archive.forget_unused();
+            while archive.work(self.storage.disk())
+                && Instant::now() < until
+                && !self.view.is_stopped()
+            {}
+        }
+        self.view
+            .rest(until.saturating_duration_since(Instant::now()));
+    }
+}
