@@ -80,14 +80,6 @@ def fill(members: int, per_command: int, server: Server) -> float:
     return load(server, encoded(f"sadd k {' '.join(part)}" for part in parts))
 
 
-def writes(size: int, connections: int, server: Server) -> float:
-    """Returns the rate of HSET in a hash of about `size` bytes, with 100 bytes for each field."""
-    fields = size // 100
-    load(server, encoded(f"hset k {field:012} {'v' * 79}" for field in range(fields)))
-    requests = min(50_000, connections * min(5_000, 400_000_000 // size))
-    return rate(server, f"hset k # {'w' * 79}", fields, requests, connections)
-
-
 def memory(server: Server) -> float:
     fields = "name user{0} age 42 city Paris plan basic visits {0}"
     load(server, encoded(f"hset user:{number} {fields.format(number)}" for number in range(1_000_000)))
@@ -108,11 +100,6 @@ ROWS: dict[str, Callable[[Server], float]] = {
         f"Seconds to add {members:,} members in one {way}": partial(fill, members, per_command)
         for way, per_command in [("pipeline", 1), ("command", 1_000_000)]
         for members in [100_000, 1_000_000]
-    },
-    **{
-        f"`HSET` per second, {size:,} bytes, from {connections}": partial(writes, size, connections)
-        for connections in [1, 50]
-        for size in [1_000, 10_000, 100_000, 1_000_000, 16_000_000]
     },
     "MB for a million hashes of five fields": memory,
 }

@@ -30,6 +30,7 @@ pub mod firewall;
 pub mod hosts;
 pub mod http;
 pub mod isolation;
+pub mod large_list;
 pub mod legacy;
 mod legacy_handler;
 mod legacy_messages;
@@ -165,6 +166,11 @@ impl NodeProcess {
 
     /// Starts a node. Does not wait until it serves. Port 0 stands for a [`network::free_high_port`].
     pub fn spawn(name: &str, arguments: &[&str]) -> NodeProcess {
+        NodeProcess::spawn_in(&[], name, arguments)
+    }
+
+    /// The same with further variables, each as `NAME=value`.
+    pub fn spawn_in(environment: &[&str], name: &str, arguments: &[&str]) -> NodeProcess {
         let is_any_port = |pair: &[&str]| matches!(pair, ["--port" | "-p", "0"]);
         let any_port = arguments.windows(2).position(is_any_port);
         let mut arguments: Vec<String> = arguments.iter().map(ToString::to_string).collect();
@@ -173,7 +179,10 @@ impl NodeProcess {
         }
         // It must get SIGHUP, also if the tests were started by `nohup`.
         let mut command = Command::new("env");
-        command.args(["--default-signal=HUP", command_path(name)]);
+        command
+            .arg("--default-signal=HUP")
+            .args(environment)
+            .arg(command_path(name));
         command.args(&arguments);
         NodeProcess::spawn_command(command, format!("{name} {}", arguments.join(" ")))
     }

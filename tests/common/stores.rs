@@ -23,6 +23,7 @@ pub struct Stores {
     pub callable: Nodes,
     /// The options of every node.
     options: Vec<String>,
+    environment: &'static [&'static str],
 }
 
 impl Stores {
@@ -33,10 +34,22 @@ impl Stores {
 
     /// The same, in a zone.
     pub fn start_in_zone(size: usize, zone: Option<usize>, options: &[&str]) -> Stores {
+        Stores::default().fill(size, zone, options)
+    }
+
+    /// The same with chunks so small that every collection is a large value.
+    pub fn start_with_tiny_chunks(size: usize, options: &[&str]) -> Stores {
+        let stores = Stores {
+            environment: &["THRIFTY_TINY_CHUNKS=1"],
+            ..Stores::default()
+        };
+        stores.fill(size, None, options)
+    }
+
+    fn fill(self, size: usize, zone: Option<usize>, options: &[&str]) -> Stores {
         let mut stores = Stores {
-            nodes: Vec::new(),
-            callable: Nodes::default(),
             options: options.iter().map(ToString::to_string).collect(),
+            ..self
         };
         let port = free_port().to_string();
         stores
@@ -73,7 +86,7 @@ impl Stores {
         let tag = zone.map(|zone| format!("--tag=zone=b{zone}"));
         let mut arguments = arguments.to_vec();
         arguments.extend(tag.iter().chain(&self.options).map(String::as_str));
-        NodeProcess::spawn("storeserver", &arguments)
+        NodeProcess::spawn_in(self.environment, "storeserver", &arguments)
     }
 
     /// Starts one more node of this network. Does not wait until it serves.

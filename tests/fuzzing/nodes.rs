@@ -292,6 +292,8 @@ pub fn joiner() -> Box<dyn Decoder> {
         "take_turns",
         "take_snapshot",
         "pause_transactions",
+        "fetch_link",
+        "write_link",
         "fetch_atomically",
         "write_atomically",
         "list_keys",

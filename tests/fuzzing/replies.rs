@@ -149,6 +149,13 @@ impl Replies {
             "end_turn" => client.end_turn(Vec::new(), WriteId::new(1, 2, None)),
             "take_turns" => client.take_turns(Vec::new(), WriteId::new(1, 2, None), 0, false),
             "end_turns" => client.end_turns(Vec::new(), WriteId::new(1, 2, None)),
+            "fetch_link" => client.fetch_link(Vec::new()).map(drop),
+            "read_piece" => client.read_piece(Vec::new(), Vec::new(), 0, 0).map(drop),
+            "read_chunk" => client
+                .read_chunk(Vec::new(), Vec::new(), 0, 0, false)
+                .map(drop),
+            "write_piece" => client.write_piece(Vec::new(), Vec::new(), 0, Vec::new()),
+            "write_link" => client.write_link(Default::default()).map(drop),
             "pause_transactions" => client.pause_transactions().map(drop),
             "take_snapshot" => client.take_snapshot(0, 0, 0.into()),
             "fetch_atomically" => client.fetch_atomically(Vec::new()).map(drop),

@@ -9,12 +9,13 @@ use thrift::protocol::{
 use thrifty_p2p::diststore::{
     AbsentMember, Ballot, BaseTerm, Branch, BusAnswer, BusMessage, BusTopic, ChangedKeys,
     CommittedKeys, Comparison, Configuration, Copy, Cursor, FinishedWrites, Gap, HeldCopy,
-    KeyCount, KeyPage, KeyRange, KeyValue, Knowledge, Lineage, LineageReport, ListedKey, NodeId,
-    NodeStats, Page, Phase, PlacementHistory, PrimaryReply, Pull, ReadResult, RebalanceStatus,
-    RecentWrite, RecentWrites, RedisStats, Refused, Rejection, Relayed, ReplicateResult, Report,
-    RequestCounts, RingKeys, Saved, ScannedKeys, Seat, ServerStats, SnapshotStep, SortedKeys,
-    Stamp, StatusReply, StoreSyncClient, TStoreSyncClient, Term, TermId, Topology, TrafficHistory,
-    TrafficSample, TransactionResult, Update, UpdateKind, Vote, Write, WriteId, WriteResult,
+    KeyCount, KeyPage, KeyRange, KeyValue, Knowledge, Lineage, LineageReport, LinkedWrite,
+    ListedKey, NodeId, NodeStats, Page, Phase, PlacementHistory, PrimaryReply, Pull, ReadResult,
+    RebalanceStatus, RecentWrite, RecentWrites, RedisStats, Refused, Rejection, Relayed,
+    ReplicateResult, Report, RequestCounts, RingKeys, Saved, ScannedKeys, Seat, ServerStats,
+    SnapshotStep, SortedKeys, Stamp, StatusReply, StoreSyncClient, TStoreSyncClient, Term, TermId,
+    Topology, TrafficHistory, TrafficSample, TransactionResult, Update, UpdateKind, Vote, Write,
+    WriteId, WriteResult,
 };
 use thrifty_p2p::locator::{
     Event, EventKind, Events, Gossip, HealthFinding, HealthProbeReply, Location, Member,
@@ -22,6 +23,8 @@ use thrifty_p2p::locator::{
 };
 use thrifty_p2p::protocol::placement;
 use thrifty_p2p::protocol::stripes::stripe_of;
+
+use crate::common::large_list;
 
 /// A name and an input.
 type Seed = (String, Vec<u8>);
@@ -401,6 +404,32 @@ fn requests() -> Vec<Seed> {
         request("end_turns", |c| {
             c.end_turns(vec![key()], WriteId::new(1, 2, None))
         }),
+        request("fetch_link", |c| c.fetch_link(key())),
+        request("read_piece", |c| {
+            c.read_piece(key(), large_list::ID.into(), 0, 1_000)
+        }),
+        request("read_chunk", |c| {
+            c.read_chunk(key(), large_list::ID.into(), 0, 1, true)
+        }),
+        request("write_piece", |c| {
+            c.write_piece(key(), large_list::link(), 0, large_list::RECORDS.into())
+        }),
+        request("write_link", |c| {
+            c.write_link(write(Some(large_list::link())))
+        }),
+        request("update_many with a link", |c| {
+            let mut update = Update::new(UpdateKind::PLAIN, None, None);
+            let write = Write {
+                if_version: None,
+                ..write(Some(large_list::link()))
+            };
+            update.linked = Some(LinkedWrite::new(
+                write,
+                large_list::patch(),
+                Location::new("127.0.0.1".to_owned(), 1),
+            ));
+            c.update_many(vec![update])
+        }),
         request("pause_transactions", |c| c.pause_transactions()),
         request("take_snapshot", |c| {
             c.take_snapshot(PLACEMENT_ID, 7, SnapshotStep::HOLD)
@@ -606,6 +635,16 @@ fn replies() -> Vec<Seed> {
         empty_reply("take_turns"),
         empty_reply("end_turns"),
         empty_reply("take_snapshot"),
+        record(
+            "fetch_link",
+            &ReadResult::new(large_list::link(), VERSION, None),
+        ),
+        reply("read_piece", TType::String, &|o| {
+            o.write_bytes(large_list::RECORDS)
+        }),
+        reply("read_chunk", TType::String, &|o| o.write_bytes(b"\0\x02bc")),
+        empty_reply("write_piece"),
+        record("write_link", &WriteResult::new(VERSION, true, None, false)),
         reply("pause_transactions", TType::Bool, &|o| o.write_bool(true)),
         record("write_atomically", &TransactionResult::new(true, value())),
         records(

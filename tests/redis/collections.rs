@@ -192,19 +192,6 @@ fn a_command_beyond_a_limit_is_refused_and_changes_nothing() {
 }
 
 #[test]
-fn a_node_names_a_large_collection_that_is_written_often() {
-    let node = start(&[]);
-    let mut client = connect(&node);
-    client.call(&format!("RPUSH journal {}", "x".repeat(300_000)));
-    for _ in 0..50 {
-        client.call("RPUSH short x");
-        client.call("RPUSH journal x");
-    }
-    node.wait_for("journal has grown slow");
-    assert!(!node.says("short has grown slow"));
-}
-
-#[test]
 fn scripts_of_one_round_get_distinct_times_and_can_pass_long_batches() {
     let node = start(&[]);
     let mut client = connect(&node);

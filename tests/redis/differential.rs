@@ -238,6 +238,18 @@ fn pipeline(random: &mut Rng, on_one_key: &str) -> Vec<String> {
 #[test]
 fn a_cluster_gives_the_same_replies_as_a_real_server() {
     isolated_test!();
+    compare_single_keys(|options| Stores::start(3, options));
+}
+
+#[test]
+fn large_values_give_the_same_replies_as_a_real_server() {
+    isolated_test!();
+    compare_single_keys(|options| {
+        Stores::start_with_tiny_chunks(3, &[options, &["--replicas=2"]].concat())
+    });
+}
+
+fn compare_single_keys(start: impl FnOnce(&[&str]) -> Stores) {
     let Some(server) = Reference::start("") else {
         return;
     };
@@ -257,10 +269,7 @@ fn a_cluster_gives_the_same_replies_as_a_real_server() {
         let main = format!("{main},del K,").repeat(40);
         format!("{main}{on_one_key},{}", COLLECTIONS.join(","))
     });
-    let stores = Stores::start(
-        3,
-        &[&REDIS[..], &["--redis-transactions", "per-key"]].concat(),
-    );
+    let stores = start(&[&REDIS[..], &["--redis-transactions", "per-key"]].concat());
     let _crowds = [crowd(&stores.nodes[0]), crowd(&stores.nodes[1])];
     for (seed, node) in stores.nodes.iter().enumerate() {
         let (mut ours, mut theirs) = (connect(node), connect_to(port).unwrap());
@@ -301,6 +310,16 @@ fn a_cluster_gives_the_same_replies_as_a_real_server() {
 #[test]
 fn commands_on_several_keys_give_the_same_replies_as_a_real_server() {
     isolated_test!();
+    compare_several_keys(Stores::start);
+}
+
+#[test]
+fn commands_on_several_large_values_give_the_same_replies_as_a_real_server() {
+    isolated_test!();
+    compare_several_keys(Stores::start_with_tiny_chunks);
+}
+
+fn compare_several_keys(start: fn(usize, &[&str]) -> Stores) {
     let Some(server) = Reference::start("") else {
         return;
     };
@@ -311,7 +330,7 @@ fn commands_on_several_keys_give_the_same_replies_as_a_real_server() {
             program()
         ));
     }
-    let stores = Stores::start(4, &REDIS);
+    let stores = start(4, &REDIS);
     let mut random = Rng::new(1);
     for turn in 0..long::amount(12, 120) {
         let (mut ours, templates) = (

@@ -17,6 +17,7 @@ mod diagnostics;
 mod differential;
 mod failover;
 mod keyspace;
+mod large_values;
 mod local_reads;
 mod memory;
 mod moving;

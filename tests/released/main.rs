@@ -31,6 +31,7 @@ mod commands;
 mod directories;
 mod features;
 mod interface;
+mod large_values;
 mod mixed;
 mod retired;
 mod transactions;

@@ -17,13 +17,13 @@ use crate::common::{NodeProcess, SOON, SetOnDrop, ended, eventually, pipe};
 use crate::resp::{Resp, eval};
 use crate::transaction_workload::Ledger;
 
-fn connect(node: &NodeProcess) -> Resp<TcpStream> {
+pub fn connect(node: &NodeProcess) -> Resp<TcpStream> {
     let stream = TcpStream::connect(("127.0.0.1", redis_port(node))).unwrap();
     stream.set_read_timeout(Some(SOON)).unwrap();
     Resp::new(stream)
 }
 
-fn start_with(commands: &Path, options: &[&str]) -> NodeProcess {
+pub fn start_with(commands: &Path, options: &[&str]) -> NodeProcess {
     start(
         commands.join("storeserver"),
         &[&["--redis=0"], options].concat(),

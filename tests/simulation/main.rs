@@ -39,6 +39,7 @@ mod churn;
 mod cluster;
 mod counters;
 mod defect;
+mod inventory;
 mod judge;
 mod kernel;
 #[path = "../common/legacy_handler.rs"]

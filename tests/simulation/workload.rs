@@ -19,6 +19,7 @@ use thrifty_p2p::sys::simulated::net::TcpStream;
 
 use crate::cluster::{Cluster, client, location};
 use crate::counters::Counters;
+use crate::inventory::Inventory;
 use crate::judge::{Judge, bytes_of, value_of};
 use crate::kernel::{
     self, Host, address_of, any, below, eventually, ms, now, one_in, sleep, up_to,
@@ -51,6 +52,8 @@ struct Shared {
     lockers: Lockers,
     /// The transactions on several keys, if the nodes have a Redis port.
     ledger: Option<Ledger>,
+    /// The changes of large values, in the same case.
+    inventory: Option<Inventory>,
     /// The nodes that new clients know.
     nodes: Mutex<Vec<Host>>,
     /// Client processes that have not ended.
@@ -108,6 +111,7 @@ impl Workload {
         let workload = Workload(Arc::new(Shared {
             skew: skew.saturating_add(ms(5)),
             ledger,
+            inventory: cluster.has_redis().then(|| Inventory::open(first)),
             ..Shared::default()
         }));
         workload.learn_nodes(cluster);
@@ -249,6 +253,9 @@ impl Workload {
         if let Some(ledger) = &self.0.ledger {
             ledger.finish(&clients[0]);
         }
+        if let Some(inventory) = &self.0.inventory {
+            inventory.finish(cluster.running()[0]);
+        }
         cluster.assert_replicated(&judge.keys());
     }
 
@@ -279,13 +286,19 @@ impl Workload {
                 pause();
             }
         };
+        let goes_on = || {
+            pause();
+            !self.0.is_over.load(Relaxed)
+        };
+        if let Some(inventory) = &self.0.inventory
+            && one_in(3)
+        {
+            return inventory.work(self.any_node(), calls, goes_on);
+        }
         if let Some(ledger) = &self.0.ledger
             && !one_in(4)
         {
-            return transact(ledger, &self.any_client(), self.any_node(), calls, || {
-                pause();
-                !self.0.is_over.load(Relaxed)
-            });
+            return transact(ledger, &self.any_client(), self.any_node(), calls, goes_on);
         }
         match one_in(3).then(|| RingClient::connect(&location(self.any_node()))) {
             Some(Ok(ring)) => {

@@ -155,14 +155,14 @@ impl Chunk {
         Ok(reply)
     }
 
-    /// Appends the records of a leaf, and returns true. Does nothing for any other chunk, or if `reply` would exceed a
-    /// piece.
+    /// Appends all records, and returns true. Gives up at a remote chunk, or if `reply` would exceed a piece.
     fn append_run(&self, reply: &mut Vec<u8>) -> bool {
         match &self.body {
             Body::Leaf(run) if reply.len() + run.len() <= sizes().piece => {
                 reply.extend_from_slice(run);
                 true
             }
+            Body::Branch(children) => children.iter().all(|child| child.append_run(reply)),
             _ => false,
         }
     }
@@ -261,18 +261,15 @@ impl Chunk {
         }
     }
 
-    /// Counts the branches that no other tree shares, and stops soon after `enough`.
-    pub fn own_branches(&self, enough: usize) -> usize {
+    /// Returns true if no other tree shares the leaf that holds a position.
+    pub fn owns_leaf_at(&self, position: usize) -> bool {
         match &self.body {
+            Body::Leaf(run) => Arc::strong_count(run) == 1,
             Body::Branch(children) if Arc::strong_count(children) == 1 => {
-                children.iter().fold(1, |count, child| {
-                    count
-                        + enough
-                            .checked_sub(count)
-                            .map_or(0, |more| child.own_branches(more))
-                })
+                let (index, offset) = locate(children, position);
+                children[index].owns_leaf_at(offset)
             }
-            _ => 0,
+            Body::Branch(_) | Body::Remote(_) => false,
         }
     }
 }

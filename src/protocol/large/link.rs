@@ -74,6 +74,6 @@ impl Link {
     /// Returns the estimated memory of the content: its records with their lengths, and the branches above them.
     pub fn memory(&self) -> usize {
         let leaves = self.totals.bytes.saturating_add(self.totals.records);
-        leaves.saturating_add(leaves / 16)
+        leaves.saturating_add(leaves / 8)
     }
 }

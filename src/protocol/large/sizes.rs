@@ -20,7 +20,8 @@ impl Sizes {
 
 const USUAL: Sizes = Sizes {
     large_value: 16 << 10,
-    leaf: 4 << 10,
+    // A change copies a whole leaf, and glibc is quickest with blocks of up to a kilobyte.
+    leaf: 1_000,
     fanout: 16,
     piece: 256 << 10,
 };
@@ -39,11 +40,18 @@ pub(crate) fn sizes() -> &'static Sizes {
         fanout: 4,
         piece: 64,
     };
+    // Even a collection with one item is large then.
+    const ASKED: Sizes = Sizes {
+        large_value: 24,
+        ..TINY
+    };
     static IS_ASKED: std::sync::LazyLock<bool> =
         std::sync::LazyLock::new(|| std::env::var_os("THRIFTY_TINY_CHUNKS").is_some());
-    let is_tiny = match crate::sys::simulated::kernel::KERNEL.get() {
-        Some(kernel) => kernel.has_tiny_chunks(),
-        None => cfg!(test) || *IS_ASKED,
-    };
-    if is_tiny { &TINY } else { &USUAL }
+    if cfg!(test) || crate::sys::simulated::kernel::KERNEL.get().is_some() {
+        &TINY
+    } else if *IS_ASKED {
+        &ASKED
+    } else {
+        &USUAL
+    }
 }

@@ -151,10 +151,10 @@ impl Tree {
         chunk.describe(request.wants_all)
     }
 
-    /// Returns true if dropping this tree would free thousands of chunks.
+    /// Returns true if dropping this tree would free thousands of chunks, as far as a few samples show.
     pub(super) fn is_slow_to_drop(&self) -> bool {
-        const MANY_BRANCHES: usize = 512;
-        self.totals.bytes > 4 << 20 && self.root.own_branches(MANY_BRANCHES) > MANY_BRANCHES
+        let mut samples = (1..16).map(|nth| self.len() / 16 * nth);
+        self.totals.bytes > 4 << 20 && samples.any(|position| self.root.owns_leaf_at(position))
     }
 
     /// Returns the leaf that holds a position, and the position within that leaf. The caller will read `wanted`.

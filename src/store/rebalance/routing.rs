@@ -485,6 +485,14 @@ impl Routing {
         }
     }
 
+    /// Returns true if `node` has become a replica of `key` since the write began, and copies the key from the write's
+    /// coordinator unless it considers that process gone. That copy begins only after the write has ended.
+    pub(crate) fn is_newcomer(&self, write: &WriteTicket, key: Key<'_>, node: &ProcessId) -> bool {
+        let (coordinator, replicas) = (write.sequence().coordinator(), self.replicas.unwrap_or(0));
+        let mut placements = write.batch.placements.iter();
+        placements.all(|old| old.is_primary(coordinator, key) && !old.owns(node, key, replicas))
+    }
+
     /// Returns true if the process is not gone and is a replica of `key` in any placement on the list.
     pub fn is_owner(&self, node: &ProcessId, key: Key<'_>) -> bool {
         let replicas = self.replicas.unwrap_or(0);

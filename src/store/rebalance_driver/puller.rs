@@ -208,6 +208,8 @@ impl Puller {
 
     /// Waits until the large values of a page have been copied. Returns false if that fails, or if the attempt ends.
     fn add_contents(&self, page: &mut Page, source: &ProcessId, attempt_id: u64) -> bool {
+        let is_wanted =
+            || self.view.rebalance().attempt_id() == attempt_id && !self.view.is_stopped();
         for (key, entry) in page
             .entries
             .iter_mut()
@@ -233,15 +235,9 @@ impl Puller {
                     .complete_entry(key, entry, Some(&source.location), deadline)
                 {
                     Ok(()) => break,
-                    Err(Missing::OnItsWay)
-                        if self.view.rebalance().attempt_id() == attempt_id
-                            && !self.view.is_stopped() =>
-                    {
-                        ()
-                    }
+                    Err(Missing::OnItsWay) if is_wanted() => self.view.pause(),
                     Err(_) => return false,
                 }
-                self.view.pause();
             }
         }
         true

@@ -21,6 +21,7 @@ use super::stragglers::{Audience, Stragglers};
 use crate::diststore::ReplicateResult;
 use crate::protocol::placement::ProcessId;
 use crate::protocol::request::WriteReply;
+use crate::protocol::versions::Value;
 use crate::store::cluster::peers::Peers;
 use crate::store::cluster::view::View;
 use crate::store::dedup::deduplicator::Deduplicator;
@@ -141,6 +142,14 @@ impl Coordinator {
 
         // The targets are recomputed in every round, because replicas may have joined or died.
         let routing = self.view.routing().clone();
+        for Execution { writes, .. } in executions.iter_mut() {
+            // With a patch, a newcomer would copy its base, and then the result again in the rebalance.
+            if writes.await_only_newcomers(&routing) {
+                writes.change_forms(|entry| {
+                    entry.value = entry.value.take().map(Value::without_patch)
+                });
+            }
+        }
         let mut shipments = Shipment::plan(executions, &routing);
         let audience = audience_of(waiting, executions, &shipments);
         let on_reply = |replica: &ProcessId, reply: &ReplicateResult| {
@@ -171,6 +180,9 @@ impl Coordinator {
                 match failures.remove(&key.index) {
                     None => writes.add_ack(replica.clone(), key.version),
                     Some(Failure::Unknown) => may_retry_soon = false,
+                    Some(Failure::Copying) => {
+                        may_retry_soon &= writes.on_copying(replica, key.version, &routing)
+                    }
                     Some(Failure::Newer(newer, committed)) => {
                         // The replica has sent a committed entry that this node missed. Storing it replaces the
                         // outdated write here, and lets this node pass the entry on to the other replicas.

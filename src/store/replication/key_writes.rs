@@ -28,6 +28,7 @@
 //! | Replaying | `on_newer`, `on_own` | The replay is marked as superseded. |
 //! | Replaying, superseded | `replay_again` | The mark is cleared, and the replay starts again. |
 //! | any | `add_ack` | The replica is removed from the targets. |
+//! | any | `on_copying`, from a newcomer | The same. |
 //! | any | `finish` | The writes end, and the replicas may mark them as committed. |
 //! | any | `into_ticket` | The writes stay pending, and the replicas replay them. |
 //!
@@ -35,6 +36,13 @@
 //! value would overwrite that write. During a rebalance, another process may replay a write of the key.
 //! During a network partition, the other side may have written the key at any time. If a rollback is
 //! unsafe, the writes continue past their deadline, and their callers are told that the outcome is unknown.
+//!
+//! # Newcomers
+//!
+//! A *newcomer* has become a replica since the writes began. It may need seconds to copy a large value, and the writes
+//! of all keys that move would wait for that. So it is asked only when all other replicas have the writes, and any
+//! answer but a fence will do. The answer shows that it still counts on this process, so that its own copy of the key
+//! is yet to come, and finds the writes at whichever source.
 
 use std::sync::Arc;
 
@@ -43,6 +51,7 @@ use smallvec::{SmallVec, smallvec};
 use crate::base::refusal::{RefusalKind, StoreError};
 use crate::protocol::placement::{Key, KeyBytes, ProcessId};
 use crate::protocol::request::{WriteId, WriteOutcome};
+use crate::protocol::transactions::has_links;
 use crate::protocol::versions::{Entry, Value, rollback_of};
 use crate::store::rebalance::{Routing, WriteTicket};
 use crate::store::replicated_write::{PendingWrite, Sum};
@@ -310,6 +319,47 @@ impl KeyWrites {
         let mut are_replicated = true;
         routing.visit_targets(&self.ticket, self.key(), |_| are_replicated = false);
         are_replicated
+    }
+
+    /// Returns true if the last write has a large value, and `replica` is going to copy the key in a rebalance.
+    fn is_optional_for(&self, replica: &ProcessId, routing: &Routing) -> bool {
+        self.last().is_some_and(has_links) && routing.is_newcomer(&self.ticket, self.key(), replica)
+    }
+
+    /// Returns true if the last write has a large value, and only newcomers have yet to answer.
+    pub(super) fn await_only_newcomers(&self, routing: &Routing) -> bool {
+        let mut are_newcomers = self.last().is_some_and(has_links);
+        if are_newcomers {
+            routing.visit_targets(&self.ticket, self.key(), |replica| {
+                are_newcomers &= self.is_optional_for(replica, routing)
+            });
+        }
+        are_newcomers
+    }
+
+    /// Visits the replicas that get the writes in the next round. The newcomers get a large value last.
+    pub(super) fn visit_next_targets(&self, routing: &Routing, mut visit: impl FnMut(&ProcessId)) {
+        let is_last_round = self.await_only_newcomers(routing);
+        routing.visit_targets(&self.ticket, self.key(), |replica| {
+            if is_last_round || !self.is_optional_for(replica, routing) {
+                visit(replica);
+            }
+        });
+    }
+
+    /// Handles the reply that `replica` is still copying the large value of this `version`. Returns true if the writes
+    /// need not wait for that.
+    pub(super) fn on_copying(
+        &mut self,
+        replica: &ProcessId,
+        version: i64,
+        routing: &Routing,
+    ) -> bool {
+        let is_excused = version == self.version() && self.is_optional_for(replica, routing);
+        if is_excused {
+            self.ticket.add_ack(replica.clone());
+        }
+        is_excused
     }
 
     /// Returns the version of the last write, which is the key's version after the commit.

@@ -68,8 +68,9 @@ pub(super) enum Failure {
     OutOfStep,
     /// The replica has refused to store the write, for example because it has no room.
     Rejected(StoreError),
-    /// There was no answer, so the replica may or may not have stored the write. A replica that is still copying a
-    /// large value counts the same, because the write only has to be sent again.
+    /// The replica is still copying a large value, and must get the write again.
+    Copying,
+    /// There was no answer, so the replica may or may not have stored the write.
     Unknown,
 }
 
@@ -91,7 +92,7 @@ impl Shipment {
         let mut shipments: Vec<Shipment> = Vec::new();
         for (index, Execution { writes, .. }) in executions.iter().enumerate() {
             let (coordinator, version) = (writes.ticket().sequence(), writes.version());
-            routing.visit_targets(writes.ticket(), writes.key(), |replica| {
+            writes.visit_next_targets(routing, |replica| {
                 let is_same = |it: &Shipment| {
                     it.replica == *replica && Arc::ptr_eq(&it.coordinator, coordinator)
                 };
@@ -302,7 +303,7 @@ fn decode_rejection(rejection: wire::Rejection) -> Failure {
         return Failure::Newer(newer, committed);
     }
     if rejection.lacks_content == Some(true) {
-        return Failure::Unknown;
+        return Failure::Copying;
     }
     let reason = rejection.reason.unwrap_or_default();
     let error = StoreError::from_wire(rejection.kind, reason);

@@ -4,8 +4,8 @@ use std::net::TcpListener;
 
 use thrifty_p2p::client::RingClient;
 use thrifty_p2p::diststore::{
-    Ballot, BusMessage, BusTopic, Comparison, Copy, Cursor, KeyRange, KeyValue, NodeId,
-    PrimaryReply, Pull, RebalanceStatus, Refused, ReplicateResult, Report, Round, Seat,
+    Ballot, BusMessage, BusTopic, Comparison, Copy, Cursor, KeyRange, KeyValue, LinkedWrite,
+    NodeId, PrimaryReply, Pull, RebalanceStatus, Refused, ReplicateResult, Report, Round, Seat,
     SnapshotStep, Stamp, StoreSyncClient, TStoreSyncClient, TermId, Update, UpdateKind, Vote,
     Write, WriteId, WriteResult,
 };
@@ -14,7 +14,7 @@ use thrifty_p2p::protocol::placement::Key;
 use thrifty_p2p::protocol::stripes::stripe_of;
 use thrifty_p2p::rpc::dialer::{Input, Output, Timeouts};
 
-use crate::common::{NodeProcess, SOON, eventually};
+use crate::common::{NodeProcess, SOON, eventually, large_list};
 use crate::site::Site;
 
 type Client = StoreSyncClient<Input, Output>;
@@ -225,6 +225,18 @@ impl<'a> Calls<'a> {
                 release.round = Some(Round::new(1, 1, 1));
                 node.update_many(vec![release])?[0].differs == Some(true)
             }
+            "update_many with a link" => {
+                let link = Write::new(key, large_list::link(), None, false, None, None, None, None);
+                let holder = self.peer.location.clone();
+                let mut update = Update::new(UpdateKind::PLAIN, None, None);
+                update.linked = Some(LinkedWrite::new(link, None, holder));
+                format!("{:?}", node.update_many(vec![update])?).contains("could not copy")
+            }
+            "fetch_link" => node.fetch_link(key)?.version == Some(version),
+            "read_piece" => is_refused(node.read_piece(key, vec![0; 16], 0, 1), "that version")?,
+            "read_chunk" => is_refused(node.read_chunk(key, vec![0; 16], 0, 1, false), "that version")?,
+            "write_piece" => is_refused(node.write_piece(key, vec![], 0, vec![]), "malformed")?,
+            "write_link" => is_refused(node.write_link(write(key)), "malformed")?,
             "deliver" => {
                 let message = BusMessage::new(BusTopic::COUNT_RECEIVERS, key, vec![]);
                 node.deliver(generation, 1, 0, vec![message])?.len() == 1
@@ -310,6 +322,14 @@ fn listen() -> TcpListener {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     listener.set_nonblocking(true).unwrap();
     listener
+}
+
+/// Returns true if a call has passed the check of rights, and has then been refused for this reason.
+fn is_refused<T>(result: thrift::Result<T>, reason: &str) -> thrift::Result<bool> {
+    match result {
+        Err(error) if format!("{error:?}").contains(reason) => Ok(true),
+        other => other.map(|_| false),
+    }
 }
 
 fn done(result: thrift::Result<()>) -> thrift::Result<bool> {

@@ -20,8 +20,8 @@ const THRIFT: Table = &[
     (READERS, "get, fetch, fetch_many, list_keys, scan, scan_sorted, wait_for_change, wait_for_prefix, held_copy"),
     (WRITERS, "put, write, unset, write_if, unset_if, increment, touch, write_keeping_ttl, write_many, update_many"),
     (WRITERS, "write_as_primary, update_as_primary, wait_for_lock"),
-    (READERS, "fetch_atomically"),
-    (WRITERS, "write_atomically"),
+    (READERS, "fetch_atomically, fetch_link, read_piece"),
+    (WRITERS, "write_atomically, write_piece, write_link"),
     ("owner backup", "fetch_atomically with another key"),
     ("owner", "write_atomically that compares another key, write_atomically with another key"),
     ("backup", "take_snapshot"),
@@ -36,6 +36,7 @@ const THRIFT: Table = &[
     (NODES, "report, rebalance_status, pull, pull_writes, count_keys, scan_from, take_turn, end_turn, deliver"),
     (NODES, "finish_writes, clear_tombstones, vet, evict, idle_times, confirm, wait_until_finished"),
     (NODES, "take_turns, end_turns, update_many with a step, pause_transactions"),
+    (NODES, "read_chunk, update_many with a link"),
 ];
 
 /// Makes every request, except for a `die` that `may` allows.

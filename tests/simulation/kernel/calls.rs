@@ -92,10 +92,6 @@ impl Kernel for SystemCalls {
         super::is_outdated(super::host())
     }
 
-    fn has_tiny_chunks(&self) -> bool {
-        true
-    }
-
     fn set_signal_handler(&self, handler: Box<dyn FnMut() + Send>) {
         state().caller().on_signal = Some(handler);
     }

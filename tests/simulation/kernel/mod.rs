@@ -204,6 +204,11 @@ pub fn set_link(from: Host, to: Host, link: Link) {
     state().network.links.insert((from, to), link);
 }
 
+/// Returns the bytes that all hosts have sent so far.
+pub fn bytes_sent() -> usize {
+    state().network.bytes_sent
+}
+
 pub fn heal_links() {
     state().network.links.clear();
 }

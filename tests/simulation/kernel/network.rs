@@ -100,6 +100,7 @@ pub struct Network {
     pub offline: BTreeSet<Host>,
     /// One packet in so many is late by up to 40 ms. None for 0.
     pub late_odds: usize,
+    pub bytes_sent: usize,
     /// The event queues that are not empty, by their addresses.
     pub events: BTreeMap<(ProcessId, usize), Vec<(usize, bool)>>,
     listeners: BTreeMap<SocketAddr, SocketId>,
@@ -303,6 +304,7 @@ impl Network {
         };
         let count = count.min(BUFFER - self.sockets[id].unread);
         self.sockets[id].unread += count;
+        self.bytes_sent += count;
         self.send(scheduler, id, Packet::Bytes(bytes[..count].to_vec()));
         Ok(count)
     }

@@ -24,6 +24,7 @@ mod gaps;
 mod half_alive;
 mod identity;
 mod interrupted_merges;
+mod large_values;
 mod leases;
 mod leavers;
 mod limits;

@@ -545,7 +545,7 @@ fn a_transaction_that_waits_for_memory_repeats_its_reads_only_once() {
         let _cluster = Cluster::of(3, &format!("{OPTIONS} {options}"));
         let keys = Vec::from_iter((0..6).map(|number| key_of(&format!("k{number}."), [2, 3, 1])));
         for key in &keys {
-            assert_eq!(call(2, &format!("SETRANGE {key} 2097151 v")), ":2097152");
+            client(2).put(key.as_bytes(), &vec![0; 2097152]).unwrap();
         }
         let stream = connect(1);
         (&stream)

@@ -1,0 +1,68 @@
+//! Tests that large values reach a released node only in their flat form.
+
+use std::process::Command;
+
+use crate::commands::{E285748, released, today};
+use crate::common::network::free_port;
+use crate::common::stores::settle;
+use crate::common::{NodeProcess, SOON, ended, eventually, pipe};
+use crate::transactions::{connect, start_with};
+
+fn push(node: &NodeProcess, count: usize) -> String {
+    connect(node).call(&format!(
+        "RPUSH list{}",
+        format!(" {}", "x".repeat(100_000)).repeat(count)
+    ))
+}
+
+#[test]
+fn a_released_node_joins_only_while_all_collections_fit_into_a_message() {
+    let Some(old) = released(E285748) else { return };
+    for on_split in ["--on-split=continue", "--on-split=stop"] {
+        let mut new = start_with(today(), &["--port=0", "--bootstrap", on_split]);
+        assert_eq!([push(&new, 100), push(&new, 100)], [":100", ":200"]);
+        let joining = ["--port=0", "-h", new.at(), on_split];
+        let mut command = Command::new(old.join("storeserver"));
+        command.arg("--advertise=127.0.0.1").args(joining);
+        let mut refused = NodeProcess::spawn_command(command, "released".into());
+        new.wait_for("more than 16 MiB");
+        refused.kill();
+
+        assert_eq!(connect(&new).call("LTRIM list 0 9"), "+OK");
+        let released = start_with(&old, &joining);
+        settle([&new, &released]);
+        assert_eq!([push(&new, 1), push(&released, 1)], [":11", ":12"]);
+        assert!(push(&new, 160).contains("exceeds maximum allowed size"));
+        assert!(new.interrupt().success());
+        eventually("the released node is alone", SOON, || {
+            connect(&released).call("LLEN list") == ":12"
+        });
+    }
+}
+
+#[test]
+fn a_released_node_refuses_a_directory_with_large_values_and_leaves_it_whole() {
+    let Some(old) = released(E285748) else { return };
+    let directory = tempfile::tempdir().unwrap();
+    let (port, data) = (
+        format!("--port={}", free_port()),
+        format!("--data={}", directory.path().display()),
+    );
+    let mut node = start_with(&old, &[&port, &data, "--bootstrap"]);
+    assert_eq!(push(&node, 10), ":10");
+    assert!(node.interrupt().success());
+
+    let mut node = start_with(today(), &[&port, &data]);
+    settle([&node]);
+    assert_eq!(push(&node, 1), ":11");
+    assert!(node.interrupt().success());
+    let (status, why) = ended(&pipe(
+        Command::new(old.join("storeserver")).args([&port, &data]),
+        b"",
+    ));
+    assert!(status != Some(0) && why.contains("format 4"), "{why}");
+
+    let node = start_with(today(), &[&port, &data]);
+    settle([&node]);
+    assert_eq!(push(&node, 1), ":12");
+}

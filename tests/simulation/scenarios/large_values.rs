@@ -1,0 +1,257 @@
+//! Tests what a change of a large value costs, and that such a value moves without holding up other keys. `random`
+//! changes large values under all faults.
+
+use std::io::Write;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+use super::redis::resp::{Resp, encode, eval};
+use super::redis::{OPTIONS, connect};
+use super::redis_crowds::{cluster_of, together};
+use super::transactions::{call, key_of};
+use crate::cluster::{Cluster, DATABASE, client, location, stats};
+use crate::kernel::{self, Host, Link, eventually, ms, now, sleep, up_to};
+use crate::run::{simulate, simulate_seeds};
+use crate::scene::{next_call, owners};
+use crate::trial::assert_nobody_was_removed;
+
+/// Returns `count` names of 100 bytes, each between `before` and `after`.
+fn items(count: usize, before: &str, after: &str) -> String {
+    String::from_iter((0..count).map(|number| format!(" {before}{number:0100}{after}")))
+}
+
+fn fill_list(host: Host, key: &str, count: usize) {
+    assert_eq!(
+        call(host, &format!("RPUSH {key}{}", items(count, "", ""))),
+        format!(":{count}")
+    );
+}
+
+/// Runs `event` while each of these hosts writes other keys, and checks that none of those writes has to wait.
+fn assert_others_go_on(hosts: &[Host], event: impl Fn() + Sync) {
+    let is_over = AtomicBool::new(false);
+    together(hosts.len() + 1, |number| {
+        let Some(host) = hosts.get(number) else {
+            event();
+            return is_over.store(true, Relaxed);
+        };
+        for key in (0..20).cycle().take_while(|_| !is_over.load(Relaxed)) {
+            let began = now();
+            client(*host)
+                .put(format!("other{key}").as_bytes(), b"")
+                .unwrap();
+            assert!(
+                now() - began < ms(1_500),
+                "a write has taken {:?}",
+                now() - began
+            );
+            sleep(ms(50));
+        }
+    });
+}
+
+#[test]
+fn a_change_of_a_large_value_sends_little_from_any_node() {
+    simulate_seeds(4, |seed| {
+        let _cluster = cluster_of(4, seed, ["", "--data"][seed as usize / 2 % 2]);
+        for fill in [
+            format!("RPUSH l{}", items(2_000, "", "")),
+            format!("HSET h{}", items(2_000, "", " v")),
+            format!("SADD s{}", items(2_000, "", "")),
+            format!("ZADD z{}", items(2_000, "1 ", "")),
+            "SETBIT b 1600000 1".into(),
+        ] {
+            assert!(call(1, &fill).starts_with(':'));
+        }
+        let script = eval(
+            "return redis.call('RPUSH', KEYS[2], redis.call('SPOP', KEYS[1]))",
+            "2 s l",
+        );
+        let changes: [&[&str]; 14] = [
+            &["RPUSH l x"],
+            &["LPOP l"],
+            &["LSET l 1000 x"],
+            &["HINCRBY h f 1"],
+            &["SADD s x"],
+            &["ZINCRBY z 1 x"],
+            &["ZPOPMIN z"],
+            &["SETBIT b 800000 1"],
+            &["SETRANGE b 5000 text"],
+            &["APPEND b text"],
+            &["EXPIRE z 1000"],
+            &["EXPIRE b 1000"],
+            &[&script],
+            &["MULTI", "HSET h f 0", "LPUSH l x", "EXEC"],
+        ];
+        for host in 1..=4 {
+            for change in changes {
+                let send = |_| {
+                    let before = kernel::bytes_sent();
+                    let replies = Resp::new(&connect(host)).pipeline(change);
+                    assert!(!replies.concat().contains('-'), "{replies:?}");
+                    kernel::bytes_sent() - before
+                };
+                // Now and then, the nodes test their links with large packets.
+                let sent = (0..3).map(send).min().unwrap();
+                assert!(sent < 50_000, "{change:?} at .{host} has sent {sent} bytes");
+            }
+        }
+    });
+}
+
+#[test]
+fn a_large_value_that_is_slow_to_copy_holds_up_no_other_key() {
+    simulate_seeds(8, |seed| {
+        let mut cluster = cluster_of(3, seed, ["", "--data"][seed as usize / 2 % 2]);
+        let key = key_of("list", [[4, 1, 2, 3], [1, 2, 4, 3]][seed as usize / 4 % 2]);
+        fill_list(1, &key, 100);
+        cluster.spoil(&[4], &[1, 2, 3], Link::DelaysCalls("read_piece", ms(150)));
+        // A change of the list is under way when the new node arrives.
+        cluster.spoil(&[1], &[2], Link::DelaysCalls("replicate", ms(100)));
+        let stream = connect(1);
+        (&stream)
+            .write_all(&encode(&format!("RPUSH {key} x")))
+            .unwrap();
+        next_call("replicate");
+        cluster.start_with(4, &format!("-h {}", location(1)));
+        let pushed = together(2, |number| {
+            if number == 0 {
+                assert_others_go_on(&[1, 2, 3], || sleep(ms(15_000)));
+                return Vec::new();
+            }
+            assert_eq!(Resp::new(&stream).receive().unwrap(), ":101");
+            (0..4).map(|_| call(2, &format!("RPUSH {key} x"))).collect()
+        });
+        let length = 101
+            + pushed
+                .concat()
+                .iter()
+                .filter(|it| it.starts_with(':'))
+                .count();
+        cluster.settle();
+        assert_nobody_was_removed();
+        cluster.kill_with_proof(&[1]);
+        cluster.settle();
+        let found: usize = call(4, &format!("LLEN {key}"))[1..].parse().unwrap();
+        assert!((length..=105).contains(&found), "{found} of {length}");
+    });
+}
+
+#[test]
+fn a_change_is_acknowledged_only_when_every_replica_has_the_whole_value() {
+    simulate_seeds(4, |seed| {
+        let cluster = cluster_of(3, seed, "--replicas 2");
+        let [primary, replica, other] = owners("list");
+        fill_list(primary, "first", 20);
+        let source = key_of("source", [primary, other, replica]);
+        assert_eq!(call(primary, &format!("RENAME first {source}")), "+OK");
+        sleep(ms(15_000));
+        cluster.spoil(
+            &[replica],
+            &[primary],
+            Link::DelaysCalls("read_piece", ms(100)),
+        );
+        assert_eq!(call(primary, &format!("COPY {source} list")), ":1");
+        cluster.kill_with_proof(&[primary]);
+        cluster.settle();
+        assert_eq!(call(other, "LINDEX list -1"), format!("\"{:0100}", 19));
+    });
+}
+
+#[test]
+fn a_node_that_is_no_replica_reads_one_version_although_its_source_dies() {
+    simulate_seeds(4, |seed| {
+        let cluster = cluster_of(4, seed, "");
+        let [primary, one, two, outsider] = owners("list");
+        fill_list(primary, "list", 50);
+        let all = call(primary, "LRANGE list 0 -1");
+        cluster.spoil(
+            &[outsider],
+            &[primary, one, two],
+            Link::DelaysCalls("read_chunk", ms(20)),
+        );
+        together(2, |number| {
+            if number == 0 {
+                return assert_eq!(call(outsider, "LRANGE list 0 -1"), all);
+            }
+            let (_, source) = next_call("read_chunk");
+            sleep(up_to(40));
+            cluster.kill(source);
+        });
+    });
+}
+
+#[test]
+fn a_power_cut_in_the_middle_of_changes_keeps_those_that_were_acknowledged() {
+    simulate_seeds(8, |seed| {
+        let mut cluster = cluster_of(3, seed, ["--data", DATABASE][seed as usize / 2 % 2]);
+        fill_list(1, "list", 10);
+        let mut length = 10;
+        for _ in 0..3 {
+            let acknowledged = together(2, |number| {
+                if number == 0 {
+                    sleep(up_to(400));
+                    (1..=3).for_each(|host| cluster.cut_power(host));
+                    return 0;
+                }
+                let stream = connect(2);
+                stream.set_read_timeout(Some(ms(1_000))).unwrap();
+                let mut redis = Resp::new(&stream);
+                let push =
+                    |number: &usize| redis.try_call(&format!("RPUSH list {number:0100}")).is_ok();
+                (length..).take_while(push).count()
+            });
+            length += acknowledged.iter().sum::<usize>();
+            (1..=3).for_each(|host| cluster.start_with(host, ""));
+            cluster.settle();
+            let found = call(3, "LRANGE list 0 -1").replace(['[', ']', '"', ','], "");
+            length += usize::from(found.split(' ').count() > length);
+            assert_eq!(found, items(length, "", "")[1..]);
+        }
+    });
+}
+
+#[test]
+fn a_full_collection_warns_first_and_still_shrinks() {
+    simulate_seeds(2, |seed| {
+        let _cluster = cluster_of(4, seed, "--max-value 10000");
+        let [primary, .., outsider] = owners::<4>("list");
+        let warnings = || stats(primary).unwrap().size_warnings.unwrap_or_default();
+        fill_list(outsider, "list", 70);
+        assert!(warnings().is_empty());
+        let push = |host| call(host, &format!("RPUSH list{}", items(20, "", "")));
+        assert_eq!(push(primary), ":90");
+        assert!(warnings()[0].contains("list"), "{:?}", warnings());
+        for host in [primary, outsider] {
+            let reply = push(host);
+            assert!(
+                reply.starts_with("-ERR") && reply.contains("--max-value"),
+                "{reply}"
+            );
+        }
+        assert_eq!(call(outsider, "LTRIM list 30 -1"), "+OK");
+        assert!(warnings().is_empty());
+    });
+}
+
+#[test]
+fn a_node_of_the_previous_release_gets_large_values_in_their_flat_form() {
+    simulate(4, || {
+        let mut cluster = Cluster::of(2, OPTIONS);
+        let keys = [[1, 2, 3], [3, 1, 2]].map(|hosts| key_of("list", hosts));
+        keys.iter().for_each(|key| fill_list(1, key, 20));
+        kernel::set_outdated(3, true);
+        cluster.start_with(3, &format!("-h {}", location(1)));
+        let push = |host, key| call(host, &format!("RPUSH {key} x"));
+        for length in 21..=40 {
+            for key in &keys {
+                assert_eq!(push(1 + length % 2, key), format!(":{length}"));
+            }
+            sleep(up_to(30));
+        }
+        cluster.settle();
+        cluster.leave(1);
+        cluster.leave(2);
+        assert!(eventually(ms(10_000), || push(3, &keys[0]) == ":41"));
+        assert_eq!(push(3, &keys[1]), ":41");
+    });
+}
