@@ -7,6 +7,7 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 mod background_drop;
+mod block;
 mod buffer;
 mod clock;
 mod files;
@@ -26,6 +27,7 @@ mod usage;
 mod wait;
 
 pub(crate) use background_drop::drop_in_background;
+pub(crate) use block::Block;
 pub(crate) use buffer::Buffer;
 pub(crate) use clock::processor_time;
 pub use clock::{Instant, unix_time};

@@ -8,6 +8,7 @@ use std::sync::{Arc, OnceLock};
 
 use super::records::{Damaged, Records, Totals, put_number, split_run, take_number};
 use super::sizes::sizes;
+use crate::sys::Block;
 
 /// The first bytes of a chunk's first record, filled up with zeros. Most searches need nothing else of a chunk.
 pub(crate) type Head = [u8; 8];
@@ -47,7 +48,7 @@ pub(super) struct Chunk {
 
 #[derive(Clone)]
 pub(super) enum Body {
-    Leaf(Arc<[u8]>),
+    Leaf(Block),
     Branch(Arc<[Chunk]>),
     Remote(Arc<Remote>),
 }
@@ -76,12 +77,12 @@ pub(super) struct Splice<'a> {
 
 impl Default for Chunk {
     fn default() -> Chunk {
-        Chunk::leaf(Arc::default(), 0)
+        Chunk::leaf(Block::default(), 0)
     }
 }
 
 impl Chunk {
-    fn leaf(run: Arc<[u8]>, count: usize) -> Chunk {
+    fn leaf(run: Block, count: usize) -> Chunk {
         let (mut head, first) = (Head::default(), Records(&run).next().unwrap_or_default());
         let length = first.len().min(head.len());
         head[..length].copy_from_slice(&first[..length]);
@@ -206,12 +207,7 @@ impl Chunk {
         Ok(chunks)
     }
 
-    fn splice_leaf(
-        &mut self,
-        run: Arc<[u8]>,
-        position: usize,
-        splice: &mut Splice<'_>,
-    ) -> Vec<Chunk> {
+    fn splice_leaf(&mut self, run: Block, position: usize, splice: &mut Splice<'_>) -> Vec<Chunk> {
         let (before, rest) = if position == self.count {
             (&run[..], &[][..])
         } else {
@@ -222,7 +218,7 @@ impl Chunk {
         let parts = [before, splice.inserted, after];
         let mut chunks = if parts.iter().map(|part| part.len()).sum::<usize>() <= sizes().leaf {
             let count = self.count + splice.inserted_count - splice.removed.records;
-            *self = Chunk::leaf(parts.concat().into(), count);
+            *self = Chunk::leaf(Block::concat(&parts), count);
             return Vec::new();
         } else if run.is_empty() || (before.len() < run.len() && after.len() < run.len()) {
             leaves(&parts.concat())
@@ -252,7 +248,7 @@ impl Chunk {
     fn merge(&self, next: &Chunk) -> Chunk {
         match (&self.body, &next.body) {
             (Body::Leaf(one), Body::Leaf(other)) => {
-                Chunk::leaf([&one[..], other].concat().into(), self.count + next.count)
+                Chunk::leaf(Block::concat(&[one, other]), self.count + next.count)
             }
             (Body::Branch(one), Body::Branch(other)) => {
                 Chunk::branch(one.iter().chain(&other[..]).cloned().collect())
@@ -264,7 +260,7 @@ impl Chunk {
     /// Returns true if no other tree shares the leaf that holds a position.
     pub fn owns_leaf_at(&self, position: usize) -> bool {
         match &self.body {
-            Body::Leaf(run) => Arc::strong_count(run) == 1,
+            Body::Leaf(run) => !run.is_shared(),
             Body::Branch(children) if Arc::strong_count(children) == 1 => {
                 let (index, offset) = locate(children, position);
                 children[index].owns_leaf_at(offset)
@@ -354,7 +350,7 @@ fn leaves(mut run: &[u8]) -> Vec<Chunk> {
             (length, count) = (longer, count + 1);
         }
         assert!(count > 0, "a run has whole records");
-        leaves.push(Chunk::leaf(run[..length].into(), count));
+        leaves.push(Chunk::leaf(Block::concat(&[&run[..length]]), count));
         run = &run[length..];
     }
     leaves

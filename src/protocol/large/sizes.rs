@@ -20,8 +20,7 @@ impl Sizes {
 
 const USUAL: Sizes = Sizes {
     large_value: 16 << 10,
-    // A change copies a whole leaf, and glibc is quickest with blocks of up to a kilobyte.
-    leaf: 1_000,
+    leaf: 1 << 10,
     fanout: 16,
     piece: 256 << 10,
 };

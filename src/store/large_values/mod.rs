@@ -48,7 +48,7 @@ use crate::protocol::large::{Attachment, Content, ContentId, Link, sizes};
 use crate::protocol::placement::Key;
 use crate::protocol::transactions::{has_links, links_in};
 use crate::protocol::versions::{Entry, Value};
-use crate::sys::Instant;
+use crate::sys::{Block, Instant};
 
 /// How long a write waits for a short content before it is left for another attempt.
 pub(crate) const PATIENCE: Duration = Duration::from_millis(20);
@@ -297,6 +297,7 @@ impl LargeValues {
             self.loans.drop_expired();
             self.transfers.forget_failures();
             self.storage.catalog.forget_unused();
+            Block::free_unused();
         }
         if let Some(archive) = archive {
             archive.forget_unused();
