@@ -375,12 +375,7 @@ impl Scanner {
                 value => value
                     .map(|value| to_flat(value, MAX_VALUE))
                     .transpose()
-                    .map_err(|why| {
-                        format!(
-                            "cannot list the value of {}: {why} of version 0.1.4 or later",
-                            Key::new(&key)
-                        )
-                    })?,
+                    .map_err(|why| format!("cannot list the value of {}: {why}", Key::new(&key)))?,
             };
             listed.push(ListedKey {
                 key,

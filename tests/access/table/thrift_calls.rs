@@ -236,7 +236,10 @@ impl<'a> Calls<'a> {
             "read_piece" => is_refused(node.read_piece(key, vec![0; 16], 0, 1), "that version")?,
             "read_chunk" => is_refused(node.read_chunk(key, vec![0; 16], 0, 1, false), "that version")?,
             "write_piece" => is_refused(node.write_piece(key, vec![], 0, vec![]), "malformed")?,
-            "write_link" => is_refused(node.write_link(write(key)), "malformed")?,
+            "write_link" => {
+                let write = Write::new(key, NEW.to_vec(), None, false, None, None, None, None);
+                is_refused(node.write_link(write), "malformed")?
+            }
             "deliver" => {
                 let message = BusMessage::new(BusTopic::COUNT_RECEIVERS, key, vec![]);
                 node.deliver(generation, 1, 0, vec![message])?.len() == 1

@@ -129,13 +129,7 @@ impl Values {
                 Type::String => length,
                 Type::Collection(_) => memory.unwrap_or(length.saturating_mul(ASSUMED_ITEM)),
             };
-            if length
-                > if of == Type::String {
-                    MAX_VALUE
-                } else {
-                    DEFAULT_COLLECTION
-                }
-            {
+            if length > DEFAULT_COLLECTION || (of == Type::String && length > MAX_VALUE) {
                 self.omit(&key, TOO_LARGE);
             } else {
                 self.sized.push_back((key, of, size));
