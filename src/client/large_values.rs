@@ -53,12 +53,9 @@ impl RingClient {
                 })?;
                 first = next;
             }
-            let write = Write {
-                key: Some(key.into()),
-                value: Some(large.to_vec()),
-                ttl: Lifetime::of_value(value).map(Lifetime::remaining),
-                ..Write::default()
-            };
+            let ttl = Lifetime::of_value(value).map(Lifetime::remaining);
+            let (key, link) = (key.to_vec(), large.to_vec());
+            let write = Write::new(key, link, None, false, None, None, None, ttl);
             let sent = Instant::now();
             // An attempt that has got no reply must be over before a later write of the key begins.
             let outwait = |error: &Error| {

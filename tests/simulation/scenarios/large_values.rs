@@ -4,6 +4,10 @@
 use std::io::Write;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
+use thrifty_p2p::bulk::progress::Progress;
+use thrifty_p2p::bulk::{dump, load};
+use thrifty_p2p::client::ring::RingClient;
+
 use super::redis::resp::{Resp, encode, eval};
 use super::redis::{OPTIONS, connect};
 use super::redis_crowds::{cluster_of, together};
@@ -207,6 +211,32 @@ fn a_power_cut_in_the_middle_of_changes_keeps_those_that_were_acknowledged() {
             length += usize::from(found.split(' ').count() > length);
             assert_eq!(found, items(length, "", "")[1..]);
         }
+    });
+}
+
+#[test]
+fn a_load_replaces_a_large_value_although_its_primary_dies_between_the_pieces() {
+    simulate_seeds(8, |seed| {
+        let cluster = cluster_of(4, seed, ["", "--data"][seed as usize / 2 % 2]);
+        let [primary, .., outsider] = owners::<4>("list");
+        fill_list(primary, "list", 30);
+        let all = call(primary, "LRANGE list 0 -1");
+        let (ring, mut lines) = (
+            RingClient::connect(&location(outsider)).unwrap(),
+            Vec::new(),
+        );
+        dump::dump(&ring, &mut lines, &Progress::of(None)).unwrap();
+        assert_eq!(call(primary, "LTRIM list 0 9"), "+OK");
+        together(2, |number| {
+            if number == 0 {
+                return load::load(&ring, &lines[..], &Progress::of(None)).unwrap();
+            }
+            next_call(["write_piece", "write_link"][seed as usize / 4 % 2]);
+            sleep(up_to(5));
+            cluster.kill(primary);
+        });
+        cluster.settle();
+        assert_eq!(call(outsider, "LRANGE list 0 -1"), all);
     });
 }
 
