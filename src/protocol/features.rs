@@ -1,8 +1,8 @@
 //! `Feature`: the operations that some clusters lack.
 //!
-//! A node refuses a feature beside legacy nodes, and refuses transactions and large values beside nodes with a lower *feature level*. A
-//! client may also call the cluster of an earlier release. It compares the level in that cluster's topology before it
-//! uses a feature (`RingClient::require`).
+//! A node refuses a feature beside legacy nodes, and refuses transactions and large values beside nodes with a lower
+//! *feature level*. A client may also call the cluster of an earlier release. It compares the level in that cluster's
+//! topology before it uses a feature (`RingClient::require`).
 
 use crate::base::refusal::{RefusalKind, StoreError};
 

@@ -294,6 +294,7 @@ impl Entry {
     }
 
     /// Returns the length of the value, or 0 for a tombstone.
+    // Inside a node, a large value counts with its link and its patch, which is what a message carries.
     pub fn value_len(&self) -> usize {
         self.value.as_ref().map_or(0, Value::len_with_patch)
     }

@@ -181,10 +181,11 @@ impl Store {
         self.storage.limits.value
     }
 
-    /// Returns the size up to which a collection may grow at present.
-    pub(crate) fn max_collection(&self) -> usize {
+    /// Returns the size up to which a collection of this size may grow at present.
+    pub(crate) fn max_collection(&self, size: usize) -> usize {
         let max = self.storage.max_collection();
-        if self.large_values.are_supported() {
+        // A collection that exceeds a message keeps the previous release out, so it need not shrink for that release.
+        if size > self.view.max_stored() || self.large_values.are_supported() {
             max
         } else {
             max.min(self.max_value())

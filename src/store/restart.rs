@@ -368,25 +368,28 @@ impl Restart {
     /// Loads the recovered entries that `wanted` selects. Returns the number that the table accepted.
     ///
     /// # Errors
-    /// Fails if the disk cannot be read, or if parts of transactions could now reach a node of version 0.1.3.
+    /// Fails if the disk cannot be read, or if a node of version 0.1.3 could now get entries that it cannot hold.
     fn reload(&self, wanted: impl Fn(Key<'_>, &Entry) -> bool + Sync) -> Result<usize, Error> {
         let Some(recovered) = self.storage.recovered.load_full() else {
             return Ok(0);
         };
-        let (now, has_transactions) = (self.view.node.time(), AtomicBool::new(false));
+        let (now, excludes_earlier) = (self.view.node.time(), AtomicBool::new(false));
         let accepted = recovered.restore(&self.storage, |key, entry| {
             let is_wanted = wanted(key, entry);
             let value = entry.value.as_deref().filter(|_| !entry.has_expired(now));
-            if is_wanted && value.is_some_and(|value| is_internal(key.bytes, value)) {
-                has_transactions.store(true, Relaxed);
+            let is_new = |value: &[u8]| {
+                is_internal(key.bytes, value) || entry.size() > self.view.max_stored()
+            };
+            if is_wanted && value.is_some_and(is_new) {
+                excludes_earlier.store(true, Relaxed);
             }
             is_wanted
         });
         // This comes last, because a node that joins later is refused for what the table holds.
-        if has_transactions.into_inner() && self.view.finds_earlier_member() {
+        if excludes_earlier.into_inner() && self.view.finds_earlier_member() {
             return Err(Error::Usage(format!(
-                "the data directory holds parts of transactions, but the cluster has a node of version 0.1.3; stop \
-                 such nodes or upgrade them to version {}, and start this node again",
+                "the data directory holds parts of transactions or a collection of more than 16 MiB, but the cluster \
+                 has a node of version 0.1.3; stop such nodes or upgrade them to version {}, and start this node again",
                 env!("CARGO_PKG_VERSION")
             )));
         }

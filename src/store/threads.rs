@@ -156,7 +156,7 @@ fn expire_values(store: &Store) {
     while store.view.wait_until_in_service() {
         let pause = store.expiry.expire_page(&mut scan);
         store.cleaner.clean();
-        store.storage.snapshots.drop_idle();
+        store.storage.snapshots.tidy();
         store.dedup.recent.drop_expired(store.view.clock_ms());
         store.dedup.sums.drop_old(store.view.clock_ms());
         store.large_values.tidy(pause);

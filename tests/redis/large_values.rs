@@ -118,3 +118,16 @@ fn a_large_cache_key_is_evicted_and_frees_its_memory() {
     });
     assert_eq!(redis.call("HLEN h"), ":5000");
 }
+
+#[test]
+fn a_field_whose_name_fills_a_whole_value_is_refused() {
+    let node = start(&[]);
+    let mut redis = connect(&node);
+    // The value of the field is empty.
+    let reply = redis.call(&format!("HSET h {} ", "x".repeat(16 << 20)));
+    assert!(
+        reply.contains("item exceeds maximum allowed size"),
+        "{reply}"
+    );
+    assert_eq!(redis.call("EXISTS h"), ":0");
+}

@@ -26,6 +26,7 @@ fn a_released_node_joins_only_while_all_collections_fit_into_a_message() {
         command.arg("--advertise=127.0.0.1").args(joining);
         let mut refused = NodeProcess::spawn_command(command, "released".into());
         new.wait_for("more than 16 MiB");
+        assert_eq!(push(&new, 1), ":201");
         refused.kill();
 
         assert_eq!(connect(&new).call("LTRIM list 0 9"), "+OK");

@@ -26,6 +26,9 @@ const TAG_LEN: usize = 6;
 const NUMBER_LEN: usize = 6;
 const NAME_LEN_LEN: usize = 3;
 
+/// The most bytes of an item, whatever the limit for values is.
+pub(crate) const MAX_ITEM: usize = (1 << (8 * NAME_LEN_LEN)) - 1;
+
 /// Returns the cursor of a scan, followed by 16 bits that depend on the whole name even if it is long.
 fn tag(name: &[u8]) -> u64 {
     u64::from(hash_of(name)) << 16 | xxh3_64(name) >> 48

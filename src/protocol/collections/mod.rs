@@ -31,6 +31,7 @@ pub(crate) use self::collection::Collection;
 pub(crate) use self::contents::{Contents, stored_string};
 pub(crate) use self::forms::{flat_bytes, to_flat, to_large, verify};
 pub(crate) use self::item::{Item, Kind};
+pub(crate) use self::large_collection::MAX_ITEM;
 pub(crate) use self::large_string::LargeString;
 pub(crate) use self::packed::MAX_ITEM_OVERHEAD;
 pub(crate) use super::large::Damaged;

@@ -177,7 +177,8 @@ impl Chunk {
     ) -> Result<Vec<Chunk>, Damaged> {
         let mut chunks = match &mut self.body {
             Body::Remote(remote) => {
-                self.body = remote.fetch(self.count, false)?.clone();
+                let removes_all = position == 0 && splice.max_removed >= self.count;
+                self.body = remote.fetch(self.count, removes_all)?.clone();
                 return self.splice(position, splice);
             }
             Body::Leaf(run) => {
@@ -254,6 +255,17 @@ impl Chunk {
                 Chunk::branch(one.iter().chain(&other[..]).cloned().collect())
             }
             _ => unreachable!("only chunks of one kind can be merged"),
+        }
+    }
+
+    /// Returns the bytes of the leaves that no other tree shares. The time depends only on the number of those leaves.
+    pub fn unshared_bytes(&self) -> usize {
+        match &self.body {
+            Body::Leaf(run) if !run.is_shared() => run.len(),
+            Body::Branch(children) if Arc::strong_count(children) == 1 => {
+                children.iter().map(Chunk::unshared_bytes).sum()
+            }
+            _ => 0,
         }
     }
 

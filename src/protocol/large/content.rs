@@ -71,6 +71,14 @@ impl Content {
         }
     }
 
+    /// Returns about how much memory dropping this reference would free.
+    pub fn unshared_bytes(self: &Arc<Self>) -> usize {
+        if Arc::strong_count(self) > 1 {
+            return 0;
+        }
+        self.tree.unshared_bytes()
+    }
+
     /// Returns a run of the records from `first` on. It has at most `max_bytes`, unless one leaf has more.
     pub fn piece(&self, first: usize, max_bytes: usize) -> Result<Vec<u8>, Damaged> {
         match &self.presence {

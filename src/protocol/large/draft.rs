@@ -83,7 +83,9 @@ impl Draft {
 
     /// Returns the link to the result, and what goes with it. A patch of more than `max_patch` bytes is left out.
     pub fn finish(&self, type_number: u8, size: usize, max_patch: usize) -> (Link, Attachment) {
-        if let Some(base) = self.base.as_ref().filter(|_| self.splices.len() == 0) {
+        if let Some(base) = &self.base
+            && self.splices.len() == 0
+        {
             return (base.link, Attachment::of(base.clone()));
         }
         let link = Link {

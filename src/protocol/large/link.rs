@@ -9,6 +9,7 @@
 //! | 4, 4, 8 | the [`Totals`]: the number of records, their bytes and their checksum |
 
 use super::records::Totals;
+use super::sizes::sizes;
 use crate::protocol::header::{HEADER_LEN, Header, begin_value};
 use crate::sys::random_bits;
 
@@ -69,6 +70,11 @@ impl Link {
         }
         bytes.extend(self.totals.checksum.to_le_bytes());
         bytes
+    }
+
+    /// Returns true if other keys must not wait while the content is copied or saved.
+    pub fn is_long(&self) -> bool {
+        self.totals.bytes > sizes().brief_work()
     }
 
     /// Returns the estimated memory of the content: its records with their lengths, and the branches above them.

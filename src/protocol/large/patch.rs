@@ -13,6 +13,7 @@ use std::ops::Range;
 
 use super::link::{LINK_LEN, Link};
 use super::records::{Damaged, put_number, take_number};
+use super::sizes::sizes;
 use super::tree::Tree;
 
 #[derive(Debug)]
@@ -71,6 +72,12 @@ impl Patch {
 
     pub fn bytes(&self) -> &[u8] {
         &self.bytes
+    }
+
+    /// Returns true if the patch removes so much that other keys must not wait for it, however short it is.
+    pub fn is_slow(&self) -> bool {
+        let before = self.base.map_or(0, |base| base.totals.bytes);
+        before > self.result.totals.bytes + sizes().brief_work()
     }
 
     /// Turns the records of the base into those of the result. Fails if they are not what the links describe.

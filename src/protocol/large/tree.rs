@@ -151,6 +151,10 @@ impl Tree {
         chunk.describe(request.wants_all)
     }
 
+    pub(super) fn unshared_bytes(&self) -> usize {
+        self.root.unshared_bytes()
+    }
+
     /// Returns true if dropping this tree would free thousands of chunks, as far as a few samples show.
     pub(super) fn is_slow_to_drop(&self) -> bool {
         let mut samples = (1..16).map(|nth| self.len() / 16 * nth);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use crate::node::redis_errors::Refusal;
 use crate::protocol::collections::{
-    Collection, Contents, Damaged, Kind, LargeString, stored_string,
+    Collection, Contents, Damaged, Kind, LargeString, MAX_ITEM, stored_string,
 };
 use crate::protocol::large::Content;
 use crate::redis::wire::reply::{Outcome, Reply, WRONG_TYPE};
@@ -100,6 +100,7 @@ impl KeyState {
             remote: content.filter(|content| !content.is_whole()).cloned(),
             expiry: entry.expires_at().map_or(Expiry::Never, Expiry::At),
             version: entry.version,
+            max_collection: store.max_collection(entry.size()),
             value: entry.value.map(Form::of),
             is_changed: false,
             computed_bytes: 0,
@@ -107,7 +108,6 @@ impl KeyState {
             misses: 0,
             now,
             max_value: store.max_value(),
-            max_collection: store.max_collection(),
         }
     }
 
@@ -276,10 +276,13 @@ impl KeyState {
             Form::Stored(value) => string(&value),
             Form::Edited(bytes) => string(&bytes),
             // A value keeps its form if it is damaged, or if its chunks cannot be fetched.
-            Form::LargeString(string) => match (!is_large).then(|| string.whole()) {
-                Some(Ok(whole)) => flat(whole),
-                _ => string.to_large(key, store.max_linked()),
-            },
+            Form::LargeString(string) => {
+                if !is_large && let Ok(whole) = string.whole() {
+                    flat(whole)
+                } else {
+                    string.to_large(key, store.max_linked())
+                }
+            }
             Form::Collection(collection) => {
                 collection.into_value(key, is_large, store.max_linked())
             }
@@ -340,9 +343,10 @@ impl KeyState {
                 *collection = before;
                 return Err(too_large(kind.name(), self.max_collection));
             }
-            if collection.longest_added() > self.max_value {
+            let max_item = self.max_value.min(MAX_ITEM);
+            if collection.longest_added() > max_item {
                 *collection = before;
-                return Err(too_large("item", self.max_value));
+                return Err(too_large("item", max_item));
             }
         }
         self.computed_bytes +=

@@ -152,8 +152,9 @@ fn range(call: &Call<'_>) -> Parsed {
 
 fn trim(call: &Call<'_>) -> Parsed {
     let (first, last) = (integer(call.rest[0])?, integer(call.rest[1])?);
-    Operation::removal(List, move |list, _| {
+    Operation::removal(List, move |list, meter| {
         let kept = between(first, last, list.len());
+        meter.removal(list, list.len() - kept.len())?;
         list.remove_range(kept.end..list.len())?;
         list.remove_range(0..kept.start)?;
         Ok(OK)

@@ -3,11 +3,17 @@
 //! A short command can ask for a reply of any size. If the thread cannot afford the time or the memory, the command
 //! stops before it has changed anything, and runs again on a worker or after a wait.
 
-use crate::protocol::collections::Item;
+use crate::protocol::collections::{Collection, Item, Kind};
 use crate::redis::wire::reply::{MAX_WORKING_BYTES, Outcome, Reply, TOO_MUCH_DATA};
 
 /// The bytes that any command may spend without asking.
 const FREE: usize = 4096;
+
+/// Taking an item out of an index takes about as long as computing this many bytes.
+const UNINDEXING: usize = 512;
+
+/// The most that a removal pays. That is enough to move it to a worker, and no collection is too large to shrink.
+const MAX_REMOVAL: usize = 2 * 1024 * 1024;
 
 pub(crate) struct Meter<'a> {
     /// The bytes that the command has built or searched.
@@ -38,6 +44,18 @@ impl<'a> Meter<'a> {
         }
         self.spent = total;
         Ok(())
+    }
+
+    /// Pays for removing `count` items that the command does not read. A flat collection has been paid for as a whole.
+    pub fn removal(&mut self, collection: &Collection<'_>, count: usize) -> Result<(), Reply> {
+        if collection.patch_len().is_none() {
+            return Ok(());
+        }
+        let mut each = collection.encoded_len() / collection.len().max(1);
+        if collection.kind() != Kind::List {
+            each += UNINDEXING;
+        }
+        self.spend(count.saturating_mul(each).min(MAX_REMOVAL))
     }
 
     pub fn copy(&mut self, bytes: &[u8]) -> Outcome {

@@ -304,8 +304,9 @@ fn count_range(call: &Call<'_>, by: By) -> Parsed {
 
 fn remove_range(call: &Call<'_>, by: By) -> Parsed {
     let selection = Selection::parse(call.rest, by, Front)?;
-    Operation::removal(SortedSet, move |set, _| {
+    Operation::removal(SortedSet, move |set, meter| {
         let positions = selection.positions(set);
+        meter.removal(set, positions.len())?;
         set.remove_range(positions.clone())?;
         Ok(count(positions.len()))
     })

@@ -23,10 +23,7 @@ pub(crate) fn read_flat<T: AsMut<[Option<Entry>]>>(
         match entries.as_mut().iter_mut().flatten().try_for_each(flatten) {
             Err(e)
                 if e.kind() == RefusalKind::Unavailable
-                    && Instant::now() < *deadline.get_or_insert_with(call_deadline) =>
-            {
-                ()
-            }
+                    && Instant::now() < *deadline.get_or_insert_with(call_deadline) => {}
             result => return result.map(|()| entries),
         }
     }

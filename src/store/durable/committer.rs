@@ -392,7 +392,8 @@ impl Committer {
             let look_at = Instant::now() + LOOK_INTERVAL;
             let taken = self.take(sync_at.map_or(look_at, |at| at.min(look_at)));
             is_over = taken.is_closed && taken.row_writes.is_empty();
-            let row_writes = self.effective(taken.row_writes)?;
+            let mut row_writes = self.effective(taken.row_writes)?;
+            self.engine.add_own_rows(&mut row_writes);
             let bytes = row_writes.iter().map(RowWrite::size).sum::<usize>() as u64;
             self.wait_for_room(bytes)?;
             if let Some(before_write) = self.before_write.get() {

@@ -62,6 +62,9 @@ pub type LiveBytes = dyn Fn() -> u64 + Send + Sync;
 
 /// Stores rows on disk. A single thread calls all methods, except `track_live_bytes` and those that load rows.
 pub trait Engine: Send + Sync {
+    /// Adds the rows that the engine itself needs to a batch, before the room for that batch is checked.
+    fn add_own_rows(&self, _row_writes: &mut Vec<RowWrite>) {}
+
     /// Atomically appends row writes to distinct keys. Until the next sync, they survive a crash of the
     /// process but may be lost in a power cut.
     ///

@@ -121,11 +121,6 @@ impl RowWrite {
         key_of(&self.key).unwrap_or(Key::new(&self.key))
     }
 
-    /// Returns true if the row holds a link to a large value.
-    pub(crate) fn has_links(&self) -> bool {
-        self.attachment.is_some()
-    }
-
     /// Returns true if the row holds an intent, a commit record or a receipt.
     pub(crate) fn is_internal(&self) -> bool {
         let Some(row @ [flags, ..]) = self.row.as_deref() else {

@@ -6,8 +6,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use xxhash_rust::xxh3::xxh3_64;
+
 use crate::protocol::large::Content;
-use crate::protocol::placement::KeyBytes;
 use crate::sys::{Instant, Mutex};
 
 /// The most versions of one key that are kept, and the most keys. A busy key has thousands of versions in a second.
@@ -37,17 +38,18 @@ struct Loan {
     until: Instant,
 }
 
-/// Shared between threads. The lock is held only to look up or change loans.
+/// The loans by the hash of their key. Shared between threads. The lock is held only to look up or change loans.
 #[derive(Default)]
-pub(super) struct Loans(Mutex<BTreeMap<KeyBytes, Vec<Loan>>>);
+pub(super) struct Loans(Mutex<BTreeMap<u64, Vec<Loan>>>);
 
 impl Loans {
     pub fn keep(&self, key: &[u8], content: &Arc<Content>, term: Term) {
-        let (mut all, until) = (self.0.lock(), Instant::now() + term.length());
-        if all.len() >= MAX_KEYS && !all.contains_key(key) {
+        let (key, until) = (xxh3_64(key), Instant::now() + term.length());
+        let mut all = self.0.lock();
+        if all.len() >= MAX_KEYS && !all.contains_key(&key) {
             all.pop_first();
         }
-        let loans = all.entry(key.into()).or_default();
+        let loans = all.entry(key).or_default();
         match loans
             .iter_mut()
             .find(|loan| Arc::ptr_eq(&loan.content, content))

@@ -16,7 +16,7 @@
 //! A node of version 0.1.3 knows no links. Beside such a node, values that fit into a message travel in their flat
 //! form, and it cannot join while there are any others (`cluster::releases`).
 //!
-//! - `transfers` copies whole contents on background threads.
+//! - `transfers` copies, saves and patches contents on background threads.
 //! - `remote` calls the node that has a content.
 //! - `loans` keeps contents in memory for other nodes and for clients.
 //! - `uploads` collects the pieces that clients send.
@@ -161,13 +161,17 @@ impl LargeValues {
                     Some(base) if content.is_some() => self.storage.catalog.find_whole(&base),
                     base => base.map(obtain).transpose()?,
                 };
-                content =
-                    content.or_else(|| Content::patched(base.as_deref(), patch).ok().map(Arc::new));
-                match &content {
-                    Some(_) => (whole.patch, whole.base) = (Some(patch.clone()), base),
-                    None => warn!(
-                        "a patch of {key} does not fit its base, so the whole value is copied"
-                    ),
+                if content.is_none() {
+                    match self.transfers.patch(key, base.clone(), patch, deadline) {
+                        Ok(patched) => content = Some(patched),
+                        Err(Missing::OnItsWay) => return Err(Missing::OnItsWay),
+                        Err(Missing::Unavailable) => warn!(
+                            "a patch of {key} does not fit its base, so the whole value is copied"
+                        ),
+                    }
+                }
+                if content.is_some() {
+                    (whole.patch, whole.base) = (Some(patch.clone()), base);
                 }
             }
             let content = content.map_or_else(|| obtain(link), Ok)?;
@@ -266,7 +270,8 @@ impl LargeValues {
     pub fn borrow(&self, key: &[u8], id: &[u8], term: Term) -> Result<Arc<Content>, StoreError> {
         let content = ContentId::try_from(id)
             .ok()
-            .and_then(|id| self.storage.catalog.find(&id));
+            .and_then(|id| self.storage.catalog.find(&id))
+            .filter(|content| !content.is_lost());
         let content = content.ok_or_else(|| {
             RefusalKind::Unavailable
                 .because("this node does not have that version of the value any more")

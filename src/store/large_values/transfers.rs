@@ -1,4 +1,5 @@
-//! `Transfers`: copies whole contents from other nodes and saves them on disk, on threads that no request waits for.
+//! `Transfers`: does the slow work on contents, on threads that no request waits for. It copies them from other nodes,
+//! saves them on disk, and applies the patches that remove much.
 //!
 //! Whoever needs a content asks again until it is there. A finished content is kept for them as a loan.
 
@@ -9,7 +10,7 @@ use std::time::Duration;
 use log::debug;
 
 use super::loans::{Loans, Term};
-use crate::protocol::large::{Assembly, Content, ContentId, Damaged, sizes};
+use crate::protocol::large::{Assembly, Content, ContentId, Damaged, Patch, sizes};
 use crate::protocol::placement::{Key, KeyBytes};
 use crate::store::cluster::view::View;
 use crate::store::storage::Storage;
@@ -46,10 +47,6 @@ pub(super) struct Transfers {
     has_ended: Condvar,
 }
 
-fn is_long(content: &Content) -> bool {
-    content.link.totals.bytes > sizes().brief_work()
-}
-
 impl Transfers {
     pub fn new(view: &Arc<View>, storage: &Arc<Storage>, loans: &Arc<Loans>) -> Arc<Transfers> {
         Arc::new(Transfers {
@@ -68,13 +65,37 @@ impl Transfers {
         remote: Arc<Content>,
         deadline: Instant,
     ) -> Result<Arc<Content>, Missing> {
-        let link = remote.link;
-        let deadline = if is_long(&remote) {
-            Instant::now()
-        } else {
-            deadline
-        };
-        self.run(key, remote, deadline)?;
+        let (link, is_long) = (remote.link, remote.link.is_long());
+        let deadline = if is_long { Instant::now() } else { deadline };
+        self.run(key, (link.id, is_long), deadline, |own, key| {
+            own.transfer(key, remote)
+        })?;
+        self.storage
+            .catalog
+            .find_whole(&link)
+            .ok_or(Missing::OnItsWay)
+    }
+
+    /// Applies a patch to its whole base. If that is slow, the call waits only until the deadline.
+    ///
+    /// # Errors
+    /// Fails with `Unavailable` if the patch does not fit.
+    pub fn patch(
+        self: &Arc<Self>,
+        key: Key<'_>,
+        base: Option<Arc<Content>>,
+        patch: &Arc<Patch>,
+        deadline: Instant,
+    ) -> Result<Arc<Content>, Missing> {
+        if !patch.is_slow() {
+            let content = Content::patched(base.as_deref(), patch);
+            return content.map(Arc::new).or(Err(Missing::Unavailable));
+        }
+        let (link, patch) = (patch.result, patch.clone());
+        self.run(key, (link.id, false), deadline, move |own, key| {
+            own.keep(key, &Arc::new(Content::patched(base.as_deref(), &patch)?));
+            Ok(())
+        })?;
         self.storage
             .catalog
             .find_whole(&link)
@@ -86,7 +107,10 @@ impl Transfers {
         if !self.needs_saving(content) {
             return Ok(());
         }
-        self.run(key, content.clone(), Instant::now())
+        let content = content.clone();
+        self.run(key, (content.link.id, true), Instant::now(), |own, key| {
+            own.transfer(key, content)
+        })
     }
 
     pub fn forget_failures(&self) {
@@ -96,21 +120,21 @@ impl Transfers {
     }
 
     fn needs_saving(&self, content: &Content) -> bool {
-        is_long(content)
+        content.link.is_long()
             && self
                 .storage
                 .archive()
                 .is_some_and(|it| !it.has(&content.link.id))
     }
 
-    /// Starts the transfer of a content unless it is running, and waits for its end until the deadline.
+    /// Starts the work on a content unless some is running, and waits for its end until the deadline.
     fn run(
         self: &Arc<Self>,
         key: Key<'_>,
-        content: Arc<Content>,
+        (id, is_long): (ContentId, bool),
         deadline: Instant,
+        work: impl FnOnce(&Transfers, &[u8]) -> Result<(), Damaged> + Send + 'static,
     ) -> Result<(), Missing> {
-        let (id, is_long) = (content.link.id, is_long(&content));
         let mut states = self.states.lock();
         if !states.contains_key(&id) {
             let is_alike = |state: &&State| matches!(state, State::Running { is_long: own } if *own == is_long);
@@ -122,7 +146,7 @@ impl Transfers {
             states.insert(id, State::Running { is_long });
             drop(states);
             let (transfers, key) = (self.clone(), KeyBytes::from_slice(key.bytes));
-            let transfer = move || transfers.end(id, transfers.transfer(&key, content));
+            let transfer = move || transfers.end(id, work(&transfers, &key));
             if thread::Builder::new()
                 .name("large value".into())
                 .spawn(transfer)
@@ -159,20 +183,21 @@ impl Transfers {
             }
             content = Arc::new(assembly.finish()?);
         }
-        self.loans.keep(key, &content, Term::Copy);
-        self.storage.catalog.add(&content);
-        if let Some(archive) = self
-            .storage
-            .archive()
-            .filter(|_| self.needs_saving(&content))
+        self.keep(key, &content);
+        if let Some(archive) = self.storage.archive()
+            && self.needs_saving(&content)
         {
-            archive
-                .save(&content, self.storage.disk())
-                .then_some(())
-                .ok_or(Damaged)?;
-            self.loans.keep(key, &content, Term::Copy);
+            if !archive.save(&content, self.storage.disk()) {
+                return Err(Damaged);
+            }
+            self.keep(key, &content);
         }
         Ok(())
+    }
+
+    fn keep(&self, key: &[u8], content: &Arc<Content>) {
+        self.loans.keep(key, content, Term::Copy);
+        self.storage.catalog.add(content);
     }
 
     fn end(&self, id: ContentId, result: Result<(), Damaged>) {

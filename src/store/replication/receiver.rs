@@ -399,15 +399,10 @@ impl ReplicaReceiver {
             self.dedup.record_sums(&write.sums, version);
             cache_results();
         }
-        if let Some(base) = write
-            .entry
-            .attachment()
-            .and_then(|it| it.base.clone())
-            .filter(|_| is_pending)
-        {
-            call.pending.keep_replaced(write.sequence, base);
-        }
         if is_pending {
+            if let Some(base) = write.entry.attachment().and_then(|it| it.base.clone()) {
+                call.pending.keep_replaced(write.sequence, base);
+            }
             let entry = PendingEntry {
                 key: KeyBytes::from_slice(key.bytes),
                 point: key.point,

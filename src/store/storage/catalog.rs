@@ -24,12 +24,12 @@ impl Catalog {
         self.is_used.load(Relaxed)
     }
 
-    /// Adds a content. One that is not whole never replaces another.
+    /// Adds a content. One that is not whole replaces only another whose source has failed.
     pub fn add(&self, content: &Arc<Content>) {
         self.is_used.store(true, Relaxed);
         let mut contents = self.contents.lock();
         let known = contents.entry(content.link.id).or_default();
-        if content.is_whole() || known.strong_count() == 0 {
+        if content.is_whole() || known.upgrade().is_none_or(|known| known.is_lost()) {
             *known = Arc::downgrade(content);
         }
     }

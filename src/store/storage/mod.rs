@@ -123,9 +123,7 @@ impl Storage {
             if Archive::owns(row_write.table_key()) {
                 return node_file.allow(Rows::WithLargeValues);
             }
-            if row_write.has_links() {
-                node_file.allow(Rows::WithLargeValues)?;
-            } else if row_write.is_internal() {
+            if row_write.is_internal() {
                 node_file.allow(Rows::WithTransactions)?;
             }
             match loaded.upgrade() {

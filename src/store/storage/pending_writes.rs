@@ -92,7 +92,7 @@ pub struct PendingWrites {
 pub struct PendingFromPrimary {
     /// The writes with their sequence numbers, in ascending order. Nearly all arrive and commit in that order.
     by_sequence: VecDeque<(i64, PendingEntry)>,
-    /// The large contents that the writes have replaced, with their sequence numbers. A rollback sends only a link.
+    /// The bases of the writes' patches, with their sequence numbers. A rollback sends only the link to such a base.
     replaced: Vec<(i64, Arc<Content>)>,
     /// All writes of the coordinator with smaller sequence numbers are committed.
     committed_before: i64,

@@ -15,10 +15,11 @@ use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::Duration;
 
 use crate::base::refusal::{RefusalKind, StoreError};
+use crate::protocol::large::Content;
 use crate::protocol::placement::{Key, KeyBytes};
 use crate::protocol::stripes::{Cursor, points_of};
 use crate::protocol::transactions::{Intent, is_record};
-use crate::protocol::versions::Entry;
+use crate::protocol::versions::{Entry, Value};
 use crate::sys::{Instant, Mutex};
 
 /// The longest time for which writes are held.
@@ -49,8 +50,16 @@ struct Hold {
 struct Snapshot {
     /// The entries that have been replaced, or None once they have outgrown `room`.
     kept: Option<BTreeMap<Place, Entry>>,
+    /// The kept values that are large. Each takes only the memory that it no longer shares with its later versions.
+    large: Vec<Value>,
     room: usize,
     read_at: Instant,
+}
+
+impl Snapshot {
+    fn give_up(&mut self) {
+        (self.kept, self.large) = (None, Vec::new());
+    }
 }
 
 #[derive(Default)]
@@ -113,6 +122,7 @@ impl Snapshots {
         hold.until = now;
         let snapshot = Snapshot {
             kept: Some(BTreeMap::new()),
+            large: Vec::new(),
             room,
             read_at: now,
         };
@@ -136,15 +146,33 @@ impl Snapshots {
         }
     }
 
-    /// Drops the snapshots that nobody reads any more. Call this now and then.
-    pub fn drop_idle(&self) {
-        if self.is_active.load(SeqCst) {
-            let mut state = self.state.lock();
+    /// Drops the snapshots that nobody reads any more, and those whose large values have outgrown their room. Call this
+    /// now and then.
+    pub fn tidy(&self) {
+        if !self.is_active.load(SeqCst) {
+            return;
+        }
+        let mut state = self.state.lock();
+        state
+            .snapshots
+            .retain(|_, snapshot| snapshot.read_at.elapsed() < MAX_IDLE);
+        self.is_active
+            .store(state.is_holding() || !state.snapshots.is_empty(), SeqCst);
+        let large = Vec::from_iter(
             state
                 .snapshots
-                .retain(|_, snapshot| snapshot.read_at.elapsed() < MAX_IDLE);
-            self.is_active
-                .store(state.is_holding() || !state.snapshots.is_empty(), SeqCst);
+                .iter()
+                .map(|(id, it)| (*id, it.large.clone())),
+        );
+        drop(state);
+        for (id, values) in large {
+            let contents = values.iter().filter_map(Value::large);
+            let bytes: usize = contents.map(Content::unshared_bytes).sum();
+            if let Some(snapshot) = self.state.lock().snapshots.get_mut(&id)
+                && bytes > snapshot.room
+            {
+                snapshot.give_up();
+            }
         }
     }
 
@@ -163,7 +191,7 @@ impl Snapshots {
             None => before.cloned(),
         };
         let before = before.unwrap_or_default();
-        let size = key.bytes.len() + before.size() + OVERHEAD;
+        let size = key.bytes.len() + before.value_len() + OVERHEAD;
         let place = (key.point, KeyBytes::from_slice(key.bytes));
         for snapshot in self.state.lock().snapshots.values_mut() {
             let Some(kept) = snapshot
@@ -174,9 +202,12 @@ impl Snapshots {
                 continue;
             };
             kept.insert(place.clone(), before.clone());
+            if before.attachment().is_some() {
+                snapshot.large.extend(before.value.clone());
+            }
             match snapshot.room.checked_sub(size) {
                 Some(room) => snapshot.room = room,
-                None => snapshot.kept = None,
+                None => snapshot.give_up(),
             }
         }
     }

@@ -32,7 +32,6 @@ pub(super) fn of_method<'a>(memory: &'a WorkMemory, method: &str) -> Option<Tari
         | "unset_if" | "increment" | "touch" | "fetch" | "fetch_many" | "list_keys" | "scan"
         | "scan_sorted" | "wait_for_change" | "wait_for_prefix" | "wait_for_lock"
         | "fetch_atomically" | "write_atomically" | "fetch_link" | "write_piece" | "write_link" => {
-            ()
         }
         _ => return None,
     }

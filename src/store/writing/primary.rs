@@ -176,6 +176,7 @@ impl Primary {
             // Without a rebalance, the primary of a key also serves its reads.
             has_read_own_table: routing.is_settled() && self.view.is_latest(&routing),
             may_have_orphans: self.view.may_have_orphans(),
+            contents_deadline: None,
             sequences: ticket
                 .sequence()
                 .begin_batch(keys.iter().map(|locked| locked.indexes.len()).sum()),

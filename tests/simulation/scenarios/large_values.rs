@@ -185,6 +185,73 @@ fn a_node_that_is_no_replica_reads_one_version_although_its_source_dies() {
 }
 
 #[test]
+fn a_node_that_is_no_replica_copies_a_value_although_a_piece_fails() {
+    simulate_seeds(4, |seed| {
+        let cluster = cluster_of(5, seed, "--replicas 2");
+        let [one, two, ..] = owners::<5>("source");
+        let mut copies = (0..).map(|number| format!("copy{number}"));
+        let is_apart = |key: &String| {
+            !owners::<5>(key)[..2]
+                .iter()
+                .any(|it| [one, two].contains(it))
+        };
+        let copy = copies.find(is_apart).unwrap();
+        let others = &owners::<5>(&copy)[2..];
+        let outsider = *others.iter().find(|it| ![one, two].contains(it)).unwrap();
+        fill_list(one, "source", 30);
+        let command = format!("COPY source {copy} REPLACE");
+        cluster.spoil(
+            &[outsider],
+            &[one, two],
+            Link::DelaysCalls("read_piece", ms(50)),
+        );
+        together(2, |number| {
+            if number == 0 {
+                return assert!(eventually(ms(30_000), || call(outsider, &command) == ":1"));
+            }
+            while ![one, two].contains(&next_call("read_piece").1) {}
+            cluster.spoil(&[outsider], &[one, two], Link::Breaks(1));
+            sleep(ms(300));
+            cluster.heal();
+        });
+        assert_eq!(call(outsider, &format!("LLEN {copy}")), ":30");
+    });
+}
+
+#[test]
+fn a_snapshot_needs_room_only_for_the_replaced_parts_of_a_large_value() {
+    simulate_seeds(2, |seed| {
+        let cluster = cluster_of(1, seed, "--max-memory 1mb");
+        let ring = RingClient::connect(&location(1)).unwrap();
+        fill_list(1, "list", 4_000);
+        let dump_during = |change: &str| {
+            let mut dumps = together(2, |number| {
+                let mut lines = Vec::new();
+                if number == 0 {
+                    return dump::dump_snapshot(&ring, &mut lines, &Progress::of(None))
+                        .map(|_| lines.escape_ascii().to_string());
+                }
+                next_call("scan");
+                assert!(!call(1, change).starts_with('-'));
+                Ok(String::new())
+            });
+            dumps.swap_remove(0)
+        };
+        cluster.spoil(
+            &[kernel::host()],
+            &[1],
+            Link::DelaysCalls("scan", ms(1_200)),
+        );
+        let lines = dump_during("RPUSH list later").unwrap();
+        assert!(lines.contains("03999") && !lines.contains("later"));
+        // The node keeps the dumped version for a while.
+        sleep(ms(15_000));
+        let error = dump_during("LTRIM list 0 9").map(drop).unwrap_err();
+        assert!(error.to_string().contains("overwritten"), "{error}");
+    });
+}
+
+#[test]
 fn a_power_cut_in_the_middle_of_changes_keeps_those_that_were_acknowledged() {
     simulate_seeds(8, |seed| {
         let mut cluster = cluster_of(3, seed, ["--data", DATABASE][seed as usize / 2 % 2]);

@@ -121,18 +121,17 @@ fn a_bulk_edit_is_answered_although_its_last_command_stays_incomplete() {
 }
 
 #[test]
-fn a_small_write_does_not_wait_behind_large_collections() {
+fn a_small_write_does_not_wait_behind_large_writes() {
     simulate_seeds(2, |seed| {
         let cluster = cluster_of(3, seed, "--replicas 1");
         let keys = Vec::from_iter(keys_at([2, 3]).take(13));
-        let push = |element: &str| {
-            Vec::from_iter(keys[1..].iter().map(|key| format!("RPUSH {key} {element}")))
-        };
-        Resp::new(&connect(1)).pipeline(&push(&"x".repeat(300_000)));
+        // The first write to a primary takes a further call.
+        Resp::new(&connect(1)).call(&format!("SET {} 0", keys[0]));
         cluster.spoil(&[1], &[2], Link::DelaysCalls("write_as_primary", ms(500)));
-        together(2, |number| {
-            if number == 0 {
-                return assert_eq!(Resp::new(&connect(1)).pipeline(&push("y")), [":2"; 12]);
+        together(keys.len(), |number| {
+            if number > 0 {
+                let write = format!("SET {} {}", keys[number], "x".repeat(300_000));
+                return assert_eq!(Resp::new(&connect(1)).call(&write), "+OK");
             }
             sleep(ms(400));
             let began = now();

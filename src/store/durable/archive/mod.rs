@@ -361,11 +361,10 @@ impl State {
             && let Some(patch) = patch
             && let Some(mut of_base) = patch.base.and_then(|base| self.known_place(&base))
         {
-            let is_long = link.totals.bytes > sizes().brief_work();
             if !of_base.wants_snapshot(link) {
                 added.push(of_base.last().add(Part::Patch, patch.bytes()));
                 place = Some(of_base);
-            } else if is_long && of_base.0.len() < MAX_SEGMENTS {
+            } else if link.is_long() && of_base.0.len() < MAX_SEGMENTS {
                 // The patch goes into the new segment, so that every segment that a row names has a row itself.
                 let segment = self.new_segment(ledger);
                 added.push(segment.add(Part::Patch, patch.bytes()));
@@ -386,14 +385,17 @@ impl State {
 }
 
 impl Engine for Archive {
-    fn append(&self, mut row_writes: Vec<RowWrite>) -> io::Result<()> {
+    fn add_own_rows(&self, row_writes: &mut Vec<RowWrite>) {
         if row_writes.iter().any(|it| it.attachment.is_some()) {
             self.is_used.store(true, SeqCst);
         }
-        if self.is_used.load(SeqCst) {
-            let added = self.rows_for(&mut row_writes);
+        if self.is_used.load(SeqCst) && !row_writes.is_empty() {
+            let added = self.rows_for(row_writes);
             row_writes.extend(added);
         }
+    }
+
+    fn append(&self, row_writes: Vec<RowWrite>) -> io::Result<()> {
         self.engine.append(row_writes)
     }
 

@@ -6,11 +6,13 @@ use std::sync::Arc;
 use crate::protocol::placement::Key;
 use crate::protocol::request::{WriteReply, WriteRequest};
 use crate::protocol::versions::Value;
+use crate::store::large_values::PATIENCE;
 use crate::store::rebalance::{Routing, WriteTicket};
 use crate::store::replication::execution::Indexes;
 use crate::store::replication::full_replicas::Shortages;
 use crate::store::storage::key_locks::KeyGuard;
 use crate::store::table::Usage;
+use crate::sys::Instant;
 
 /// The requests that are executed together, their replies, and what the primary looks up once for all of them.
 pub(super) struct WriteBatch<'a> {
@@ -35,9 +37,18 @@ pub(super) struct WriteBatch<'a> {
     /// True if the latest entries of all keys are known to have come from this node's table.
     pub has_read_own_table: bool,
     pub may_have_orphans: bool,
+    /// Set by the first request that needs the content of a large value.
+    pub contents_deadline: Option<Instant>,
 }
 
 impl WriteBatch<'_> {
+    /// Returns the time until which the whole batch may wait for the contents of large values.
+    pub fn contents_deadline(&mut self) -> Instant {
+        *self
+            .contents_deadline
+            .get_or_insert_with(|| Instant::now() + PATIENCE)
+    }
+
     /// Returns true if no other write may come between the entry that has been read and this request. Even a plain put
     /// reports whether the key had a value, which a former primary's last write may have changed unseen.
     pub fn relies_on_latest(&self, request: &WriteRequest) -> bool {

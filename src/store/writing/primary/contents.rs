@@ -1,25 +1,29 @@
-//! Gets the contents of the large values that a write reads or writes. A request that must wait for one is left for a
-//! retry, and holds neither its key nor its batch meanwhile.
+//! Gets the contents of the large values that a write reads or writes. A batch waits for them only briefly. A request
+//! whose content takes longer is left for a retry.
 
 use super::Primary;
+use super::batch::WriteBatch;
 use crate::base::refusal::RefusalKind;
 use crate::protocol::placement::Key;
 use crate::protocol::request::{WriteReply, WriteRequest};
 use crate::protocol::transactions::has_links;
 use crate::protocol::versions::{Entry, Value};
-use crate::store::large_values::{Missing, PATIENCE};
-use crate::sys::Instant;
+use crate::store::large_values::Missing;
 
 impl Primary {
     /// Returns true once this node has the contents of the key's latest entry, which a new primary may have read from
     /// another replica. Any write may have to restore that entry in a rollback.
-    pub(super) fn complete_latest(&self, key: Key<'_>, latest: &mut Option<Entry>) -> bool {
+    pub(super) fn complete_latest(
+        &self,
+        key: Key<'_>,
+        latest: &mut Option<Entry>,
+        batch: &mut WriteBatch<'_>,
+    ) -> bool {
         let Some(entry) = latest.as_mut().filter(|entry| has_links(entry)) else {
             return true;
         };
-        let deadline = Instant::now() + PATIENCE;
         self.large_values
-            .complete_entry(key, entry, None, deadline)
+            .complete_entry(key, entry, None, batch.contents_deadline())
             .is_ok()
     }
 
@@ -28,6 +32,7 @@ impl Primary {
         &self,
         key: Key<'_>,
         request: &WriteRequest,
+        batch: &mut WriteBatch<'_>,
     ) -> Result<Option<Value>, WriteReply> {
         let Some(value) = request
             .value
@@ -46,7 +51,7 @@ impl Primary {
         }
         match self
             .large_values
-            .complete(key, value, None, Instant::now() + PATIENCE)
+            .complete(key, value, None, batch.contents_deadline())
         {
             Ok(whole) => Ok(Some(whole)),
             Err(Missing::OnItsWay) => Err(WriteReply::Pending),

@@ -33,7 +33,7 @@ impl Primary {
         mut before: Option<Entry>,
         batch: &mut WriteBatch<'_>,
     ) -> Option<Execution> {
-        if !self.complete_latest(locked.key, &mut before) {
+        if !self.complete_latest(locked.key, &mut before, batch) {
             return None;
         }
         let requests = batch.requests;

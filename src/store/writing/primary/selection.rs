@@ -101,17 +101,16 @@ impl Primary {
                 continue;
             }
             // The condition comes first, because the patch of an outdated write has a base that nobody needs.
-            let large_value = match verdict
-                .is_ok()
-                .then(|| self.complete_request(locked.key, request))
-            {
-                Some(Err(reply)) => {
-                    batch.replies[index] = reply;
-                    continue;
+            let mut large_value = None;
+            if verdict.is_ok() {
+                match self.complete_request(locked.key, request, batch) {
+                    Ok(value) => large_value = value,
+                    Err(reply) => {
+                        batch.replies[index] = reply;
+                        continue;
+                    }
                 }
-                Some(Ok(value)) => value,
-                None => None,
-            };
+            }
             // This fails if a result has arrived since the deduplication step, or if a peer has asked about
             // the write and may execute it. The sender must then retry.
             if !request.is_only_attempt && !self.dedup.recent.begin(request.id, point, now) {
