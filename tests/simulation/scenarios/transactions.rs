@@ -384,7 +384,7 @@ fn transactions_without_conditions_do_not_mix_their_writes() {
 
 #[test]
 fn an_aborted_round_does_not_undo_the_commit_of_the_round_before_it() {
-    simulate_timed(2, || {
+    simulate_timed(10, || {
         let (cluster, one, other) = with_two_keys("");
         let (slow, compared) = (key_of("c", [1, 2, 3]), key_of("d", [3, 2, 1]));
         // The second round begins when the first has committed, but has yet to release `one`.

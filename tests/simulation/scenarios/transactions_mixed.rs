@@ -68,7 +68,7 @@ fn a_node_of_the_previous_release_joins_while_writes_wait_for_its_rebalance() {
 
 #[test]
 fn a_node_that_joins_together_with_one_of_the_previous_release_begins_no_transaction() {
-    simulate_seeds(4, |seed| {
+    simulate_seeds(12, |seed| {
         let mut cluster = cluster_of(3, seed, "");
         // Host 4 joins while host 1 is waiting for the members to pause, and learns late which release host 5 runs.
         cluster.spoil(&[1], &[2], Link::DelaysCalls("pause_transactions", ms(450)));
