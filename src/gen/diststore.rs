@@ -4874,6 +4874,8 @@ pub struct Rejection {
   pub is_disk_full: Option<bool>,
   /// True if the replica is still copying a large value of the write, which must be sent again.
   pub lacks_content: Option<bool>,
+  /// True if the replica lacks the content, and is going to copy the key from the sender in the sender's placement.
+  pub is_newcomer: Option<bool>,
 }
 
 impl Rejection {
@@ -4886,6 +4888,7 @@ impl Rejection {
       kind: None,
       is_disk_full: None,
       lacks_content: None,
+      is_newcomer: None,
     }
   }
 }
@@ -4900,6 +4903,7 @@ impl TSerializable for Rejection {
     let mut f_5: Option<RefusalKind> = None;
     let mut f_6: Option<bool> = None;
     let mut f_7: Option<bool> = None;
+    let mut f_8: Option<bool> = None;
     loop {
       let field_ident = i_prot.read_field_begin()?;
       if field_ident.field_type == TType::Stop {
@@ -4935,6 +4939,10 @@ impl TSerializable for Rejection {
           let val = i_prot.read_bool()?;
           f_7 = Some(val);
         },
+        8 => {
+          let val = i_prot.read_bool()?;
+          f_8 = Some(val);
+        },
         _ => {
           i_prot.skip(field_ident.field_type)?;
         },
@@ -4950,6 +4958,7 @@ impl TSerializable for Rejection {
       kind: f_5,
       is_disk_full: f_6,
       lacks_content: f_7,
+      is_newcomer: f_8,
     };
     Ok(ret)
   }
@@ -4991,6 +5000,11 @@ impl TSerializable for Rejection {
       o_prot.write_bool(fld_var)?;
       o_prot.write_field_end()?
     }
+    if let Some(fld_var) = self.is_newcomer {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 8))?;
+      o_prot.write_bool(fld_var)?;
+      o_prot.write_field_end()?
+    }
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
   }
@@ -5006,6 +5020,7 @@ impl Default for Rejection {
       kind: None,
       is_disk_full: Some(false),
       lacks_content: Some(false),
+      is_newcomer: Some(false),
     }
   }
 }

@@ -111,8 +111,13 @@ impl StoreLimits {
     /// Checks that `growth` more bytes fit into memory when `used` bytes are taken.
     pub(crate) fn check_memory(&self, growth: usize, used: usize) -> Result<(), StoreError> {
         if growth > 0 && used.saturating_add(growth) > self.memory {
+            let needed = if growth > self.memory / 8 {
+                format!(", and the write needs {growth} more")
+            } else {
+                String::new()
+            };
             return Err(RefusalKind::OutOfSpace.because(format!(
-                "the memory for keys and values is full ({used} bytes are used); delete keys, add \
+                "the memory for keys and values is full ({used} bytes are used{needed}); delete keys, add \
                  nodes or raise --max-memory"
             )));
         }

@@ -177,7 +177,7 @@ fn scripts_and_subscriptions_may_use_the_memory_that_keys_leave_free() {
 }
 
 #[test]
-fn a_stored_value_that_is_too_large_for_the_container_can_change_but_not_grow() {
+fn a_stored_value_that_is_too_large_for_the_container_can_change_and_grows_only_in_parts() {
     long_test!();
     let (_machine, directory) = (machine(), tempfile::tempdir().unwrap());
     let data = format!("--data={}", directory.path().display());
@@ -191,7 +191,11 @@ fn a_stored_value_that_is_too_large_for_the_container_can_change_but_not_grow() 
     let mut client = connect(&node);
     assert_eq!(client.call("SETRANGE k 0 y"), ":9000000");
     assert_eq!(client.call("EXPIRE k 1000"), ":1");
-    assert!(client.call("APPEND k z").contains("at most 8738133"));
+    let longer = format!("SET k {}", "z".repeat(9_000_001));
+    for write in [&longer, "SETRANGE other 8999999 x"] {
+        assert!(client.call(write).contains("at most 8738133"));
+    }
+    assert_eq!(client.call("APPEND k z"), ":9000001");
     assert_eq!(client.call("DEL k"), ":1");
 }
 

@@ -25,7 +25,7 @@ fn a_released_node_joins_only_while_all_collections_fit_into_a_message() {
         let mut command = Command::new(old.join("storeserver"));
         command.arg("--advertise=127.0.0.1").args(joining);
         let mut refused = NodeProcess::spawn_command(command, "released".into());
-        new.wait_for("more than 16 MiB");
+        new.wait_for("cannot join while list has");
         assert_eq!(push(&new, 1), ":201");
         refused.kill();
 

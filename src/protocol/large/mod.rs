@@ -9,8 +9,8 @@
 //! content copies it in *pieces*, and a node that only reads a little of it fetches single chunks. Every version has a
 //! random id, and every result is compared with the checksum in its link, so a wrong guess costs only a copy.
 //!
-//! Sending the changed chunks instead of a patch would need no base, but one `ZINCRBY` among a million members changes
-//! three leaves and their parents. That is about 10 kB on each link and disk, where its patch has 220 bytes.
+//! Sending the changed chunks instead of a patch would need no base, but one `ZINCRBY` changes three leaves and all
+//! branches above them. Each link and each disk would get kilobytes for a change of a few dozen bytes.
 //!
 //! | part | job |
 //! |---|---|

@@ -9,6 +9,7 @@ use std::time::Duration;
 use log::debug;
 
 use super::resolver::{Asker, Held, OVERDUE, READ_AT_ONCE, Resolver};
+use crate::base::log_limit::LogLimiter;
 use crate::base::refusal::StoreError;
 use crate::protocol::features::Feature;
 use crate::protocol::placement::{Key, KeyBytes};
@@ -40,6 +41,7 @@ pub(crate) struct Cleaner {
     /// For the records that are due, how many of their keys are known to hold no intent. Reading all keys of a large
     /// round can take several passes. The lock is held only briefly.
     cleared: Mutex<BTreeMap<Round, usize>>,
+    log: LogLimiter,
 }
 
 impl Cleaner {
@@ -49,6 +51,7 @@ impl Cleaner {
             storage: storage.clone(),
             resolver: resolver.clone(),
             cleared: Mutex::default(),
+            log: LogLimiter::default(),
         }
     }
 
@@ -86,8 +89,14 @@ impl Cleaner {
             }
         }
         let table = &self.storage.table;
+        if let Some((size, key)) = table.large.above(self.view.max_stored()).first() {
+            let key = Key::new(key);
+            self.log.warn(format_args!(
+                "a node of version 0.1.3 cannot join while {key} has {size} bytes; shrink it to 16 MiB or delete it"
+            ));
+            return false;
+        }
         table.internal.are_gone(self.view.node.time())
-            && table.large.above(self.view.max_stored()).is_empty()
     }
 
     fn clean_until(&self, deadline: Instant) {

@@ -123,7 +123,7 @@ impl LargeValues {
     }
 
     /// Returns `value` with the whole contents of all its links, ready for the table and the disk. Missing contents are
-    /// copied in the background from `holder`, or else from the holder that the value names. The call waits for short
+    /// copied in the background from `holder`, or else from any holder that the value names. The call waits for short
     /// ones until the deadline.
     pub fn complete(
         &self,

@@ -57,8 +57,16 @@ pub(super) fn with_patch(value: Value, patch: Option<Vec<u8>>) -> Value {
 /// # Errors
 /// Fails if the key is missing or too long, or if the version is invalid.
 pub fn decode_replicated(encoded: wire::Copy) -> Result<(Vec<u8>, PendingWrite), DecodeError> {
+    let has_links = encoded
+        .value
+        .as_deref()
+        .is_some_and(|value| links_in(value).next().is_some());
     let pair = wire::KeyValue::new(
-        encoded.key.or(encoded.linked_key),
+        if has_links {
+            encoded.key.or(encoded.linked_key)
+        } else {
+            encoded.key
+        },
         encoded.value,
         encoded.version,
         encoded.expires_at,

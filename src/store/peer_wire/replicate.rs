@@ -5,6 +5,7 @@ use super::entries::{check_entry, with_patch};
 use crate::base::location::Location;
 use crate::protocol::placement::{Key, ProcessId};
 use crate::protocol::request::WriteOutcome;
+use crate::protocol::transactions::links_in;
 use crate::protocol::versions::{Entry, Value};
 use crate::protocol::wire::primary_call::{put_id_field, read_id};
 use crate::rpc::binary::{
@@ -182,7 +183,10 @@ fn read_write<'a>(reader: &mut Reader<'a>) -> Option<EncodedWrite<'a>> {
     let linked_key = reader.optional(STRING, 13, Reader::bytes)?;
     let patch = reader.optional(STRING, 14, Reader::bytes)?;
     reader.stop()?;
-    let key = key.or(linked_key)?;
+    let key = match key {
+        None if links_in(value?).next().is_some() => linked_key?,
+        key => key?,
+    };
     check_entry(key, version).ok()?;
     let write = PendingWrite {
         id,

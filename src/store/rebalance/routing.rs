@@ -485,12 +485,26 @@ impl Routing {
         }
     }
 
-    /// Returns true if `node` has become a replica of `key` since the write began, and copies the key from the write's
-    /// coordinator unless it considers that process gone. That copy begins only after the write has ended.
-    pub(crate) fn is_newcomer(&self, write: &WriteTicket, key: Key<'_>, node: &ProcessId) -> bool {
-        let (coordinator, replicas) = (write.sequence().coordinator(), self.replicas.unwrap_or(0));
-        let mut placements = write.batch.placements.iter();
-        placements.all(|old| old.is_primary(coordinator, key) && !old.owns(node, key, replicas))
+    /// Returns true if this node has yet to copy `key` in the rebalance to this placement, and waits for `source` to
+    /// become drained for that. Nobody can read the key here until then.
+    pub(crate) fn is_newcomer(&self, key: Key<'_>, source: &ProcessId, placement_id: u64) -> bool {
+        let (Some(read), Some(replicas)) = (&self.read_placement, self.replicas) else {
+            return false;
+        };
+        let has_copied = |it: &Arc<Placement>| {
+            self.synced.contains(&it.id()) && it.owns(&self.me, key, replicas)
+        };
+        self.current().id() == placement_id
+            && !self.placements.iter().any(has_copied)
+            && read.owners(key, replicas).find(|it| !self.is_gone(it)) == Some(source)
+            && !self.drained_peers.contains(source)
+    }
+
+    /// Returns true if the write began before the current placement was known, so that no node can copy keys from this
+    /// one until the write has ended.
+    pub(crate) fn holds_up_rebalance(&self, write: &WriteTicket) -> bool {
+        let current = self.current().id();
+        write.batch.placements.iter().all(|it| it.id() != current)
     }
 
     /// Returns true if the process is not gone and is a replica of `key` in any placement on the list.

@@ -5,7 +5,7 @@
 //! Most writes need a single round, which runs on the thread that executes the primary's batch. Writes that
 //! take longer are handed to the thread for [stalled writes](super::stalled_writes).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,7 +21,6 @@ use super::stragglers::{Audience, Stragglers};
 use crate::diststore::ReplicateResult;
 use crate::protocol::placement::ProcessId;
 use crate::protocol::request::WriteReply;
-use crate::protocol::versions::Value;
 use crate::store::cluster::peers::Peers;
 use crate::store::cluster::view::View;
 use crate::store::dedup::deduplicator::Deduplicator;
@@ -142,14 +141,6 @@ impl Coordinator {
 
         // The targets are recomputed in every round, because replicas may have joined or died.
         let routing = self.view.routing().clone();
-        for Execution { writes, .. } in executions.iter_mut() {
-            // With a patch, a newcomer would copy its base, and then the result again in the rebalance.
-            if writes.await_only_newcomers(&routing) {
-                writes.change_forms(|entry| {
-                    entry.value = entry.value.take().map(Value::without_patch)
-                });
-            }
-        }
         let mut shipments = Shipment::plan(executions, &routing);
         let audience = audience_of(waiting, executions, &shipments);
         let on_reply = |replica: &ProcessId, reply: &ReplicateResult| {
@@ -171,18 +162,19 @@ impl Coordinator {
         // could leave an acknowledged write on fewer disks than promised.
         let mut may_retry_soon = self.storage.disk().wait(receipt);
 
-        let mut out_of_step = BTreeSet::new();
-        for mut shipment in shipments {
+        let (mut out_of_step, mut newcomers) = (BTreeSet::new(), BTreeMap::<_, Vec<_>>::new());
+        for shipment in &mut shipments {
             let mut failures = std::mem::take(&mut shipment.failures);
             let replica = &shipment.replica;
             for key in shipment.keys() {
                 let writes = &mut executions[key.index].writes;
                 match failures.remove(&key.index) {
                     None => writes.add_ack(replica.clone(), key.version),
-                    Some(Failure::Unknown) => may_retry_soon = false,
-                    Some(Failure::Copying) => {
-                        may_retry_soon &= writes.on_copying(replica, key.version, &routing)
-                    }
+                    Some(Failure::Unknown | Failure::Copying) => may_retry_soon = false,
+                    Some(Failure::Newcomer) => newcomers
+                        .entry(key.index)
+                        .or_default()
+                        .push(replica.clone()),
                     Some(Failure::Newer(newer, committed)) => {
                         // The replica has sent a committed entry that this node missed. Storing it replaces the
                         // outdated write here, and lets this node pass the entry on to the other replicas.
@@ -219,6 +211,11 @@ impl Coordinator {
                     Some(Failure::OutOfStep) => _ = out_of_step.insert(replica.clone()),
                 }
             }
+        }
+        for (index, newcomers) in newcomers {
+            let keys = shipments.iter().flat_map(Shipment::keys);
+            let asked = keys.filter(|key| key.index == index).count();
+            may_retry_soon &= executions[index].writes.excuse(newcomers, asked, &routing);
         }
         for replica in &out_of_step {
             self.catch_up_with(replica);

@@ -28,7 +28,7 @@
 //! | Replaying | `on_newer`, `on_own` | The replay is marked as superseded. |
 //! | Replaying, superseded | `replay_again` | The mark is cleared, and the replay starts again. |
 //! | any | `add_ack` | The replica is removed from the targets. |
-//! | any | `on_copying`, from a newcomer | The same. |
+//! | any | `excuse` | The same for newcomers, if no other target is left. |
 //! | any | `finish` | The writes end, and the replicas may mark them as committed. |
 //! | any | `into_ticket` | The writes stay pending, and the replicas replay them. |
 //!
@@ -39,10 +39,10 @@
 //!
 //! # Newcomers
 //!
-//! A *newcomer* has become a replica since the writes began. It may need seconds to copy a large value, and the writes
-//! of all keys that move would wait for that. So it is asked only when all other replicas have the writes, and any
-//! answer but a fence will do. The answer shows that it still counts on this process, so that its own copy of the key
-//! is yet to come, and finds the writes at whichever source.
+//! A new replica may need seconds to copy a large value. If the members change meanwhile, the writes of all keys that
+//! move would wait for that. So the writes end without a *newcomer*, which is a replica that says that it is yet to copy
+//! the key from this process. That copy begins only after the writes have ended. If the newcomer starts again with
+//! another source, it finds the writes there too, because all other replicas had them before it was asked.
 
 use std::sync::Arc;
 
@@ -51,7 +51,6 @@ use smallvec::{SmallVec, smallvec};
 use crate::base::refusal::{RefusalKind, StoreError};
 use crate::protocol::placement::{Key, KeyBytes, ProcessId};
 use crate::protocol::request::{WriteId, WriteOutcome};
-use crate::protocol::transactions::has_links;
 use crate::protocol::versions::{Entry, Value, rollback_of};
 use crate::store::rebalance::{Routing, WriteTicket};
 use crate::store::replicated_write::{PendingWrite, Sum};
@@ -321,45 +320,19 @@ impl KeyWrites {
         are_replicated
     }
 
-    /// Returns true if the last write has a large value, and `replica` is going to copy the key in a rebalance.
-    fn is_optional_for(&self, replica: &ProcessId, routing: &Routing) -> bool {
-        self.last().is_some_and(has_links) && routing.is_newcomer(&self.ticket, self.key(), replica)
-    }
-
-    /// Returns true if the last write has a large value, and only newcomers have yet to answer.
-    pub(super) fn await_only_newcomers(&self, routing: &Routing) -> bool {
-        let mut are_newcomers = self.last().is_some_and(has_links);
-        if are_newcomers {
-            routing.visit_targets(&self.ticket, self.key(), |replica| {
-                are_newcomers &= self.is_optional_for(replica, routing)
-            });
-        }
-        are_newcomers
-    }
-
-    /// Visits the replicas that get the writes in the next round. The newcomers get a large value last.
-    pub(super) fn visit_next_targets(&self, routing: &Routing, mut visit: impl FnMut(&ProcessId)) {
-        let is_last_round = self.await_only_newcomers(routing);
-        routing.visit_targets(&self.ticket, self.key(), |replica| {
-            if is_last_round || !self.is_optional_for(replica, routing) {
-                visit(replica);
-            }
-        });
-    }
-
-    /// Handles the reply that `replica` is still copying the large value of this `version`. Returns true if the writes
-    /// need not wait for that.
-    pub(super) fn on_copying(
+    /// Counts the replicas that have just answered as [newcomers](self#newcomers) as having the writes, if that is safe.
+    /// `asked` is the number of replicas to which the round has sent them. Returns true if it has.
+    pub(super) fn excuse(
         &mut self,
-        replica: &ProcessId,
-        version: i64,
+        newcomers: Vec<ProcessId>,
+        asked: usize,
         routing: &Routing,
     ) -> bool {
-        let is_excused = version == self.version() && self.is_optional_for(replica, routing);
-        if is_excused {
-            self.ticket.add_ack(replica.clone());
+        let is_safe = newcomers.len() == asked && routing.holds_up_rebalance(&self.ticket);
+        if is_safe {
+            newcomers.into_iter().for_each(|it| self.ticket.add_ack(it));
         }
-        is_excused
+        is_safe
     }
 
     /// Returns the version of the last write, which is the key's version after the commit.

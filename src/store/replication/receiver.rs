@@ -121,7 +121,7 @@ impl ReplicaReceiver {
         if is_fenced() || self.view.routing().awaits_verdict {
             return fenced_reply(self.view.routing().current().id());
         }
-        let lacking = self.add_contents(primary, &mut writes);
+        let lacking = self.add_contents(primary, placement_id, &mut writes);
         let pending = self.storage.pending.of(primary);
         let current = self.view.routing().current().id();
         // Check again now that the list is locked. If the sender has just been declared down, this node may
@@ -257,6 +257,7 @@ impl ReplicaReceiver {
     fn add_contents(
         &self,
         sender: &ProcessId,
+        placement_id: u64,
         writes: &mut [Received<'_>],
     ) -> BTreeMap<usize, Box<Rejection>> {
         let (mut lacking, mut deadline) = (BTreeMap::new(), None);
@@ -279,14 +280,17 @@ impl ReplicaReceiver {
                 continue;
             }
             let deadline = *deadline.get_or_insert_with(|| Instant::now() + PATIENCE);
+            // A newcomer that began to copy now would get another version in the rebalance, and copy that too.
+            let is_newcomer = self.view.routing().is_newcomer(*key, sender, placement_id);
+            let holder = (!is_newcomer).then_some(&sender.location);
             if self
                 .large_values
-                .complete_entry(*key, entry, Some(&sender.location), deadline)
+                .complete_entry(*key, entry, holder, deadline)
                 .is_err()
             {
                 let mut rejection =
                     rejected(RefusalKind::Unavailable.because("this replica is copying the value"));
-                rejection.lacks_content = Some(true);
+                (rejection.lacks_content, rejection.is_newcomer) = (Some(true), Some(is_newcomer));
                 lacking.insert(index, rejection);
             }
         }

@@ -13,6 +13,7 @@ use std::collections::BTreeSet;
 use super::execution::Execution;
 use super::key_writes::KeyWrites;
 use crate::protocol::placement::ProcessId;
+use crate::protocol::transactions::has_links;
 use crate::store::cluster::view::View;
 use crate::store::dedup::deduplicator::Deduplicator;
 use crate::store::rebalance::Routing;
@@ -57,6 +58,21 @@ pub(super) fn start_replays(view: &View, storage: &Storage, executions: &mut Vec
         }
         // This removes the coordinator's list only if the list is empty.
         storage.pending.forget(&coordinator);
+    }
+}
+
+/// Starts the replays of large values again if a rebalance waits for them, because a replica may need seconds to copy
+/// such a value. A replay may begin at any time.
+pub(super) fn restart_slow_replays(view: &View, executions: &mut [Execution]) {
+    for replay in executions.iter_mut().filter(|it| it.replay_of.is_some()) {
+        let writes = &mut replay.writes;
+        if writes.entries().any(|(_, entry)| has_links(entry))
+            && !writes.is_superseded()
+            && view.routing().is_later_than(writes.ticket())
+        {
+            let (ticket, _) = view.take_ticket();
+            view.return_tickets([writes.replay_again(ticket, None)]);
+        }
     }
 }
 

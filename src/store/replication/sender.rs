@@ -70,6 +70,8 @@ pub(super) enum Failure {
     Rejected(StoreError),
     /// The replica is still copying a large value, and must get the write again.
     Copying,
+    /// The same, but the replica is a [newcomer](super::key_writes#newcomers).
+    Newcomer,
     /// There was no answer, so the replica may or may not have stored the write.
     Unknown,
 }
@@ -92,7 +94,7 @@ impl Shipment {
         let mut shipments: Vec<Shipment> = Vec::new();
         for (index, Execution { writes, .. }) in executions.iter().enumerate() {
             let (coordinator, version) = (writes.ticket().sequence(), writes.version());
-            writes.visit_next_targets(routing, |replica| {
+            routing.visit_targets(writes.ticket(), writes.key(), |replica| {
                 let is_same = |it: &Shipment| {
                     it.replica == *replica && Arc::ptr_eq(&it.coordinator, coordinator)
                 };
@@ -301,6 +303,9 @@ fn decode_rejection(rejection: wire::Rejection) -> Failure {
     if let Some(newer) = rejection.newer {
         let committed = rejection.finished.and_then(from_read_result);
         return Failure::Newer(newer, committed);
+    }
+    if rejection.is_newcomer == Some(true) {
+        return Failure::Newcomer;
     }
     if rejection.lacks_content == Some(true) {
         return Failure::Copying;

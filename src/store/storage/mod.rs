@@ -29,7 +29,7 @@ use self::recovered::Recovered;
 use self::snapshots::Snapshots;
 use crate::base::error::Error;
 use crate::base::refusal::{RefusalKind, StoreError};
-use crate::protocol::large::Link;
+use crate::protocol::large::{Attachment, Link};
 use crate::protocol::limits::{DEFAULT_COLLECTION, MAX_COLLECTION, MAX_VALUE, StoreLimits};
 use crate::protocol::placement::Key;
 use crate::protocol::transactions::{Intent, is_record};
@@ -271,7 +271,7 @@ impl Storage {
                 Some(intent) => intent.new_value(),
                 None => entry.value.as_deref(),
             };
-            if let Err(refusal) = self.check_room_for_value(used, key, value) {
+            if let Err(refusal) = self.check_room_for_value(used, key, value, entry.attachment()) {
                 // The release of an intent needs no more room than the intent has.
                 if Intent::of(self.table.read(key).as_ref()).is_none() {
                     return Err(refusal);
@@ -288,6 +288,7 @@ impl Storage {
         used: &mut Usage,
         key: Key<'_>,
         value: Option<&[u8]>,
+        attachment: Option<&Attachment>,
     ) -> Result<(), StoreError> {
         let length = value.map_or(0, <[u8]>::len);
         self.disk()
@@ -308,9 +309,10 @@ impl Storage {
             }
         } else {
             self.limits.check_sizes(key.bytes.len(), length)?;
-            if let Some(container) = self.memory.container() {
-                container.check_value(length, self.memory.counted(*used), stored_size)?;
-            }
+        }
+        if let Some(container) = self.memory.container() {
+            let written = length + attachment.map_or(0, Attachment::patch_len);
+            container.check_value(written, self.memory.counted(*used), stored_size)?;
         }
         // The check costs a lookup in the table, which is wasted if there is no memory limit.
         if self.memory.limit().is_some() {

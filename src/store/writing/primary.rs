@@ -12,7 +12,7 @@
 //! 7. Hand the writes to the coordinator, which replicates and commits them.
 //!
 //! The requests that were not selected take the same steps in a further pass. `steps` has the rules for transactions,
-//! and `contents` those for large values.
+//! and `contents` those for large values. Any step may use `refusals`.
 //!
 //! A key that cannot proceed does not hold up the other keys in its batch. Every reply starts out as
 //! [`WriteReply::Pending`], so a step can simply drop a request from the batch. The sender then retries
@@ -21,6 +21,7 @@
 mod batch;
 mod contents;
 mod preparation;
+mod refusals;
 mod selection;
 mod steps;
 

@@ -141,6 +141,45 @@ fn a_large_value_that_is_slow_to_copy_holds_up_no_other_key() {
 }
 
 #[test]
+fn a_restart_holds_up_no_other_key_while_a_large_value_is_copied() {
+    simulate_seeds(8, |seed| {
+        let mut cluster = cluster_of(4, seed, "");
+        let [primary, next, third, outsider] = owners("list");
+        fill_list(primary, "list", 100);
+        let slow = Link::DelaysCalls("read_piece", ms(150));
+        cluster.spoil(
+            &[primary, outsider],
+            &[primary, next, third, outsider],
+            slow,
+        );
+        // The replicas replay the last push, or the next primary makes one. Either waits for the outsider's copy.
+        let is_replayed = seed / 2 % 2 == 0;
+        cluster.spoil(
+            &[primary],
+            &[next, third],
+            Link::DelaysCalls("mark_committed", ms(5_000)),
+        );
+        assert_eq!(call(primary, "RPUSH list x"), ":101");
+        if !is_replayed {
+            sleep(ms(6_000));
+        }
+        cluster.kill_with_proof(&[primary]);
+        let stream = connect(next);
+        (&stream).write_all(&encode("RPUSH list x")).unwrap();
+        sleep(ms(3_000));
+        cluster.start_with(primary, &format!("-h {}", location(next)));
+        assert_others_go_on(&[next, third], || sleep(ms(8_000)));
+        let least = 101 + usize::from(Resp::new(&stream).receive().unwrap() == ":102");
+        cluster.heal();
+        cluster.settle();
+        cluster.kill_with_proof(&[next]);
+        cluster.settle();
+        let found: usize = call(primary, "LLEN list")[1..].parse().unwrap();
+        assert!((least..=102).contains(&found), "{found} of {least}");
+    });
+}
+
+#[test]
 fn a_change_is_acknowledged_only_when_every_replica_has_the_whole_value() {
     simulate_seeds(4, |seed| {
         let cluster = cluster_of(3, seed, "--replicas 2");

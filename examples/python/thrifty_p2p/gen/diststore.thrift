@@ -679,6 +679,8 @@ struct Rejection {
     6: optional bool is_disk_full,
     /** True if the replica is still copying a large value of the write, which must be sent again. */
     7: optional bool lacks_content,
+    /** True if the replica lacks the content, and is going to copy the key from the sender in the sender's placement. */
+    8: optional bool is_newcomer,
 }
 
 /** The result of `replicate`. */

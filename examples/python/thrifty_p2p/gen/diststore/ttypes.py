@@ -1296,6 +1296,7 @@ class Rejection(TBase):
      - kind: The kind of the refusal, if `newer` is absent.
      - is_disk_full: True if the space that the replica lacks is on its disk, and false if it is memory.
      - lacks_content: True if the replica is still copying a large value of the write, which must be sent again.
+     - is_newcomer: True if the replica lacks the content, and is going to copy the key from the sender in the sender's placement.
 
     """
 
@@ -1307,10 +1308,11 @@ class Rejection(TBase):
         'kind',
         'is_disk_full',
         'lacks_content',
+        'is_newcomer',
     )
 
 
-    def __init__(self, index=None, reason=None, newer=None, finished=None, kind=None, is_disk_full=None, lacks_content=None,):
+    def __init__(self, index=None, reason=None, newer=None, finished=None, kind=None, is_disk_full=None, lacks_content=None, is_newcomer=None,):
         self.index = index
         self.reason = reason
         self.newer = newer
@@ -1318,6 +1320,7 @@ class Rejection(TBase):
         self.kind = kind
         self.is_disk_full = is_disk_full
         self.lacks_content = lacks_content
+        self.is_newcomer = is_newcomer
 
 
 class ReplicateResult(TBase):
@@ -2618,6 +2621,7 @@ Rejection.thrift_spec = (
     (5, TType.I32, 'kind', None, None, ),  # 5
     (6, TType.BOOL, 'is_disk_full', None, None, ),  # 6
     (7, TType.BOOL, 'lacks_content', None, None, ),  # 7
+    (8, TType.BOOL, 'is_newcomer', None, None, ),  # 8
 )
 all_structs.append(ReplicateResult)
 ReplicateResult.thrift_spec = (
