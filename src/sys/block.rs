@@ -1,10 +1,12 @@
 //! `Block`: a short run of shared bytes, whose memory the next block of its size reuses on any thread.
 //!
 //! glibc keeps freed memory in the arena that it came from. The leaves of a large value are replaced by whichever thread
-//! changes it, so without this module each arena would grow to the size of the value.
+//! changes it, so without this module each arena would grow to the size of the value. For the same reason, glibc is told
+//! to return its free pages to the system once many blocks have been freed.
 
 use std::ops::Deref;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -15,6 +17,9 @@ const CLASSES: usize = 32;
 
 /// A spare block is freed after one to two of these periods.
 const PERIOD: Duration = Duration::from_secs(1);
+
+/// The pages are returned each time that blocks of so many bytes have been freed.
+const TRIM_BYTES: usize = 4 << 20;
 
 struct Spare {
     blocks: Vec<Arc<[u8]>>,
@@ -30,9 +35,23 @@ static SPARE: [Mutex<Spare>; CLASSES] = [const {
     })
 }; CLASSES];
 static PERIOD_BEGAN: Mutex<Option<Instant>> = Mutex::new(None);
+static UNTRIMMED: AtomicUsize = AtomicUsize::new(0);
 
 fn spare_for(len: usize) -> Option<&'static Mutex<Spare>> {
     SPARE.get(len.checked_sub(1)? / STEP)
+}
+
+/// By itself, glibc returns only the end of an arena, which a single allocation can keep in place.
+#[allow(unsafe_code)] // No library offers this function to safe code.
+fn return_free_pages() {
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
+    {
+        // SAFETY: This is the signature in glibc's `malloc.h`. The function takes no pointer, and locks each arena.
+        unsafe extern "C" {
+            safe fn malloc_trim(pad: usize) -> std::ffi::c_int;
+        }
+        malloc_trim(0);
+    }
 }
 
 #[derive(Clone, Default)]
@@ -85,18 +104,29 @@ impl Block {
             spare.unused = needed.len();
             let freed_without_the_lock = std::mem::replace(&mut spare.blocks, needed);
             drop(spare);
-            drop(freed_without_the_lock);
+            UNTRIMMED.fetch_add(
+                freed_without_the_lock.iter().map(|it| it.len()).sum(),
+                Relaxed,
+            );
+        }
+        if UNTRIMMED.load(Relaxed) >= TRIM_BYTES {
+            UNTRIMMED.store(0, Relaxed);
+            return_free_pages();
         }
     }
 }
 
 impl Drop for Block {
     fn drop(&mut self) {
-        if !self.is_shared()
-            && let Some(bytes) = self.bytes.take()
-            && let Some(spare) = spare_for(bytes.len())
-        {
-            spare.lock().blocks.push(bytes);
+        if self.is_shared() {
+            return;
+        }
+        let Some(bytes) = self.bytes.take() else {
+            return;
+        };
+        match spare_for(bytes.len()) {
+            Some(spare) => spare.lock().blocks.push(bytes),
+            None => _ = UNTRIMMED.fetch_add(bytes.len(), Relaxed),
         }
     }
 }

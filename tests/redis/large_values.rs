@@ -6,7 +6,9 @@ use thrifty_p2p::client::StoreClient;
 
 use crate::common::network::free_port;
 use crate::common::stores::{Stores, settle};
-use crate::common::{NodeProcess, SOON, ended, eventually, run, run_with_input};
+use crate::common::{
+    NodeProcess, SOON, anonymous_kilobytes, ended, eventually, run, run_with_input,
+};
 use crate::resp::Resp;
 use crate::{REDIS, connect, start};
 
@@ -130,4 +132,18 @@ fn a_field_whose_name_fills_a_whole_value_is_refused() {
         "{reply}"
     );
     assert_eq!(redis.call("EXISTS h"), ":0");
+}
+
+#[test]
+fn the_memory_of_a_deleted_collection_returns_to_the_system() {
+    let node = start(&[]);
+    let (mut redis, empty) = (connect(&node), anonymous_kilobytes(&node));
+    fill(&mut redis, "h", 60_000);
+    // This lies behind the hash in the allocator's memory.
+    fill(&mut redis, "kept", 500);
+    assert!(anonymous_kilobytes(&node) > empty + 60_000);
+    assert_eq!(redis.call("DEL h"), ":1");
+    eventually("the memory has returned", SOON, || {
+        anonymous_kilobytes(&node) < empty + 20_000
+    });
 }
