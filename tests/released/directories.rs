@@ -24,7 +24,7 @@ struct Release {
 /// The directory of a node, and its options.
 type Node = (&'static str, &'static str);
 
-const RELEASES: [Release; 6] = [
+const RELEASES: [Release; 7] = [
     Release {
         commit: "659c03a",
         stopped_at: 1_797_720_060,
@@ -55,6 +55,12 @@ const RELEASES: [Release; 6] = [
     Release {
         commit: "74690698",
         stopped_at: 1_799_066_717,
+        clusters: &[(".", WITH_PROVENANCE)],
+    },
+    // Format 4, with a large value of each type, each as a snapshot and its patches.
+    Release {
+        commit: "65850adb",
+        stopped_at: 1_799_118_640,
         clusters: &[(".", WITH_PROVENANCE)],
     },
 ];
