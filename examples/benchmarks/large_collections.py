@@ -76,11 +76,11 @@ def step(connections: list[Connection], commands: list[str]) -> float:
 def write(server: Server, name: str, count: int, clients: int, seconds: float) -> tuple[int, float]:
     """Keeps changing a collection of `count` items. Returns the number of writes, and their rate."""
     kind, change, restore = WRITES[name]
-    connections = [Connection(server.port) for _ in range(clients)]
+    key, connections = f"{kind}{count}", [Connection(server.port) for _ in range(clients)]
     end, writes, spent = time.monotonic() + seconds, 0, 0.0
     while time.monotonic() < end:
         drawn = [
-            {"key": f"{kind}{count}", "name": name_of(random.randrange(count)), "number": random.randrange(10**6)}
+            {"key": key, "name": name_of(random.randrange(count)), "number": random.randrange(10**6)}
             for _ in connections
         ]
         spent += step(connections, [change.format_map(words) for words in drawn])
@@ -123,7 +123,8 @@ def traffic(servers: list[Server]) -> list[int]:
     """Returns the bytes so far on the network, and on the disk of each server."""
     disks = [Path(f"/proc/{server.process.pid}/io").read_text() for server in servers]
     loopback = Path("/proc/net/dev").read_text().partition("lo:")[2]
-    return [int(text.split()[0]) for text in [loopback, *(disk.partition("\nwrite_bytes:")[2] for disk in disks)]]
+    written = [disk.partition("\nwrite_bytes:")[2] for disk in disks]
+    return [int(text.split()[0]) for text in [loopback, *written]]
 
 
 def curve(servers: list[Server], seconds: float) -> dict[str, str]:

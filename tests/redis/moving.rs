@@ -161,13 +161,12 @@ fn keys_that_cannot_be_copied_are_named_and_the_others_are_copied() {
         "set {} 1, select 16, set far 1",
         "k".repeat(65_532)
     ));
-    let lists = "local s = string.rep('x',2^20) for i = 1,67 do redis.call('rpush',i > 17 and 'huge' or 'long',s) end";
+    let lists = "local s = string.rep('x',2^20) for i = 1,274 do redis.call('rpush',i > 17 and 'huge' or 'long',s) end";
     scene.redis(&eval(lists, "0"));
     let mut expected = vec![
         "database 0, key \"events\": the type stream",
-        "\"large\": the value is larger",
-        "\"long\": the value is larger",
-        "\"huge\": the value is larger",
+        "\"large\": the value is too large",
+        "\"huge\": the value is too large",
         "1/a\": the store reserves",
         "kk…\": the key is longer",
         "database 16, key \"far\"",
@@ -178,8 +177,8 @@ fn keys_that_cannot_be_copied_are_named_and_the_others_are_copied() {
     } else {
         skip(format!("{} has no hash fields that expire", program()));
     }
-    let summary = format!(" 1 key; cannot copy {} keys\n", expected.len());
-    for (status, option, stored) in [(2, "--check", ":0"), (2, "", ":1"), (0, "--skip-bad", ":1")] {
+    let summary = format!(" 2 keys; cannot copy {} keys\n", expected.len());
+    for (status, option, stored) in [(2, "--check", ":0"), (2, "", ":2"), (0, "--skip-bad", ":2")] {
         let output = scene.says(status, &format!("{LOAD} {option}"), &summary);
         assert!(
             expected.iter().all(|line| output.contains(line)),

@@ -19,7 +19,7 @@ fn fields(text: &str, separator: char) -> BTreeMap<String, String> {
 fn info_follows_the_memory_and_the_work_of_the_node() {
     let node = start(&["--max-memory=1.5gb"]);
     let (mut client, info) = (connect(&node), || fields(&connect(&node).call("INFO"), ':'));
-    client.call("SETRANGE k 3145728 x");
+    client.call(&format!("SET k {}", "x".repeat(3 << 20)));
     assert_eq!(info()["used_memory_human"], "3.00M");
     client.call("DEL k");
     let number = |name: &str| info()[name].parse::<f64>().unwrap();

@@ -59,10 +59,10 @@ fn a_directory_that_is_not_this_nodes_to_use_is_left_as_it_is() {
     assert!(why.contains("belongs to the cluster"), "{why}");
     let state = data.join("node.json");
     let text = fs::read_to_string(&state).unwrap();
-    fs::write(&state, text.replace("\"format\": 1", "\"format\": 4")).unwrap();
+    fs::write(&state, text.replace("\"format\": 1", "\"format\": 5")).unwrap();
     let why = refused(&data, &[]);
     assert!(
-        why.contains("has format 4") && why.contains("use a newer version"),
+        why.contains("has format 5") && why.contains("use a newer version"),
         "{why}"
     );
     fs::write(&state, text.replace("\"replicas\": 3", "\"replicas\": 1")).unwrap();
