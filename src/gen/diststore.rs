@@ -9700,7 +9700,8 @@ pub trait TStoreSyncClient : locator::TLocatorSyncClient {
   /// Looks writes up in this node's result cache. Version 0 in a result means that the node does not
   /// know the write, and -2 means that the result is not certain yet.
   fn recall_writes(&mut self, ids: Vec<WriteId>) -> thrift::Result<Vec<WriteResult>>;
-  /// Reads keys from this node's own table, as their replica in the given placement. Large values are links.
+  /// Reads keys from this node's own table, as their replica in the given placement. Large values are links. The
+  /// list ends early when the reply is full, or before a key whose write stays pending.
   fn fetch_as_owner(&mut self, keys: Vec<Vec<u8>>, placement_id: i64) -> thrift::Result<Vec<ReadResult>>;
   /// Returns the chunk of a large value that has `count` records from the position `first` on.
   #[allow(unused_variables)]
@@ -11571,7 +11572,8 @@ pub trait StoreSyncHandler : locator::LocatorSyncHandler {
   /// Looks writes up in this node's result cache. Version 0 in a result means that the node does not
   /// know the write, and -2 means that the result is not certain yet.
   fn handle_recall_writes(&self, ids: Vec<WriteId>) -> thrift::Result<Vec<WriteResult>>;
-  /// Reads keys from this node's own table, as their replica in the given placement. Large values are links.
+  /// Reads keys from this node's own table, as their replica in the given placement. Large values are links. The
+  /// list ends early when the reply is full, or before a key whose write stays pending.
   fn handle_fetch_as_owner(&self, keys: Vec<Vec<u8>>, placement_id: i64) -> thrift::Result<Vec<ReadResult>>;
   /// Returns the chunk of a large value that has `count` records from the position `first` on.
   #[allow(unused_variables)]

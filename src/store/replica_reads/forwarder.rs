@@ -77,8 +77,10 @@ impl Item for ReadRequest {
 pub(crate) enum ReadReply {
     /// The entry that the replica holds, or None if it has no entry for the key.
     Held(Option<Entry>),
-    /// The values of earlier keys filled the reply, so this key must be requested again.
+    /// The reply has ended before this key, which must be requested again. Usually, earlier values have filled it.
     NoRoom,
+    /// A write of the key stays pending, for example while a new replica copies its large value.
+    Pending,
     /// The replica did not reply.
     Unreachable {
         /// Whether the connection was refused.
@@ -181,12 +183,11 @@ fn fetch_batch(
     let results = client.receive(|receiver| receiver.fetch_as_owner(Vec::new(), 0))?;
     let entries = results.into_iter().map(from_read_result);
     let mut replies: Vec<ReadReply> = entries.map(ReadReply::Held).collect();
-    // Mark the keys that the reply left out as `NoRoom`, so that they are requested again. An empty reply
-    // means that the replica refused the call. It is not padded, because repeating the call would make no
-    // progress.
-    if !replies.is_empty() {
-        replies.resize_with(requests.len(), || ReadReply::NoRoom);
+    // Only a pending write keeps the first key out of a reply. It must not hold up the other keys.
+    if replies.is_empty() {
+        replies.push(ReadReply::Pending);
     }
+    replies.resize_with(requests.len(), || ReadReply::NoRoom);
     Ok(replies)
 }
 

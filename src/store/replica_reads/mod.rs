@@ -182,7 +182,11 @@ impl Lookup {
             while !remote.is_empty() && Instant::now() < deadline {
                 remote = self.read_remote_keys(remote, &mut results);
             }
-            if results.iter().all(Option::is_some) || !self.view.pause_until(deadline) {
+            // A primary goes on with the keys that it has, and the writes of the others are retried.
+            let is_enough =
+                purpose == Purpose::WriteAsPrimary && results.iter().any(Option::is_some);
+            if is_enough || results.iter().all(Option::is_some) || !self.view.pause_until(deadline)
+            {
                 return results;
             }
         }
@@ -214,7 +218,7 @@ impl Lookup {
                 peers.on_no_reply(&replica, is_refused);
                 on_answer(None);
             }
-            Some(ReadReply::NoRoom) | None => on_answer(None),
+            Some(ReadReply::NoRoom | ReadReply::Pending) | None => on_answer(None),
         };
         self.forwarder.prepare(target, request, on_reply)
     }
@@ -329,17 +333,17 @@ impl Lookup {
                 Some(ReadReply::Unreachable { is_refused }) => {
                     self.peers.on_no_reply(&remote.replica, is_refused);
                 }
-                None => (),
+                Some(ReadReply::Pending) | None => (),
             }
         }
         to_repeat
     }
 
     /// Answers a read that a peer has forwarded because this node is a replica in the given placement.
-    /// Returns the entries of as many keys as fit in one reply, starting with the first key.
+    /// Returns the entries of as many keys as fit in one reply, starting with the first key. They end before a key
+    /// whose write stays pending, so there may be none.
     ///
-    /// Returns None if this node may not answer for one of the keys, or if a write of one of them stays
-    /// pending.
+    /// Returns None if this node may not answer for one of the keys.
     pub fn read_as_replica(
         &self,
         placement_id: u64,
@@ -357,7 +361,9 @@ impl Lookup {
             if !may_answer() {
                 return None;
             }
-            let entry = self.read_local(*key, may_answer)?;
+            let Some(entry) = self.read_local(*key, may_answer) else {
+                break;
+            };
             let entry = entry.map(|entry| self.large_values.for_peer(key.bytes, entry));
             copied += entry.as_ref().map_or(0, Entry::value_len);
             entries.push(entry);

@@ -280,9 +280,11 @@ impl ReplicaReceiver {
                 continue;
             }
             let deadline = *deadline.get_or_insert_with(|| Instant::now() + PATIENCE);
-            // A newcomer that began to copy now would get another version in the rebalance, and copy that too.
-            let is_newcomer = self.view.routing().is_newcomer(*key, sender, placement_id);
-            let holder = (!is_newcomer).then_some(&sender.location);
+            let routing = self.view.routing().clone();
+            let is_newcomer = routing.is_newcomer(*key, sender, placement_id);
+            // A newcomer, or a node that is about to be one, would copy another version again in the rebalance.
+            let may_copy = !is_newcomer && routing.read_placement().is_some();
+            let holder = may_copy.then_some(&sender.location);
             if self
                 .large_values
                 .complete_entry(*key, entry, holder, deadline)

@@ -67,7 +67,6 @@ pub(super) fn restart_slow_replays(view: &View, executions: &mut [Execution]) {
     for replay in executions.iter_mut().filter(|it| it.replay_of.is_some()) {
         let writes = &mut replay.writes;
         if writes.entries().any(|(_, entry)| has_links(entry))
-            && !writes.is_superseded()
             && view.routing().is_later_than(writes.ticket())
         {
             let (ticket, _) = view.take_ticket();

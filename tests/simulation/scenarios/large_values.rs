@@ -1,18 +1,19 @@
 //! Tests what a change of a large value costs, and that such a value moves without holding up other keys. `random`
 //! changes large values under all faults.
 
-use std::io::Write;
+use std::io::Write as _;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use thrifty_p2p::bulk::progress::Progress;
 use thrifty_p2p::bulk::{dump, load};
 use thrifty_p2p::client::ring::RingClient;
+use thrifty_p2p::diststore::{TStoreSyncClient, Write};
 
 use super::redis::resp::{Resp, encode, eval};
 use super::redis::{OPTIONS, connect};
 use super::redis_crowds::{cluster_of, together};
 use super::transactions::{call, key_of};
-use crate::cluster::{Cluster, DATABASE, client, location, stats};
+use crate::cluster::{self, Cluster, DATABASE, client, location, stats};
 use crate::kernel::{self, Host, Link, eventually, ms, now, sleep, up_to};
 use crate::run::{simulate, simulate_seeds};
 use crate::scene::{next_call, owners};
@@ -56,6 +57,8 @@ fn assert_others_go_on(hosts: &[Host], event: impl Fn() + Sync) {
 #[test]
 fn a_change_of_a_large_value_sends_little_from_any_node() {
     simulate_seeds(4, |seed| {
+        // A call that is late would be sent again.
+        kernel::end_random_delays();
         let _cluster = cluster_of(4, seed, ["", "--data"][seed as usize / 2 % 2]);
         for fill in [
             format!("RPUSH l{}", items(2_000, "", "")),
@@ -180,6 +183,53 @@ fn a_restart_holds_up_no_other_key_while_a_large_value_is_copied() {
 }
 
 #[test]
+fn a_large_value_that_stays_pending_holds_up_no_key_of_its_batch() {
+    simulate_seeds(4, |seed| {
+        let mut cluster = cluster_of(3, seed, "");
+        let [primary, next, third] = owners("list");
+        let other = key_of("other", [primary, next, third]);
+        fill_list(primary, "list", 100);
+        cluster.spoil(
+            &[primary],
+            &[next, third],
+            Link::DelaysCalls("mark_committed", ms(5_000)),
+        );
+        assert_eq!(call(primary, "RPUSH list x"), ":101");
+        // The replicas learn of the end only from the next process, so their replays wait for its copy.
+        cluster.kill(primary);
+        cluster.spoil(
+            &[primary],
+            &[next, third],
+            Link::DelaysCalls("read_piece", ms(150)),
+        );
+        cluster.start_with(primary, &format!("-h {}", location(next)));
+        sleep(ms(2_000));
+        let began = now();
+        let writes = [&b"list"[..], other.as_bytes()].map(|key| {
+            Write::new(
+                key.to_vec(),
+                b"new".to_vec(),
+                None,
+                false,
+                None,
+                None,
+                None,
+                None,
+            )
+        });
+        together(2, |number| {
+            if number == 0 {
+                return drop(cluster::call(primary, |node| {
+                    node.write_many(writes.to_vec())
+                }));
+            }
+            assert!(eventually(ms(800), || call(third, &format!("GET {other}")) == "\"new"));
+        });
+        assert!(now() - began > ms(2_000), "the list has not been pending");
+    });
+}
+
+#[test]
 fn a_change_is_acknowledged_only_when_every_replica_has_the_whole_value() {
     simulate_seeds(4, |seed| {
         let cluster = cluster_of(3, seed, "--replicas 2");
@@ -297,13 +347,13 @@ fn a_power_cut_in_the_middle_of_changes_keeps_those_that_were_acknowledged() {
         fill_list(1, "list", 10);
         let mut length = 10;
         for _ in 0..3 {
+            let stream = connect(2);
             let acknowledged = together(2, |number| {
                 if number == 0 {
                     sleep(up_to(400));
                     (1..=3).for_each(|host| cluster.cut_power(host));
                     return 0;
                 }
-                let stream = connect(2);
                 stream.set_read_timeout(Some(ms(1_000))).unwrap();
                 let mut redis = Resp::new(&stream);
                 let push =

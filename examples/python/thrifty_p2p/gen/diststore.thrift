@@ -1294,7 +1294,10 @@ service Store extends locator.Locator {
      * know the write, and -2 means that the result is not certain yet.
      */
     list<WriteResult> recall_writes(1: list<WriteId> ids) throws (1: Refused refused),
-    /** Reads keys from this node's own table, as their replica in the given placement. Large values are links. */
+    /**
+     * Reads keys from this node's own table, as their replica in the given placement. Large values are links. The
+     * list ends early when the reply is full, or before a key whose write stays pending.
+     */
     list<ReadResult> fetch_as_owner(1: list<binary> keys, 2: i64 placement_id) throws (1: Refused refused),
     /** Returns the chunk of a large value that has `count` records from the position `first` on. */
     binary read_chunk(1: binary key, 2: binary id, 3: i32 first, 4: i32 count, 5: bool wants_all)

@@ -458,7 +458,8 @@ class Iface(thrifty_p2p.gen.locator.Locator.Iface):
 
     def fetch_as_owner(self, keys, placement_id):
         """
-        Reads keys from this node's own table, as their replica in the given placement. Large values are links.
+        Reads keys from this node's own table, as their replica in the given placement. Large values are links. The
+        list ends early when the reply is full, or before a key whose write stays pending.
 
         Parameters:
          - keys
@@ -2087,7 +2088,8 @@ class Client(thrifty_p2p.gen.locator.Locator.Client, Iface):
 
     def fetch_as_owner(self, keys, placement_id):
         """
-        Reads keys from this node's own table, as their replica in the given placement. Large values are links.
+        Reads keys from this node's own table, as their replica in the given placement. Large values are links. The
+        list ends early when the reply is full, or before a key whose write stays pending.
 
         Parameters:
          - keys
