@@ -314,17 +314,17 @@ fn a_snapshot_needs_room_only_for_the_replaced_parts_of_a_large_value() {
         let ring = RingClient::connect(&location(1)).unwrap();
         fill_list(1, "list", 4_000);
         let dump_during = |change: &str| {
-            let mut dumps = together(2, |number| {
-                let mut lines = Vec::new();
+            let dumps = together(2, |number| {
                 if number == 0 {
-                    return dump::dump_snapshot(&ring, &mut lines, &Progress::of(None))
-                        .map(|_| lines.escape_ascii().to_string());
+                    let mut lines = Vec::new();
+                    let result = dump::dump_snapshot(&ring, &mut lines, &Progress::of(None));
+                    return Some(result.map(|_| lines.escape_ascii().to_string()));
                 }
                 next_call("scan");
                 assert!(!call(1, change).starts_with('-'));
-                Ok(String::new())
+                None
             });
-            dumps.swap_remove(0)
+            dumps.into_iter().flatten().next().unwrap()
         };
         cluster.spoil(
             &[kernel::host()],
