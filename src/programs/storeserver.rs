@@ -120,8 +120,8 @@ struct Options {
 
     /// Maximum size of a value [default: 16mb, and 256mb for a Redis collection]
     ///
-    /// A hash, a set, a sorted set or a list can have up to 1gb. A string or a single item can have up to 16mb, and must
-    /// be at least 128 KiB smaller than --max-message-size.
+    /// A hash, a set, a sorted set or a list can have up to 1gb. A string or a single item can have up to 16mb, and
+    /// must be at least 128 KiB smaller than --max-message-size.
     #[arg(long, value_name = "SIZE", help_heading = "Limits", value_parser = cli::size)]
     max_value: Option<usize>,
 

@@ -1,8 +1,8 @@
 //! `Block`: a short run of shared bytes, whose memory the next block of its size reuses on any thread.
 //!
-//! glibc keeps freed memory in the arena that it came from. The leaves of a large value are replaced by whichever thread
-//! changes it, so without this module each arena would grow to the size of the value. For the same reason, glibc is told
-//! to return its free pages to the system once many blocks have been freed.
+//! glibc keeps freed memory in the arena that it came from. The leaves of a large value are replaced by whichever
+//! thread changes it, so without this module each arena would grow to the size of the value. For the same reason, glibc
+//! is told to return its free pages to the system once many blocks have been freed.
 
 use std::ops::Deref;
 use std::sync::Arc;

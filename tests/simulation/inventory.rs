@@ -2,7 +2,7 @@
 //!
 //! | keys | changes | what must hold |
 //! |---|---|---|
-//! | a list, a hash, a set, a sorted set and a bitmap | add or remove an item in all of them | All have the same items. |
+//! | the four collections and a bitmap | add or remove an item in all of them | All have the same items. |
 //! | a queue | push, pop and expire | Its items keep their order. |
 //! | a copy of the queue | copy, rename, trim and delete | It holds only what has been pushed. |
 //!

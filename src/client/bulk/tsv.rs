@@ -88,7 +88,8 @@ pub enum BadLine {
     /// The key is longer than [`MAX_KEY`]. The field is its length in bytes.
     #[error("the key is {0} bytes long, but the limit is {MAX_KEY} bytes")]
     LongKey(usize),
-    /// The value is longer than [`MAX_VALUE`], and is no Redis collection that may be so long. The field is its length in bytes.
+    /// The value is longer than [`MAX_VALUE`], and is no Redis collection that may be so long. The field is its length
+    /// in bytes.
     #[error("the value is {0} bytes long, but the limit is {MAX_VALUE} bytes")]
     LongValue(usize),
 }

@@ -5,7 +5,7 @@
 //!
 //! | kind | the key | the rest of the item |
 //! |---|---|---|
-//! | hash | 6 bytes for a number that grows with each new item | 3 bytes for the length of the name, the name, the value |
+//! | hash | 6 bytes for a number that grows with each new item | 3 bytes for the name's length, the name, the value |
 //! | set | the same | the name |
 //! | sorted set | 8 bytes for the score, and the name | nothing |
 //!

@@ -1,7 +1,8 @@
 //! `Chunk`: a node of a [`Tree`](super::Tree), with all the records below it.
 //!
 //! A *remote* chunk is still at another node, and is fetched when it is first needed. The reply to such a request is
-//! either the byte 0 and a run of all the chunk's records, or the byte 1 and a count and a [`Head`] for each of its parts.
+//! either the byte 0 and a run of all the chunk's records, or the byte 1 and a count and a [`Head`] for each of its
+//! parts.
 
 use std::mem;
 use std::sync::{Arc, OnceLock};

@@ -6,12 +6,12 @@
 //! | a node that | calls | which |
 //! |---|---|---|
 //! | has computed a write | [`offer`](LargeValues::offer) | names a holder of the content. |
-//! | must store a value | [`complete`](LargeValues::complete) | applies the patch, or else starts to copy the content. |
+//! | must store a value | [`complete`](LargeValues::complete) | applies the patch, or starts to copy the content. |
 //! | answers a read | [`lend`](LargeValues::lend) | keeps that version for a moment, whatever is written next. |
 //! | has read a link | [`open`](LargeValues::open) | fetches only the chunks that are used. |
 //!
-//! No write is acknowledged until every replica has its whole content, except for a *newcomer* (`replication`). A replica
-//! that is still copying asks for the write again, so only the writes of that key wait.
+//! No write is acknowledged until every replica has its whole content, except for a *newcomer* (`replication`). A
+//! replica that is still copying asks for the write again, so only the writes of that key wait.
 //!
 //! A node of version 0.1.3 knows no links. Beside such a node, values that fit into a message travel in their flat
 //! form, and it cannot join while there are any others (`cluster::releases`).

@@ -361,8 +361,10 @@ impl Lookup {
             if !may_answer() {
                 return None;
             }
-            let Some(entry) = self.read_local(*key, may_answer) else {
-                break;
+            let entry = match self.read_local(*key, may_answer) {
+                Some(entry) => entry,
+                None if may_answer() => break,
+                None => return None,
             };
             let entry = entry.map(|entry| self.large_values.for_peer(key.bytes, entry));
             copied += entry.as_ref().map_or(0, Entry::value_len);

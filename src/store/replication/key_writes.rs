@@ -40,8 +40,8 @@
 //! # Newcomers
 //!
 //! A new replica may need seconds to copy a large value. If the members change meanwhile, the writes of all keys that
-//! move would wait for that. So the writes end without a *newcomer*, which is a replica that says that it is yet to copy
-//! the key from this process. That copy begins only after the writes have ended. If the newcomer starts again with
+//! move would wait for that. So the writes end without a *newcomer*, which is a replica that says that it is yet to
+//! copy the key from this process. That copy begins only after the writes have ended. If the newcomer starts again with
 //! another source, it finds the writes there too, because all other replicas had them before it was asked.
 
 use std::sync::Arc;
@@ -320,8 +320,8 @@ impl KeyWrites {
         are_replicated
     }
 
-    /// Counts the replicas that have just answered as [newcomers](self#newcomers) as having the writes, if that is safe.
-    /// `asked` is the number of replicas to which the round has sent them. Returns true if it has.
+    /// Counts the replicas that have just answered as [newcomers](self#newcomers) as having the writes, if that is
+    /// safe. `asked` is the number of replicas to which the round has sent them. Returns true if it has.
     pub(super) fn excuse(
         &mut self,
         newcomers: Vec<ProcessId>,

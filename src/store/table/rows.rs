@@ -7,7 +7,7 @@
 //! |---|---|---|
 //! | small | follows the header | copies it |
 //! | medium | is in a second arena, where it can move to another chunk when it grows | copies it |
-//! | large | is a [`Value`] with a mapping of its own, or with an attached content | shares it, so that no long copy is made under a lock |
+//! | large | is a [`Value`] with its own mapping or content | shares it, so that no long copy is made under a lock |
 
 use super::arena::{Address, Arena};
 use super::chunk::{FULL_BYTES, MAX_LEN, MAX_RECORDS};

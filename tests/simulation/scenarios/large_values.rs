@@ -310,6 +310,7 @@ fn a_node_that_is_no_replica_copies_a_value_although_a_piece_fails() {
 #[test]
 fn a_snapshot_needs_room_only_for_the_replaced_parts_of_a_large_value() {
     simulate_seeds(2, |seed| {
+        kernel::end_random_delays();
         let cluster = cluster_of(1, seed, "--max-memory 1mb");
         let ring = RingClient::connect(&location(1)).unwrap();
         fill_list(1, "list", 4_000);
@@ -320,7 +321,7 @@ fn a_snapshot_needs_room_only_for_the_replaced_parts_of_a_large_value() {
                     let result = dump::dump_snapshot(&ring, &mut lines, &Progress::of(None));
                     return Some(result.map(|_| lines.escape_ascii().to_string()));
                 }
-                next_call("scan");
+                sleep(ms(300));
                 assert!(!call(1, change).starts_with('-'));
                 None
             });

@@ -1,8 +1,8 @@
 //! `Segment`: the rows on disk that hold one snapshot of a large value, and the patches that have followed it.
 //!
 //! These are ordinary [rows](crate::store::durable::row) with version 1. The key of each is `PREFIX`, a number of 8
-//! bytes, one byte for the [`Part`], and an index of 8 bytes. The numbers are big-endian. The row's point is the low half
-//! of the first number, so a segment is one range on disk.
+//! bytes, one byte for the [`Part`], and an index of 8 bytes. The numbers are big-endian. The row's point is the low
+//! half of the first number, so a segment is one range on disk.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
