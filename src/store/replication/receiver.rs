@@ -13,6 +13,7 @@ use crate::base::refusal::{RefusalKind, StoreError};
 use crate::diststore::{Rejection, ReplicateResult};
 use crate::protocol::placement::{Key, KeyBytes, ProcessId};
 use crate::protocol::transactions::has_links;
+use crate::protocol::versions::written_at;
 use crate::protocol::wire::{DecodeError, to_read_result};
 use crate::store::cluster::view::View;
 use crate::store::dedup::deduplicator::Deduplicator;
@@ -25,6 +26,9 @@ use crate::store::storage::Storage;
 use crate::store::storage::pending_writes::{PendingEntry, PendingFromPrimary};
 use crate::store::table::{Applied, TableWriter};
 use crate::sys::{ArcMutexGuard, Instant, Mutex, RawMutex};
+
+/// The age up to which a newcomer expects the write of a large value to end without it.
+const EXCUSE_TIMEOUT_MS: u64 = 1_000;
 
 /// The locked list of the pending writes that one coordinator has sent to this node.
 type PendingGuard = ArcMutexGuard<RawMutex, PendingFromPrimary>;
@@ -282,8 +286,11 @@ impl ReplicaReceiver {
             let deadline = *deadline.get_or_insert_with(|| Instant::now() + PATIENCE);
             let routing = self.view.routing().clone();
             let is_newcomer = routing.is_newcomer(*key, sender, placement_id);
-            // A newcomer, or a node that is about to be one, would copy another version again in the rebalance.
-            let may_copy = !is_newcomer && routing.read_placement().is_some();
+            // A newcomer, or a node that is about to be one, would copy another version again in the rebalance. But
+            // the sender cannot always end the write without it, and the rebalance then waits for this copy.
+            let is_overdue =
+                self.view.node.time().abs_diff(written_at(entry.version)) > EXCUSE_TIMEOUT_MS;
+            let may_copy = is_overdue || (!is_newcomer && routing.read_placement().is_some());
             let holder = may_copy.then_some(&sender.location);
             if self
                 .large_values
