@@ -181,14 +181,15 @@ impl Store {
         self.storage.limits.value
     }
 
-    /// Returns the size up to which a collection of this size may grow at present.
-    pub(crate) fn max_collection(&self, size: usize) -> usize {
+    /// Returns the size up to which a collection of this size may grow at present, and whether an upgrade of the other
+    /// members would raise that limit.
+    pub(crate) fn max_collection(&self, size: usize) -> (usize, bool) {
         let max = self.storage.max_collection();
         // A collection that exceeds a message keeps the previous release out, so it need not shrink for that release.
         if size > self.view.max_stored() || self.large_values.are_supported() {
-            max
+            (max, false)
         } else {
-            max.min(self.max_value())
+            (max.min(self.max_value()), max > self.max_value())
         }
     }
 

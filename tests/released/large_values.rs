@@ -33,7 +33,11 @@ fn a_released_node_joins_only_while_all_collections_fit_into_a_message() {
         let released = start_with(&old, &joining);
         settle([&new, &released]);
         assert_eq!([push(&new, 1), push(&released, 1)], [":11", ":12"]);
-        assert!(push(&new, 160).contains("exceeds maximum allowed size"));
+        let refusal = push(&new, 160);
+        assert!(
+            refusal.contains("exceeds maximum allowed size (16777216 bytes, until all nodes run"),
+            "{refusal}"
+        );
         assert!(new.interrupt().success());
         eventually("the released node is alone", SOON, || {
             connect(&released).call("LLEN list") == ":12"

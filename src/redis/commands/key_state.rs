@@ -22,6 +22,9 @@ const PATH_BYTES: usize = 4096;
 /// Changing a large value takes about as long as computing this many bytes for each byte of the patch.
 const PATCH_FACTOR: usize = 16;
 
+/// What a client is told about a value that exceeds this node's own limit.
+const SEE_OPTION: &str = "see --max-value";
+
 /// The expiry that a write leaves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Expiry {
@@ -88,6 +91,8 @@ pub(crate) struct KeyState {
     /// The limit for a string or an item, and the limit for a collection.
     pub max_value: usize,
     pub max_collection: usize,
+    /// True if an older member keeps `max_collection` low.
+    needs_upgrade: bool,
     /// The content that was read, if its chunks are at another node.
     remote: Option<Arc<Content>>,
 }
@@ -96,11 +101,13 @@ impl KeyState {
     pub fn new(entry: Option<Entry>, now: i64, store: &Store) -> KeyState {
         let entry = entry.unwrap_or_default();
         let content = entry.value.as_ref().and_then(Value::large);
+        let (max_collection, needs_upgrade) = store.max_collection(entry.size());
         KeyState {
             remote: content.filter(|content| !content.is_whole()).cloned(),
             expiry: entry.expires_at().map_or(Expiry::Never, Expiry::At),
             version: entry.version,
-            max_collection: store.max_collection(entry.size()),
+            max_collection,
+            needs_upgrade,
             value: entry.value.map(Form::of),
             is_changed: false,
             computed_bytes: 0,
@@ -341,12 +348,12 @@ impl KeyState {
         if let Some(before) = before {
             if collection.encoded_len() > self.max_collection {
                 *collection = before;
-                return Err(too_large(kind.name(), self.max_collection));
+                return Err(self.too_large_collection(kind));
             }
             let max_item = self.max_value.min(MAX_ITEM);
             if collection.longest_added() > max_item {
                 *collection = before;
-                return Err(too_large("item", max_item));
+                return Err(too_large("item", max_item, SEE_OPTION));
             }
         }
         self.computed_bytes +=
@@ -392,17 +399,24 @@ impl KeyState {
 
     pub fn check_length(&self, length: usize) -> Result<(), Reply> {
         if length > self.max_value {
-            return Err(too_large("string", self.max_value));
+            return Err(too_large("string", self.max_value, SEE_OPTION));
         }
         Ok(())
+    }
+
+    fn too_large_collection(&self, kind: Kind) -> Reply {
+        let advice = if self.needs_upgrade {
+            "until all nodes run version 0.1.4 or later"
+        } else {
+            SEE_OPTION
+        };
+        too_large(kind.name(), self.max_collection, advice)
     }
 
     /// Checks that the value is within the limit for its type.
     pub fn check_size(&self) -> Result<(), Reply> {
         match self.kind() {
-            Some(kind) if self.len() > self.max_collection => {
-                Err(too_large(kind.name(), self.max_collection))
-            }
+            Some(kind) if self.len() > self.max_collection => Err(self.too_large_collection(kind)),
             Some(_) => Ok(()),
             None => self.check_length(self.len()),
         }
@@ -446,7 +460,7 @@ impl KeyState {
     }
 }
 
-fn too_large(what: &str, max: usize) -> Reply {
-    let reason = format!("{what} exceeds maximum allowed size ({max} bytes, see --max-value)");
+fn too_large(what: &str, max: usize, advice: &str) -> Reply {
+    let reason = format!("{what} exceeds maximum allowed size ({max} bytes, {advice})");
     Reply::refused(Refusal::OverLimit, reason)
 }
