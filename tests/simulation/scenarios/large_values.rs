@@ -442,3 +442,32 @@ fn a_node_of_the_previous_release_gets_large_values_in_their_flat_form() {
         assert_eq!(push(3, &keys[1]), ":41");
     });
 }
+
+#[test]
+fn a_member_does_not_bring_a_collection_back_that_the_previous_release_cannot_hold() {
+    simulate_seeds(2, |seed| {
+        let mut cluster = cluster_of(3, seed, "--replicas 1 --data --max-message-size 1MiB");
+        let key = key_of("list", [4, 3, 1, 2]);
+        let push = format!("RPUSH {key} {}", "x".repeat(50_000));
+        for length in 1..=25 {
+            assert_eq!(call(3, &push), format!(":{length}"));
+        }
+        cluster.cut_power(3);
+        sleep(ms(60_000));
+        cluster.declare_gone(3);
+        kernel::set_outdated(4, true);
+        cluster.start(4);
+        cluster.settle();
+        cluster.start(3);
+        assert_eq!(cluster.wait_for_end(3), 2);
+        cluster.settle();
+        cluster.leave(4);
+        kernel::set_outdated(4, false);
+        cluster.start(4);
+        cluster.settle();
+        sleep(ms(10_000));
+        cluster.start(3);
+        cluster.settle();
+        assert_eq!(call(4, &format!("LLEN {key}")), ":25");
+    });
+}
