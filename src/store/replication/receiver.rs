@@ -287,7 +287,8 @@ impl ReplicaReceiver {
             let routing = self.view.routing().clone();
             let is_newcomer = routing.is_newcomer(*key, sender, placement_id);
             // A newcomer, or a node that is about to be one, would copy another version again in the rebalance. But
-            // the sender cannot always end the write without it, and the rebalance then waits for this copy.
+            // the sender excuses it only from writes that began before this placement. If the placement recurs, the
+            // rebalance waits for the later writes too, and they can end only through this copy.
             let is_overdue =
                 self.view.node.time().abs_diff(written_at(entry.version)) > EXCUSE_TIMEOUT_MS;
             let may_copy = is_overdue || (!is_newcomer && routing.read_placement().is_some());

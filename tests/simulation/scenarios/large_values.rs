@@ -16,7 +16,7 @@ use super::transactions::{call, key_of};
 use crate::cluster::{self, Cluster, DATABASE, client, location, stats};
 use crate::kernel::{self, Host, Link, eventually, ms, now, sleep, up_to};
 use crate::run::{simulate, simulate_seeds};
-use crate::scene::{next_call, owners};
+use crate::scene::{NO_REPLICATION, next_call, owners};
 use crate::trial::assert_nobody_was_removed;
 
 /// Returns `count` names of 100 bytes, each between `before` and `after`.
@@ -140,6 +140,37 @@ fn a_large_value_that_is_slow_to_copy_holds_up_no_other_key() {
         cluster.settle();
         let found: usize = call(4, &format!("LLEN {key}"))[1..].parse().unwrap();
         assert!((length..=105).contains(&found), "{found} of {length}");
+    });
+}
+
+#[test]
+fn a_change_that_waits_for_a_newcomer_ends_although_its_placement_recurs() {
+    simulate_seeds(4, |seed| {
+        let mut cluster = cluster_of(3, seed, ["", "--data"][seed as usize / 2 % 2]);
+        let [key, other] = ["list", "other"].map(|name| key_of(name, [1, 2, 4, 3, 5]));
+        fill_list(1, &key, 20);
+        let begin = |command: String| {
+            let stream = connect(1);
+            (&stream).write_all(&encode(&command)).unwrap();
+            sleep(ms(200));
+            stream
+        };
+        // An earlier write keeps the primary from becoming drained, so the new replica stays a newcomer.
+        cluster.spoil(&[1], &[2], NO_REPLICATION);
+        let _set = begin(format!("SET {other} x"));
+        cluster.start_with(4, &format!("-h {}", location(1)));
+        sleep(ms(1_000));
+        let push = begin(format!("RPUSH {key} x"));
+        cluster.start_with(5, &format!("-h {}", location(1)));
+        sleep(ms(1_000));
+        cluster.kill_with_proof(&[5]);
+        sleep(ms(2_000));
+        cluster.heal();
+        cluster.settle();
+        assert_eq!(Resp::new(&push).receive().unwrap(), ":21");
+        cluster.kill_with_proof(&[1]);
+        cluster.settle();
+        assert_eq!(call(4, &format!("LLEN {key}")), ":21");
     });
 }
 
