@@ -80,7 +80,7 @@ impl Rebalance {
         if status.recurrences > self.recurrences {
             self.recurrences = status.recurrences;
             self.end_term();
-            self.restart_phases();
+            self.repeat_phases();
         }
         let previous = self.participants.status(&status.sender);
         self.record.hear(&mut status, previous);

@@ -181,9 +181,15 @@ impl Rebalance {
         self.restart_phases();
     }
 
-    /// Returns to the first phase of the current placement.
+    /// Returns to the first phase of the current placement, which lasts until the writes in progress have ended.
     pub(super) fn restart_phases(&mut self) {
         self.drain.retire(&mut self.routing.write_counter);
+        self.repeat_phases();
+    }
+
+    /// Returns to the first phase with an unchanged placement list. The writes that began with that list go to all its
+    /// replicas, so they need not end first. One of them may itself be waiting for a copy of a large value.
+    pub(super) fn repeat_phases(&mut self) {
         self.changes += 1;
         self.routing.phase = Phase::Installed;
         // The source of the imported keys may be gone, and no other node would send them to their new replicas.

@@ -144,6 +144,34 @@ fn a_large_value_that_is_slow_to_copy_holds_up_no_other_key() {
 }
 
 #[test]
+fn a_change_that_begins_early_in_a_join_holds_up_no_other_key() {
+    simulate_seeds(4, |seed| {
+        let mut cluster = cluster_of(3, seed, ["", "--data"][seed as usize / 2 % 2]);
+        let key = key_of("list", [1, 2, 4, 3]);
+        fill_list(1, &key, 100);
+        // With a consensus, the new node counts a recurrence as it joins. The primary hears of that after the change.
+        let late = Link::DelaysCalls("rebalance_status", ms(1_000));
+        cluster.spoil(&[1], &[2, 3, 4], late);
+        cluster.spoil(&[2, 3, 4], &[1], late);
+        let placement = || stats(1).unwrap().placement_id;
+        let before = placement();
+        cluster.start_with(4, &format!("-h {}", location(2)));
+        assert!(eventually(ms(10_000), || placement() != before));
+        let stream = connect(1);
+        (&stream)
+            .write_all(&encode(&format!("RPUSH {key} x")))
+            .unwrap();
+        sleep(ms(50));
+        cluster.heal();
+        cluster.spoil(&[4], &[1], Link::DelaysCalls("read_piece", ms(150)));
+        sleep(ms(1_000));
+        assert_others_go_on(&[1, 2, 3], || sleep(ms(10_000)));
+        cluster.settle();
+        assert_eq!(call(4, &format!("LLEN {key}")), ":101");
+    });
+}
+
+#[test]
 fn a_change_that_waits_for_a_newcomer_ends_although_its_placement_recurs() {
     simulate_seeds(4, |seed| {
         let mut cluster = cluster_of(3, seed, ["", "--data"][seed as usize / 2 % 2]);
