@@ -157,7 +157,8 @@ fn a_gap_covers_the_writes_of_a_side_whose_clock_was_ahead() {
     simulate(16, || {
         let (mut scene, [lone, one, two]) = Scene::of(&format!("--replicas 1 --data {CACHE}"));
         scene.split(&[lone], Link::Drops);
-        sleep(DETECTION);
+        scene.settle_among(&[lone]);
+        scene.settle_among(&[one, two]);
         scene.set_clock(lone, 600_000);
         // The first restart advances the side's clock, and the second ends the process that has written.
         for writes in [true, false] {
