@@ -228,7 +228,7 @@ fn a_member_that_returns_together_with_the_previous_release_gives_it_no_intent()
 
 #[test]
 fn no_joining_node_brings_along_the_previous_release_unchecked() {
-    simulate_seeds(4, |seed| {
+    simulate_seeds(16, |seed| {
         let mut cluster = cluster_of(5, seed, "--data");
         cluster.kill_with_proof(&[4, 5]);
         cluster.settle();
