@@ -405,6 +405,13 @@ enum BusTopic {
     FIND_SENTINEL = 13,
     /** Counts the seconds since the node last read or wrote the value of the key `name`, if it holds one. */
     IDLE_TIME = 14,
+    /**
+     * Asks the first live replica of the key `name` for one NOTICE, as soon as the key's version differs from the given
+     * one, which is 0 for a key without a value. `body` has the sender's generation and that version, with 64 bits each.
+     */
+    REQUEST_NOTICE = 15,
+    /** Says that the key `name` may have changed. */
+    NOTICE = 16,
 }
 
 struct BusMessage {
@@ -598,6 +605,8 @@ struct NodeStats {
     52: optional list<string> denials,
     /** A sentence for each of the largest collections that are near their limit and have this node as primary. */
     53: optional list<string> size_warnings,
+    /** A sentence if clients have used this node as a job queue, and the cluster runs with `--on-split continue`. */
+    54: optional list<string> queue_warnings,
 }
 
 /** What one node holds for a key. */

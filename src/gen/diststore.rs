@@ -299,6 +299,11 @@ impl BusTopic {
   pub const FIND_SENTINEL: BusTopic = BusTopic(13);
   /// Counts the seconds since the node last read or wrote the value of the key `name`, if it holds one.
   pub const IDLE_TIME: BusTopic = BusTopic(14);
+  /// Asks the first live replica of the key `name` for one NOTICE, as soon as the key's version differs from the given
+  /// one, which is 0 for a key without a value. `body` has the sender's generation and that version, with 64 bits each.
+  pub const REQUEST_NOTICE: BusTopic = BusTopic(15);
+  /// Says that the key `name` may have changed.
+  pub const NOTICE: BusTopic = BusTopic(16);
   pub const ENUM_VALUES: &'static [Self] = &[
     Self::PUBLISH,
     Self::COUNT_RECEIVERS,
@@ -314,6 +319,8 @@ impl BusTopic {
     Self::ABANDON_ANNOUNCEMENT,
     Self::FIND_SENTINEL,
     Self::IDLE_TIME,
+    Self::REQUEST_NOTICE,
+    Self::NOTICE,
   ];
 }
 
@@ -345,6 +352,8 @@ impl From<i32> for BusTopic {
       12 => BusTopic::ABANDON_ANNOUNCEMENT,
       13 => BusTopic::FIND_SENTINEL,
       14 => BusTopic::IDLE_TIME,
+      15 => BusTopic::REQUEST_NOTICE,
+      16 => BusTopic::NOTICE,
       _ => BusTopic(i)
     }
   }
@@ -3693,6 +3702,8 @@ pub struct NodeStats {
   pub denials: Option<Vec<String>>,
   /// A sentence for each of the largest collections that are near their limit and have this node as primary.
   pub size_warnings: Option<Vec<String>>,
+  /// A sentence if clients have used this node as a job queue, and the cluster runs with `--on-split continue`.
+  pub queue_warnings: Option<Vec<String>>,
 }
 
 impl NodeStats {
@@ -3739,6 +3750,7 @@ impl NodeStats {
       cluster_size: None,
       denials: None,
       size_warnings: None,
+      queue_warnings: None,
     }
   }
 }
@@ -3787,6 +3799,7 @@ impl TSerializable for NodeStats {
     let mut f_51: Option<i32> = None;
     let mut f_52: Option<Vec<String>> = None;
     let mut f_53: Option<Vec<String>> = None;
+    let mut f_54: Option<Vec<String>> = None;
     loop {
       let field_ident = i_prot.read_field_begin()?;
       if field_ident.field_type == TType::Stop {
@@ -4019,6 +4032,16 @@ impl TSerializable for NodeStats {
           i_prot.read_list_end()?;
           f_53 = Some(val);
         },
+        54 => {
+          let list_ident = i_prot.read_list_begin()?;
+          let mut val: Vec<String> = Vec::with_capacity(list_ident.size as usize);
+          for _ in 0..list_ident.size {
+            let list_elem_21 = i_prot.read_string()?;
+            val.push(list_elem_21);
+          }
+          i_prot.read_list_end()?;
+          f_54 = Some(val);
+        },
         _ => {
           i_prot.skip(field_ident.field_type)?;
         },
@@ -4068,6 +4091,7 @@ impl TSerializable for NodeStats {
       cluster_size: f_51,
       denials: f_52,
       size_warnings: f_53,
+      queue_warnings: f_54,
     };
     Ok(ret)
   }
@@ -4320,6 +4344,15 @@ impl TSerializable for NodeStats {
       o_prot.write_list_end()?;
       o_prot.write_field_end()?
     }
+    if let Some(ref fld_var) = self.queue_warnings {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 54))?;
+      o_prot.write_list_begin(&TListIdentifier::new(TType::String, fld_var.len() as i32))?;
+      for e in fld_var {
+        o_prot.write_string(e)?;
+      }
+      o_prot.write_list_end()?;
+      o_prot.write_field_end()?
+    }
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
   }
@@ -4369,6 +4402,7 @@ impl Default for NodeStats {
       cluster_size: Some(0),
       denials: Some(Vec::new()),
       size_warnings: Some(Vec::new()),
+      queue_warnings: Some(Vec::new()),
     }
   }
 }
@@ -4711,8 +4745,8 @@ impl TSerializable for Copy {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Sum> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_21 = Sum::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_21);
+            let list_elem_22 = Sum::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_22);
           }
           i_prot.read_list_end()?;
           f_12 = Some(val);
@@ -5075,8 +5109,8 @@ impl TSerializable for ReplicateResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Rejection> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_22 = Rejection::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_22);
+            let list_elem_23 = Rejection::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_23);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -5189,8 +5223,8 @@ impl TSerializable for Saved {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_23 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_23);
+            let list_elem_24 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_24);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -5199,8 +5233,8 @@ impl TSerializable for Saved {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_24 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_24);
+            let list_elem_25 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_25);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -5394,8 +5428,8 @@ impl TSerializable for Gap {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_25 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_25);
+            let list_elem_26 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_26);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -5404,8 +5438,8 @@ impl TSerializable for Gap {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_26 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_26);
+            let list_elem_27 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_27);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -5414,8 +5448,8 @@ impl TSerializable for Gap {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_27 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_27);
+            let list_elem_28 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_28);
           }
           i_prot.read_list_end()?;
           f_3 = Some(val);
@@ -5779,8 +5813,8 @@ impl TSerializable for BaseTerm {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_28 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_28);
+            let list_elem_29 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_29);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -5967,8 +6001,8 @@ impl TSerializable for Branch {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Term> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_29 = Term::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_29);
+            let list_elem_30 = Term::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_30);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -5977,8 +6011,8 @@ impl TSerializable for Branch {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Gap> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_30 = Gap::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_30);
+            let list_elem_31 = Gap::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_31);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -6099,8 +6133,8 @@ impl TSerializable for Lineage {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Term> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_31 = Term::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_31);
+            let list_elem_32 = Term::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_32);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -6109,8 +6143,8 @@ impl TSerializable for Lineage {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Gap> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_32 = Gap::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_32);
+            let list_elem_33 = Gap::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_33);
           }
           i_prot.read_list_end()?;
           f_3 = Some(val);
@@ -6119,8 +6153,8 @@ impl TSerializable for Lineage {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<AbsentMember> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_33 = AbsentMember::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_33);
+            let list_elem_34 = AbsentMember::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_34);
           }
           i_prot.read_list_end()?;
           f_4 = Some(val);
@@ -6129,8 +6163,8 @@ impl TSerializable for Lineage {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_34 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_34);
+            let list_elem_35 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_35);
           }
           i_prot.read_list_end()?;
           f_5 = Some(val);
@@ -6139,8 +6173,8 @@ impl TSerializable for Lineage {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Branch> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_35 = Branch::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_35);
+            let list_elem_36 = Branch::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_36);
           }
           i_prot.read_list_end()?;
           f_6 = Some(val);
@@ -6153,8 +6187,8 @@ impl TSerializable for Lineage {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<TermId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_36 = TermId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_36);
+            let list_elem_37 = TermId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_37);
           }
           i_prot.read_list_end()?;
           f_8 = Some(val);
@@ -6163,8 +6197,8 @@ impl TSerializable for Lineage {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_37 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_37);
+            let list_elem_38 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_38);
           }
           i_prot.read_list_end()?;
           f_9 = Some(val);
@@ -6173,8 +6207,8 @@ impl TSerializable for Lineage {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_38 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_38);
+            let list_elem_39 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_39);
           }
           i_prot.read_list_end()?;
           f_10 = Some(val);
@@ -6602,8 +6636,8 @@ impl TSerializable for RebalanceStatus {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_39 = i_prot.read_i64()?;
-            val.push(list_elem_39);
+            let list_elem_40 = i_prot.read_i64()?;
+            val.push(list_elem_40);
           }
           i_prot.read_list_end()?;
           f_6 = Some(val);
@@ -6660,8 +6694,8 @@ impl TSerializable for RebalanceStatus {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_40 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_40);
+            let list_elem_41 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_41);
           }
           i_prot.read_list_end()?;
           f_19 = Some(val);
@@ -6674,8 +6708,8 @@ impl TSerializable for RebalanceStatus {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<MissingDirectory> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_41 = MissingDirectory::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_41);
+            let list_elem_42 = MissingDirectory::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_42);
           }
           i_prot.read_list_end()?;
           f_21 = Some(val);
@@ -6688,8 +6722,8 @@ impl TSerializable for RebalanceStatus {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_42 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_42);
+            let list_elem_43 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_43);
           }
           i_prot.read_list_end()?;
           f_23 = Some(val);
@@ -7078,13 +7112,13 @@ impl TSerializable for PlacementHistory {
           let mut val: Vec<Vec<NodeId>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
             let list_ident = i_prot.read_list_begin()?;
-            let mut list_elem_43: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
+            let mut list_elem_44: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
             for _ in 0..list_ident.size {
-              let list_elem_44 = NodeId::read_from_in_protocol(i_prot)?;
-              list_elem_43.push(list_elem_44);
+              let list_elem_45 = NodeId::read_from_in_protocol(i_prot)?;
+              list_elem_44.push(list_elem_45);
             }
             i_prot.read_list_end()?;
-            val.push(list_elem_43);
+            val.push(list_elem_44);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -7109,8 +7143,8 @@ impl TSerializable for PlacementHistory {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_45 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_45);
+            let list_elem_46 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_46);
           }
           i_prot.read_list_end()?;
           f_6 = Some(val);
@@ -7127,8 +7161,8 @@ impl TSerializable for PlacementHistory {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Gap> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_46 = Gap::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_46);
+            let list_elem_47 = Gap::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_47);
           }
           i_prot.read_list_end()?;
           f_9 = Some(val);
@@ -7481,9 +7515,9 @@ impl TSerializable for RangeDigests {
           let map_ident = i_prot.read_map_begin()?;
           let mut val: BTreeMap<i32, i64> = BTreeMap::new();
           for _ in 0..map_ident.size {
-            let map_key_47 = i_prot.read_i32()?;
-            let map_val_48 = i_prot.read_i64()?;
-            val.insert(map_key_47, map_val_48);
+            let map_key_48 = i_prot.read_i32()?;
+            let map_val_49 = i_prot.read_i64()?;
+            val.insert(map_key_48, map_val_49);
           }
           i_prot.read_map_end()?;
           f_2 = Some(val);
@@ -7604,8 +7638,8 @@ impl TSerializable for Pull {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_49 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_49);
+            let list_elem_50 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_50);
           }
           i_prot.read_list_end()?;
           f_4 = Some(val);
@@ -7618,8 +7652,8 @@ impl TSerializable for Pull {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_50 = i_prot.read_i64()?;
-            val.push(list_elem_50);
+            let list_elem_51 = i_prot.read_i64()?;
+            val.push(list_elem_51);
           }
           i_prot.read_list_end()?;
           f_6 = Some(val);
@@ -7771,8 +7805,8 @@ impl TSerializable for Page {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<KeyValue> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_51 = KeyValue::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_51);
+            let list_elem_52 = KeyValue::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_52);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -7789,8 +7823,8 @@ impl TSerializable for Page {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i32> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_52 = i_prot.read_i32()?;
-            val.push(list_elem_52);
+            let list_elem_53 = i_prot.read_i32()?;
+            val.push(list_elem_53);
           }
           i_prot.read_list_end()?;
           f_4 = Some(val);
@@ -7799,8 +7833,8 @@ impl TSerializable for Page {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i32> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_53 = i_prot.read_i32()?;
-            val.push(list_elem_53);
+            let list_elem_54 = i_prot.read_i32()?;
+            val.push(list_elem_54);
           }
           i_prot.read_list_end()?;
           f_5 = Some(val);
@@ -8095,8 +8129,8 @@ impl TSerializable for RecentWrites {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<RecentWrite> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_54 = RecentWrite::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_54);
+            let list_elem_55 = RecentWrite::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_55);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -8219,8 +8253,8 @@ impl TSerializable for CommittedKeys {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_55 = i_prot.read_bytes()?;
-            val.push(list_elem_55);
+            let list_elem_56 = i_prot.read_bytes()?;
+            val.push(list_elem_56);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -8555,8 +8589,8 @@ impl TSerializable for Configuration {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Seat> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_56 = Seat::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_56);
+            let list_elem_57 = Seat::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_57);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -8565,8 +8599,8 @@ impl TSerializable for Configuration {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Seat> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_57 = Seat::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_57);
+            let list_elem_58 = Seat::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_58);
           }
           i_prot.read_list_end()?;
           f_3 = Some(val);
@@ -8579,8 +8613,8 @@ impl TSerializable for Configuration {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Seat> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_58 = Seat::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_58);
+            let list_elem_59 = Seat::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_59);
           }
           i_prot.read_list_end()?;
           f_5 = Some(val);
@@ -8896,8 +8930,8 @@ impl TSerializable for Relayed {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_59 = i_prot.read_i64()?;
-            val.push(list_elem_59);
+            let list_elem_60 = i_prot.read_i64()?;
+            val.push(list_elem_60);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -9105,8 +9139,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_60 = i_prot.read_i64()?;
-            val.push(list_elem_60);
+            let list_elem_61 = i_prot.read_i64()?;
+            val.push(list_elem_61);
           }
           i_prot.read_list_end()?;
           f_9 = Some(val);
@@ -9115,8 +9149,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_61 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_61);
+            let list_elem_62 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_62);
           }
           i_prot.read_list_end()?;
           f_10 = Some(val);
@@ -9125,8 +9159,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_62 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_62);
+            let list_elem_63 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_63);
           }
           i_prot.read_list_end()?;
           f_11 = Some(val);
@@ -9135,8 +9169,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_63 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_63);
+            let list_elem_64 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_64);
           }
           i_prot.read_list_end()?;
           f_12 = Some(val);
@@ -9145,8 +9179,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_64 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_64);
+            let list_elem_65 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_65);
           }
           i_prot.read_list_end()?;
           f_13 = Some(val);
@@ -9445,8 +9479,8 @@ impl TSerializable for Promises {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_65 = i_prot.read_i64()?;
-            val.push(list_elem_65);
+            let list_elem_66 = i_prot.read_i64()?;
+            val.push(list_elem_66);
           }
           i_prot.read_list_end()?;
           f_6 = Some(val);
@@ -16669,8 +16703,8 @@ impl StoreWriteManyArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Write> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_66 = Write::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_66);
+            let list_elem_67 = Write::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_67);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -16745,8 +16779,8 @@ impl StoreWriteManyResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_67 = WriteResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_67);
+            let list_elem_68 = WriteResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_68);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -16814,8 +16848,8 @@ impl StoreUpdateManyArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Update> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_68 = Update::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_68);
+            let list_elem_69 = Update::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_69);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -16890,8 +16924,8 @@ impl StoreUpdateManyResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_69 = WriteResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_69);
+            let list_elem_70 = WriteResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_70);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -16959,8 +16993,8 @@ impl StoreFetchManyArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_70 = i_prot.read_bytes()?;
-            val.push(list_elem_70);
+            let list_elem_71 = i_prot.read_bytes()?;
+            val.push(list_elem_71);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -17035,8 +17069,8 @@ impl StoreFetchManyResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<ReadResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_71 = ReadResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_71);
+            let list_elem_72 = ReadResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_72);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -17108,8 +17142,8 @@ impl StoreWriteAtomicallyArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Comparison> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_72 = Comparison::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_72);
+            let list_elem_73 = Comparison::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_73);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -17118,8 +17152,8 @@ impl StoreWriteAtomicallyArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Write> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_73 = Write::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_73);
+            let list_elem_74 = Write::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_74);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -17271,8 +17305,8 @@ impl StoreFetchAtomicallyArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_74 = i_prot.read_bytes()?;
-            val.push(list_elem_74);
+            let list_elem_75 = i_prot.read_bytes()?;
+            val.push(list_elem_75);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -17347,8 +17381,8 @@ impl StoreFetchAtomicallyResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<ReadResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_75 = ReadResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_75);
+            let list_elem_76 = ReadResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_76);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -19117,8 +19151,8 @@ impl StoreWriteAsPrimaryArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Write> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_76 = Write::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_76);
+            let list_elem_77 = Write::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_77);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -19263,8 +19297,8 @@ impl StoreUpdateAsPrimaryArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Update> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_77 = Update::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_77);
+            let list_elem_78 = Update::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_78);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -19731,8 +19765,8 @@ impl StoreReplicateArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Copy> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_78 = Copy::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_78);
+            let list_elem_79 = Copy::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_79);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -20011,8 +20045,8 @@ impl StoreRecallWritesArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_79 = WriteId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_79);
+            let list_elem_80 = WriteId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_80);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -20087,8 +20121,8 @@ impl StoreRecallWritesResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_80 = WriteResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_80);
+            let list_elem_81 = WriteResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_81);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -20158,8 +20192,8 @@ impl StoreFetchAsOwnerArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_81 = i_prot.read_bytes()?;
-            val.push(list_elem_81);
+            let list_elem_82 = i_prot.read_bytes()?;
+            val.push(list_elem_82);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -20243,8 +20277,8 @@ impl StoreFetchAsOwnerResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<ReadResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_82 = ReadResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_82);
+            let list_elem_83 = ReadResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_83);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -21499,8 +21533,8 @@ impl StoreCountKeysResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<KeyCount> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_83 = KeyCount::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_83);
+            let list_elem_84 = KeyCount::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_84);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -21999,8 +22033,8 @@ impl StoreTakeTurnsArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_84 = i_prot.read_bytes()?;
-            val.push(list_elem_84);
+            let list_elem_85 = i_prot.read_bytes()?;
+            val.push(list_elem_85);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -22142,8 +22176,8 @@ impl StoreEndTurnsArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_85 = i_prot.read_bytes()?;
-            val.push(list_elem_85);
+            let list_elem_86 = i_prot.read_bytes()?;
+            val.push(list_elem_86);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -22266,8 +22300,8 @@ impl StoreDeliverArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<BusMessage> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_86 = BusMessage::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_86);
+            let list_elem_87 = BusMessage::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_87);
           }
           i_prot.read_list_end()?;
           f_4 = Some(val);
@@ -22353,8 +22387,8 @@ impl StoreDeliverResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<BusAnswer> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_87 = BusAnswer::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_87);
+            let list_elem_88 = BusAnswer::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_88);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -22543,8 +22577,8 @@ impl StoreClearTombstonesArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_88 = i_prot.read_i64()?;
-            val.push(list_elem_88);
+            let list_elem_89 = i_prot.read_i64()?;
+            val.push(list_elem_89);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -22674,8 +22708,8 @@ impl StoreVetArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<KeyValue> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_89 = KeyValue::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_89);
+            let list_elem_90 = KeyValue::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_90);
           }
           i_prot.read_list_end()?;
           f_3 = Some(val);
@@ -22760,8 +22794,8 @@ impl StoreVetResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i32> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_90 = i_prot.read_i32()?;
-            val.push(list_elem_90);
+            let list_elem_91 = i_prot.read_i32()?;
+            val.push(list_elem_91);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -22951,8 +22985,8 @@ impl StoreIdleTimesArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_91 = i_prot.read_bytes()?;
-            val.push(list_elem_91);
+            let list_elem_92 = i_prot.read_bytes()?;
+            val.push(list_elem_92);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -23023,8 +23057,8 @@ impl StoreIdleTimesResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_92 = i_prot.read_i64()?;
-            val.push(list_elem_92);
+            let list_elem_93 = i_prot.read_i64()?;
+            val.push(list_elem_93);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);

@@ -42,6 +42,8 @@ pub enum Feature {
     Transactions,
     /// Values of which a write sends and stores only the change, and collections of more than 16 MiB.
     LargeValues,
+    /// Telling another member of a write for which its clients wait. Without this feature, they poll.
+    Notices,
 }
 
 impl Feature {
@@ -51,7 +53,7 @@ impl Feature {
             Feature::Updates | Feature::Watches | Feature::Locks => level >= 1,
             Feature::Databases | Feature::LockQueues => level >= 2,
             Feature::Collections => level >= 4,
-            Feature::Transactions | Feature::LargeValues => level >= 5,
+            Feature::Transactions | Feature::LargeValues | Feature::Notices => level >= 5,
         }
     }
 
@@ -66,6 +68,7 @@ impl Feature {
             Feature::Collections => "new hashes, sets, sorted sets and lists",
             Feature::Transactions => "transactions on several keys",
             Feature::LargeValues => "collections of more than 16 MiB",
+            Feature::Notices => "notices of writes",
         };
         RefusalKind::Unsupported.because(format!(
             "{operations} are not supported while {obstacle}; upgrade all nodes first"

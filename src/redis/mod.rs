@@ -47,6 +47,7 @@ use crate::base::shutdown::Shutdown;
 use crate::rpc::limits::ServerLimits;
 use crate::rpc::server::Server;
 use crate::rpc::tls::identity::Identity;
+use crate::store::access::OPERATION_TIMEOUT;
 use crate::store::thrift_port::StoreHandler;
 use crate::sys::{memory_limit, processors, thread};
 
@@ -80,6 +81,8 @@ pub(crate) fn port_limits(node: &ServerLimits, idle_timeout: Option<Duration>) -
         } else {
             reply::MAX_WORKING_BYTES
         },
+        // A pop that waits for a failover would lose its item if its connection were closed first.
+        drain_timeout: node.drain_timeout.max(OPERATION_TIMEOUT),
         ..node.clone()
     }
 }

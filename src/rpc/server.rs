@@ -192,6 +192,10 @@ impl ServerHandle {
         self.state.stop_reading();
     }
 
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.state.stopping.is_requested()
+    }
+
     /// Returns the limits that the server imposes on its peers.
     pub(crate) fn limits(&self) -> &ServerLimits {
         &self.state.limits

@@ -5,8 +5,10 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 pub(crate) use super::client_reads::walk::Walk;
+pub(crate) use super::cluster::situation::Situation;
 pub(crate) use super::replica_reads::Purpose;
 use super::replica_reads::{Answer, ForwardedRead};
+pub(crate) use super::storage::notices::RENEWAL as NOTICE_RENEWAL;
 use super::store::Store;
 pub(crate) use super::table::{Count, OVERHEAD as ROW_OVERHEAD};
 pub(crate) use super::transactions::{Outcome, Seen, Transaction};
@@ -144,6 +146,21 @@ impl Store {
             && view.has_quorum()
             && self.guard.wait().is_none()
             && view.rebalance().facts().is_store_held()
+    }
+
+    pub(crate) fn situation(&self) -> Situation {
+        Situation::of(&self.view)
+    }
+
+    /// Returns true if all members answer a [request for a notice](super::bus::Bus::request_notice).
+    pub(crate) fn has_notices(&self) -> bool {
+        Feature::Notices.is_in(self.view.feature_level())
+    }
+
+    /// Returns true if the cluster is known to run with `--on-split continue`.
+    pub(crate) fn continues_on_split(&self) -> bool {
+        let routing = self.view.routing();
+        routing.replicas().is_some() && !routing.stops_on_split()
     }
 
     /// Returns true if members that this node cannot reach may be taking writes too.

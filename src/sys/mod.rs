@@ -50,8 +50,8 @@ pub(crate) use simulated::{
     locks::{ArcSwap, Condvar, Condvar as UnfairCondvar, Mutex, Mutex as UnfairMutex},
     mpsc,
     net::{
-        TcpListener, TcpStream, keep_alive, listen, receive_now, reset_on_close, resolve, send_now,
-        wait_readable,
+        TcpListener, TcpStream, has_hung_up, keep_alive, listen, receive_now, reset_on_close,
+        resolve, send_now, wait_readable,
     },
     poll::Poller,
     process, thread,
@@ -59,7 +59,10 @@ pub(crate) use simulated::{
 #[cfg(not(feature = "testing"))]
 pub(crate) use {
     arc_swap::ArcSwap,
-    net::{keep_alive, listen, receive_now, reset_on_close, resolve, send_now, wait_readable},
+    net::{
+        has_hung_up, keep_alive, listen, receive_now, reset_on_close, resolve, send_now,
+        wait_readable,
+    },
     parking_lot::{Condvar, Mutex},
     poll::Poller,
     std::net::{TcpListener, TcpStream},

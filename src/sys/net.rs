@@ -66,6 +66,19 @@ pub fn reset_on_close(stream: &TcpStream) {
     let _ = socket::setsockopt(stream, sockopt::Linger, &reset);
 }
 
+/// Returns true if the peer has closed the connection, even if some of its bytes have not been read. Never blocks.
+pub fn has_hung_up(stream: &TcpStream) -> bool {
+    // Other systems report the end of the input as a hang-up, which is reported without being asked for.
+    #[cfg(target_os = "linux")]
+    let wanted = PollFlags::from_bits_retain(nix::libc::POLLRDHUP);
+    #[cfg(not(target_os = "linux"))]
+    let wanted = PollFlags::POLLHUP;
+    poll(
+        &mut [PollFd::new(stream.as_fd(), wanted)],
+        PollTimeout::ZERO,
+    ) == Ok(1)
+}
+
 /// Blocks until one of the streams is readable or `timeout` has passed. Returns whether each stream is readable.
 ///
 /// # Errors

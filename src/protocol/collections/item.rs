@@ -1,7 +1,7 @@
 //! `Kind` and `Item`: the types of collection, and what they hold.
 
 /// A type of collection. The numbers are stored.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Kind {
     Hash = 1,
     Set = 2,

@@ -1,4 +1,4 @@
-//! `CLIENT INFO`, `CLIENT LIST` and `CLIENT KILL`, which cover the connections of this node.
+//! `CLIENT INFO`, `CLIENT LIST`, `CLIENT KILL` and `CLIENT UNBLOCK`, which cover the connections of this node.
 
 use std::os::fd::AsRawFd;
 use std::sync::Arc;
@@ -12,13 +12,14 @@ use crate::base::plural::counted;
 use crate::protocol::updates::parse_number;
 use crate::redis::state::client::Client;
 use crate::redis::state::clients::{Activity, Entry, Traffic};
-use crate::redis::wire::arguments::{at_least, is};
-use crate::redis::wire::reply::{OK, Outcome, Reply, SYNTAX_ERROR, count, quoted};
+use crate::redis::wire::arguments::{at_least, integer, is};
+use crate::redis::wire::reply::{OK, Outcome, Reply, SYNTAX_ERROR, count, flag, quoted};
 
 pub(super) const SUBCOMMANDS: &[Command] = &[
     command("client|info", 2, "", Connection(&[], describe_caller)),
     command("client|list", -2, "", Operator(&[], MONITOR, list)),
     command("client|kill", -3, "", Operator(&[], ADMIN, kill)),
+    command("client|unblock", -3, "", Operator(&[], ADMIN, unblock)),
 ];
 
 /// The most words of filters, each of which is compared with every connection.
@@ -57,6 +58,7 @@ impl Row {
     fn flag(&self) -> char {
         match self.activity.subscriptions {
             [0, 0, 0, 0] if self.activity.backlog.queued.is_some() => 'x',
+            [0, 0, 0, 0] if self.activity.backlog.is_blocked => 'b',
             [0, 0, 0, 0] => 'N',
             [0, 0, 0, _] => 'O',
             _ => 'P',
@@ -164,6 +166,24 @@ fn kill(client: &mut Client, arguments: &[&[u8]]) -> Outcome {
         [_, _] => Ok(OK),
         _ => Ok(count(rows.len())),
     }
+}
+
+fn unblock(client: &mut Client, arguments: &[&[u8]]) -> Outcome {
+    let reply = match arguments[2..] {
+        [] => Reply::NilArray,
+        [reason] if is(reason, "timeout") => Reply::NilArray,
+        [reason] if is(reason, "error") => {
+            Reply::error("UNBLOCKED client unblocked via CLIENT UNBLOCK")
+        }
+        [_] => {
+            return Err(Reply::error(
+                "ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR",
+            ));
+        }
+        _ => return Err(Reply::wrong_arity("client|unblock")),
+    };
+    let id = integer(arguments[1])?;
+    Ok(flag(client.service.waiters.unblock(id, reply)))
 }
 
 /// Returns the connections that pass all filters.

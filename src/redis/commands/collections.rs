@@ -5,6 +5,7 @@ use std::ops::Range;
 
 use smallvec::SmallVec;
 
+use super::blocking::{Pop, PutBack, timeout_in_seconds, undo_with};
 use super::definition::Call;
 use super::meter::Meter;
 use super::operation::procedure::procedure;
@@ -188,31 +189,85 @@ pub(super) fn pop_count(call: &Call<'_>) -> Result<Option<usize>, Reply> {
     }
 }
 
-/// Parses `LMPOP` or `ZMPOP`.
-pub(super) fn pop_from_first(
+/// The arguments of `LMPOP` and `ZMPOP`, which their blocking forms have too.
+pub(super) struct MultiPop<'a> {
     kind: Kind,
-    call: &Call<'_>,
-    ends: [&str; 2],
+    names: &'a [&'a [u8]],
+    pub end: End,
+    count: usize,
     build: fn(&mut Meter<'_>, Item<'_>) -> Outcome,
-) -> Parsed {
-    let keys = at_least(1, call.arguments[0], "ERR numkeys should be greater than 0")?;
-    let Some((names, [end, options @ ..])) = call.arguments[1..].split_at_checked(keys) else {
-        return Err(SYNTAX_ERROR);
-    };
-    let end = End::parse(end, ends)?;
-    let count = match options {
-        [] => 1,
-        [name, count, ..] if is(name, "count") => {
-            at_least(1, count, "ERR count should be greater than 0")?
+}
+
+impl<'a> MultiPop<'a> {
+    /// Parses the words from the number of keys on. `build` makes the reply for one item.
+    pub fn parse(
+        kind: Kind,
+        words: &'a [&'a [u8]],
+        ends: [&str; 2],
+        build: fn(&mut Meter<'_>, Item<'_>) -> Outcome,
+    ) -> Result<MultiPop<'a>, Reply> {
+        let keys = at_least(1, words[0], "ERR numkeys should be greater than 0")?;
+        let Some((names, [end, options @ ..])) = words[1..].split_at_checked(keys) else {
+            return Err(SYNTAX_ERROR);
+        };
+        let end = End::parse(end, ends)?;
+        let count = match options {
+            [] => 1,
+            [name, count, ..] if is(name, "count") => {
+                at_least(1, count, "ERR count should be greater than 0")?
+            }
+            _ => return Err(SYNTAX_ERROR),
+        };
+        if options.len() > 2 {
+            return Err(SYNTAX_ERROR);
         }
-        _ => return Err(SYNTAX_ERROR),
-    };
-    if options.len() > 2 {
-        return Err(SYNTAX_ERROR);
+        Ok(MultiPop {
+            kind,
+            names,
+            end,
+            count,
+            build,
+        })
     }
-    let pop_from = |name: &&[u8]| {
-        let name = name.to_vec();
-        Operation::removal(kind, move |collection, meter| {
+
+    /// Returns the operation that pops from the first key with items, and does not wait.
+    pub fn at_once(&self, call: &Call<'_>) -> Parsed {
+        if self.names.iter().all(|name| *name == self.names[0]) {
+            return self.pop_from(self.names[0]);
+        }
+        let (stored, pops) = (call.stored_each(self.names)?, self.pops()?);
+        procedure(stored.clone(), move |keys, _| {
+            let mut popped = stored
+                .iter()
+                .zip(&pops)
+                .map(|(key, pop)| keys.apply(key, pop));
+            popped
+                .find(|outcome| *outcome != Ok(Reply::NilArray))
+                .unwrap_or(Ok(Reply::NilArray))
+        })
+    }
+
+    /// Returns the operation of the blocking form, whose first argument is its timeout.
+    pub fn waiting(&self, call: &Call<'_>, put_back: impl PutBack) -> Parsed {
+        let (stored, pops) = (call.stored_each(self.names)?, self.pops()?);
+        let pop = Pop {
+            kind: self.kind,
+            sources: stored.clone(),
+            destination: None,
+            count: self.count,
+            timeout: timeout_in_seconds(call, call.arguments[0])?,
+            undo: Some(undo_with(call, put_back)),
+        };
+        pop.taking(move |keys, nth| keys.apply(&stored[nth], &pops[nth]))
+    }
+
+    fn pops(&self) -> Result<Vec<Operation>, Reply> {
+        self.names.iter().map(|name| self.pop_from(name)).collect()
+    }
+
+    fn pop_from(&self, name: &[u8]) -> Parsed {
+        let (name, end, count, build) = (name.to_vec(), self.end, self.count, self.build);
+        Operation::removal(self.kind, move |collection, meter| {
             if collection.is_empty() {
                 return Ok(Reply::NilArray);
             }
@@ -221,22 +276,33 @@ pub(super) fn pop_from_first(
                 Reply::Array(end.pop(collection, meter, count, build)?),
             ]))
         })
-    };
-    if names.iter().all(|name| *name == names[0]) {
-        return pop_from(&names[0]);
     }
-    let (stored, pops) = (
-        call.stored_each(names)?,
-        Result::<Vec<_>, _>::from_iter(names.iter().map(pop_from))?,
-    );
-    procedure(stored.clone(), move |keys, _| {
-        let mut popped = stored
-            .iter()
-            .zip(&pops)
-            .map(|(key, pop)| keys.apply(key, pop));
-        popped
-            .find(|outcome| *outcome != Ok(Reply::NilArray))
-            .unwrap_or(Ok(Reply::NilArray))
+}
+
+/// Parses `BLPOP`, `BRPOP`, `BZPOPMIN` or `BZPOPMAX`. `pop_one` replies with an item, or with the parts of one.
+pub(super) fn pop_one_waiting(
+    kind: Kind,
+    call: &Call<'_>,
+    pop_one: Operation,
+    put_back: impl PutBack,
+) -> Parsed {
+    let (timeout, names) = call.arguments.split_last().expect("the arity is valid");
+    let (stored, names) = (call.stored_each(names)?, owned(names));
+    let pop = Pop {
+        kind,
+        sources: stored.clone(),
+        destination: None,
+        count: 1,
+        timeout: timeout_in_seconds(call, timeout)?,
+        undo: Some(undo_with(call, put_back)),
+    };
+    pop.taking(move |keys, nth| {
+        let mut reply = vec![Reply::Bytes(names[nth].to_vec())];
+        match keys.apply(&stored[nth], &pop_one)? {
+            Reply::Array(parts) => reply.extend(parts),
+            item => reply.push(item),
+        }
+        Ok(Reply::Array(reply))
     })
 }
 

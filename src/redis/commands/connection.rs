@@ -40,7 +40,7 @@ pub(super) const COMMANDS: &[Command] = &[
     )),
     command("auth", -2, "[user],password", Login(|arguments| guess_of(arguments).ok(), auth)),
     command("select", 2, "database", Select(select)),
-    command("client", -2, "ID|INFO|GETNAME|SETNAME|SETINFO|LIST|KILL,[argument ...]", Connection(
+    command("client", -2, "ID|INFO|GETNAME|SETNAME|SETINFO|LIST|KILL|UNBLOCK,[argument ...]", Connection(
         &[("id", 0, 0), ("getname", 0, 0), ("setname", 1, 1), ("setinfo", 2, 2)], client,
     )).with_children(clients::SUBCOMMANDS),
     command("readonly", 1, "", Connection(&[], |_, _| Ok(OK))),

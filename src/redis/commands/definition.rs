@@ -132,6 +132,8 @@ pub(crate) struct Across {
     /// Returns all keys that a call may use. It must accept any arguments of a valid number.
     pub touches: Touches,
     pub parse: Parse,
+    /// True if its operation may have a [`Wait`](super::operation::wait::Wait).
+    pub may_block: bool,
 }
 
 type Touches = for<'a> fn(&[&'a [u8]]) -> Vec<Touch<'a>>;
@@ -247,8 +249,24 @@ pub(super) const fn across(
         access,
         touches,
         parse,
+        may_block: false,
     };
     command(name, arity, syntax, Handler::Across(across))
+}
+
+/// Defines a command that may wait for its keys to change.
+pub(super) const fn blocks(
+    name: &'static str,
+    arity: i8,
+    syntax: &'static str,
+    key_use: KeyUse,
+    parse: Parse,
+) -> Command {
+    let mut command = across(name, arity, syntax, key_use, parse);
+    if let Handler::Across(across) = &mut command.handler {
+        across.may_block = true;
+    }
+    command
 }
 
 /// Where the keys of a command are, and what it does with them.

@@ -127,7 +127,7 @@ fn clients(service: &Service) -> String {
             &service.server.stats().open.unwrap_or(0),
         ),
         ("maxclients", &service.server.limits().max_connections),
-        ("blocked_clients", &0),
+        ("blocked_clients", &service.waiters.count()),
         ("tracking_clients", &0),
         ("clients_in_timeout_table", &0),
     ])

@@ -1,13 +1,15 @@
 //! The commands on lists.
 
+use super::blocking::{POPS, POPS_COUNTED, Pop, PutBack, timeout_in_seconds};
 use super::collections::End::{self, Back, Front};
-use super::collections::{between, length, owned, pop_count, pop_from_first};
-use super::definition::{Call, Command, MOVES, WRITES_COUNTED, across, reads, writes};
+use super::collections::{MultiPop, between, length, owned, pop_count, pop_one_waiting};
+use super::definition::{Call, Command, MOVES, WRITES_COUNTED, across, blocks, reads, writes};
 use super::meter::Meter;
-use super::operation::procedure::procedure;
+use super::operation::procedure::{Keys, procedure};
 use super::operation::{Operation, Parsed};
 use crate::protocol::collections::Kind::List;
 use crate::protocol::collections::{Collection, Damaged, Item};
+use crate::protocol::placement::KeyBytes;
 use crate::redis::wire::arguments::{at_least, integer, is, magnitude, negatable};
 use crate::redis::wire::reply::{OK, Outcome, Reply, SYNTAX_ERROR, count};
 
@@ -23,7 +25,7 @@ pub(super) const COMMANDS: &[Command] = &[
     writes("lpop", -2, "key,[count]", |call| pop(call, Front)),
     writes("rpop", -2, "key,[count]", |call| pop(call, Back)),
     across("lmpop", -4, "numkeys,key,[key ...],LEFT|RIGHT,[COUNT count]", WRITES_COUNTED, |call| {
-        pop_from_first(List, call, ENDS, element)
+        MultiPop::parse(List, call.arguments, ENDS, element)?.at_once(call)
     }),
     reads("llen", 2, "key", |_| length(List)),
     reads("lindex", 3, "key,index", get),
@@ -36,6 +38,16 @@ pub(super) const COMMANDS: &[Command] = &[
     across("rpoplpush", 3, "source,destination", MOVES, |call| move_element(call, Back, Front)),
     across("lmove", 5, "source,destination,LEFT|RIGHT,LEFT|RIGHT", MOVES, |call| {
         move_element(call, End::parse(call.rest[1], ENDS)?, End::parse(call.rest[2], ENDS)?)
+    }),
+    blocks("blpop", -3, "key,[key ...],timeout", POPS, |call| pop_waiting(call, Front)),
+    blocks("brpop", -3, "key,[key ...],timeout", POPS, |call| pop_waiting(call, Back)),
+    blocks("blmpop", -5, "timeout,numkeys,key,[key ...],LEFT|RIGHT,[COUNT count]", POPS_COUNTED, |call| {
+        let pop = MultiPop::parse(List, &call.arguments[1..], ENDS, element)?;
+        pop.waiting(call, put_back(pop.end))
+    }),
+    blocks("brpoplpush", 4, "source,destination,timeout", MOVES, |call| move_waiting(call, Back, Front)),
+    blocks("blmove", 6, "source,destination,LEFT|RIGHT,LEFT|RIGHT,timeout", MOVES, |call| {
+        move_waiting(call, End::parse(call.rest[1], ENDS)?, End::parse(call.rest[2], ENDS)?)
     }),
 ];
 
@@ -83,21 +95,49 @@ fn pop_elements(end: End, count: Option<usize>) -> Parsed {
     })
 }
 
+fn pop_waiting(call: &Call<'_>, end: End) -> Parsed {
+    pop_one_waiting(List, call, pop_elements(end, None)?, put_back(end))
+}
+
+fn put_back(end: End) -> impl PutBack {
+    move |popped: &[&[u8]]| {
+        let last_first = Vec::from_iter(popped.iter().rev().copied());
+        push(&last_first, end, IfMissing::Create)
+    }
+}
+
 fn move_element(call: &Call<'_>, from: End, to: End) -> Parsed {
     if call.arguments[0] == call.arguments[1] {
         return rotate(from, to);
     }
-    let (pair, pop) = (
-        call.stored_each(&call.arguments[..2])?,
-        pop_elements(from, None)?,
-    );
+    let pair = call.stored_each(&call.arguments[..2])?;
     procedure(pair.clone(), move |keys, _| {
-        let moved = keys.apply(&pair[0], &pop)?;
-        if let Reply::Bytes(element) = &moved {
-            keys.apply(&pair[1], &push(&[element], to, IfMissing::Create)?)?;
-        }
-        Ok(moved)
+        move_between(keys, &pair, from, to)
     })
+}
+
+fn move_waiting(call: &Call<'_>, from: End, to: End) -> Parsed {
+    let pair = call.stored_each(&call.arguments[..2])?;
+    let pop = Pop {
+        kind: List,
+        sources: vec![pair[0].clone()],
+        destination: Some(pair[1].clone()),
+        count: 1,
+        timeout: timeout_in_seconds(call, call.rest[call.rest.len() - 1])?,
+        undo: None,
+    };
+    pop.taking(move |keys, _| move_between(keys, &pair, from, to))
+}
+
+fn move_between(keys: &mut dyn Keys, pair: &[KeyBytes], from: End, to: End) -> Outcome {
+    if pair[0] == pair[1] {
+        return keys.apply(&pair[0], &rotate(from, to)?);
+    }
+    let moved = keys.apply(&pair[0], &pop_elements(from, None)?)?;
+    if let Reply::Bytes(element) = &moved {
+        keys.apply(&pair[1], &push(&[element], to, IfMissing::Create)?)?;
+    }
+    Ok(moved)
 }
 
 /// Moves an element within its list, which keeps its expiry even if it has no other element.

@@ -9,12 +9,13 @@
 //! | `keys`, `expiry`, `object`, `sort`, `keyspace`, `flush` | Hold the commands on keys of several types. |
 //! | `clients`, `diagnostics` | Hold the commands that show what the clients do. |
 //! | `connection`, `server`, `info`, `role`, `sentinel`, `scripts`, `pubsub` | Hold the other commands. |
-//! | `collections` | Holds what the four types of collection share. |
+//! | `collections`, `blocking` | Hold what the types of collection share, and what the blocking commands share. |
 //! | `definition`, `rights` | Say what a command must declare. |
 //! | `operation`, `procedure`, `key_state`, `meter` | Say what a command can do to keys, and what that may cost. |
 
 pub(super) mod algebra;
 pub(super) mod bitmaps;
+pub(super) mod blocking;
 pub(super) mod clients;
 pub(super) mod collections;
 pub(super) mod connection;

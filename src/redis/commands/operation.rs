@@ -4,6 +4,7 @@
 //! do by itself, so a new command adds no variant.
 
 pub(crate) mod procedure;
+pub(crate) mod wait;
 
 use std::sync::Arc;
 

@@ -4,12 +4,13 @@ use std::cmp::Ordering;
 use std::ops::Range;
 
 use self::By::{Name, Rank, Score};
+use super::blocking::{POPS, POPS_COUNTED};
 use super::collections::End::{self, Back, Front};
 use super::collections::{
-    Describe, between, length, look_up, look_up_each, pair, pick, pop_count, pop_from_first,
-    remove, scan,
+    Describe, MultiPop, between, length, look_up, look_up_each, pair, pick, pop_count,
+    pop_one_waiting, remove, scan,
 };
-use super::definition::{Call, Command, STORES_ONE, WRITES_COUNTED, across, reads, writes};
+use super::definition::{Call, Command, STORES_ONE, WRITES_COUNTED, across, blocks, reads, writes};
 use super::meter::Meter;
 use super::operation::procedure::{procedure, store_items};
 use super::operation::{Operation, Parsed};
@@ -22,6 +23,7 @@ use crate::redis::wire::reply::{NOT_A_FLOAT, Outcome, Reply, SYNTAX_ERROR, count
 const RANGE: &str = "key,start,stop,[BYSCORE|BYLEX],[REV],[LIMIT offset count],[WITHSCORES]";
 const RANGE_STORE: &str =
     "destination,source,start,stop,[BYSCORE|BYLEX],[REV],[LIMIT offset count]";
+const ENDS: [&str; 2] = ["min", "max"];
 const BY_SCORE: &str = "key,start,stop,[WITHSCORES],[LIMIT offset count]";
 const BY_NAME: &str = "key,start,stop,[LIMIT offset count]";
 
@@ -47,10 +49,15 @@ pub(super) const COMMANDS: &[Command] = &[
     across("zrangestore", -5, RANGE_STORE, STORES_ONE, store_range),
     reads("zrank", -3, "key,member,[WITHSCORE]", |call| rank(call, Front)),
     reads("zrevrank", -3, "key,member,[WITHSCORE]", |call| rank(call, Back)),
-    writes("zpopmin", -2, "key,[count]", |call| pop(call, Front)),
-    writes("zpopmax", -2, "key,[count]", |call| pop(call, Back)),
+    writes("zpopmin", -2, "key,[count]", |call| pop(Front, pop_count(call)?)),
+    writes("zpopmax", -2, "key,[count]", |call| pop(Back, pop_count(call)?)),
     across("zmpop", -4, "numkeys,key,[key ...],MIN|MAX,[COUNT count]", WRITES_COUNTED, |call| {
-        pop_from_first(SortedSet, call, ["min", "max"], member_and_score)
+        MultiPop::parse(SortedSet, call.arguments, ENDS, member_and_score)?.at_once(call)
+    }),
+    blocks("bzpopmin", -3, "key,[key ...],timeout", POPS, |call| pop_waiting(call, Front)),
+    blocks("bzpopmax", -3, "key,[key ...],timeout", POPS, |call| pop_waiting(call, Back)),
+    blocks("bzmpop", -5, "timeout,numkeys,key,[key ...],MIN|MAX,[COUNT count]", POPS_COUNTED, |call| {
+        MultiPop::parse(SortedSet, &call.arguments[1..], ENDS, member_and_score)?.waiting(call, put_back)
     }),
     reads("zrandmember", -2, "key,[count [WITHSCORES]]", |call| pick(SortedSet, call)),
     reads("zscan", -3, "key,cursor,[MATCH pattern],[COUNT count],[NOSCORES]", |call| scan(SortedSet, call)),
@@ -195,8 +202,20 @@ fn rank(call: &Call<'_>, from: End) -> Parsed {
     })
 }
 
-fn pop(call: &Call<'_>, end: End) -> Parsed {
-    let count = pop_count(call)?;
+fn pop_waiting(call: &Call<'_>, end: End) -> Parsed {
+    pop_one_waiting(SortedSet, call, pop(end, None)?, put_back)
+}
+
+/// Adds members that are each followed by their score, unless a client has added them again.
+fn put_back(popped: &[&[u8]]) -> Parsed {
+    let mut words: Vec<&[u8]> = vec![b"nx"];
+    for [name, score] in popped.as_chunks().0 {
+        words.extend([score, name]);
+    }
+    add(&words)
+}
+
+fn pop(end: End, count: Option<usize>) -> Parsed {
     Operation::removal(SortedSet, move |set, meter| match count {
         Some(count) => end.pop(set, meter, count, scored).map(Reply::Pairs),
         None => Ok(end

@@ -55,11 +55,7 @@ static GROUPS: &[(&str, &[Command])] = &[
 ];
 
 /// The commands of Redis that this server lacks, each group with the reason.
-const UNSUPPORTED: [(&str, &str); 6] = [
-    (
-        "blocking commands are not supported",
-        "blmove blmpop blpop brpop brpoplpush bzmpop bzpopmax bzpopmin",
-    ),
+const UNSUPPORTED: [(&str, &str); 5] = [
     (
         "fields that expire are not supported",
         "hexpire hexpireat hexpiretime hgetex hpersist hpexpire hpexpireat hpexpiretime hpttl hsetex httl",
@@ -153,10 +149,12 @@ fn summary(command: &Command) -> Reply {
         Access::Read => Reply::status("readonly"),
         Access::Write => Reply::status("write"),
     });
+    let may_block = matches!(command.handler, Handler::Across(across) if across.may_block);
+    let blocking = may_block.then_some(Reply::status("blocking"));
     let mut fields = vec![
         Reply::string(command.name),
         Reply::Integer(command.arity.into()),
-        Reply::Array(flag.into_iter().collect()),
+        Reply::Array(flag.into_iter().chain(blocking).collect()),
     ];
     fields.extend([first, last, step].map(Reply::Integer));
     // The ACL categories, tips, key specifications and subcommands are left empty.

@@ -115,7 +115,7 @@ impl Connection {
     /// Begins a slice: receives and handles a limited amount. A need must be met before the connection continues.
     /// Blocks only if the stream's next read does. `scratch` is a buffer for reading.
     pub fn begin_slice(&mut self, scratch: &mut [u8]) -> Option<Need> {
-        if self.accepted.closer.is_requested() {
+        if self.accepted.closer.is_requested() && !self.session.is_popping() {
             return None;
         }
         let need = match self.awaited {
@@ -132,6 +132,10 @@ impl Connection {
 
     /// Ends a slice: sends a limited amount, and never blocks.
     pub fn end_slice(&mut self) -> Next {
+        // Even a failure to send earlier replies must wait, or the popped item could not be put back.
+        if self.session.is_popping() {
+            return Next::Slice;
+        }
         if self.accepted.closer.is_requested() {
             return Next::Close;
         }
@@ -170,6 +174,7 @@ impl Connection {
         !matches!(self.awaited, Some((Awaited::Handshake | Awaited::End, _)))
             && self.stream.is_writable()
             && !self.is_suspended()
+            && !self.session.is_blocked()
             && self.session.client.is_authenticated()
             && self.session.client.subscriber.is_none()
             && self.time_since_input() < EXPECTED_WITHIN
@@ -257,6 +262,10 @@ impl Connection {
                 self.wait_for(Awaited::Request)?;
             }
             Next::Event(Instant::now() + CHECK_INTERVAL)
+        } else if self.session.is_blocked() {
+            self.awaited = None;
+            let never = || Instant::now() + NO_TIMEOUT;
+            Next::Event(self.session.wakes_at().unwrap_or_else(never))
         } else if self.has_all_input || self.session.end.is_some() {
             self.session.end.replace(Ok(())).transpose()?;
             return Ok(Next::Close);
@@ -326,8 +335,8 @@ impl Connection {
     }
 
     fn can_handle_request(&self) -> bool {
-        let has_request = self.session.is_busy() || !self.input.is_exhausted();
-        has_request
+        let has_request = !self.input.is_exhausted() && !self.session.is_blocked();
+        (self.session.is_busy() || has_request)
             && !self.session.is_suspended()
             && self.session.has_room(&self.input)
             && self.session.end.is_none()
@@ -343,7 +352,8 @@ impl Connection {
         // The output of a subscriber may never be empty.
         let is_answered =
             self.session.output.is_empty() || self.session.client.subscriber.is_some();
-        self.input.is_exhausted() && is_answered && !self.session.is_busy()
+        let is_waiting = self.session.is_busy() || self.session.is_blocked();
+        self.input.is_exhausted() && is_answered && !is_waiting
     }
 
     /// Receives as many bytes as there is memory for.

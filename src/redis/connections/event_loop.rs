@@ -11,6 +11,8 @@
 //! Unless many connections are busy, the loop therefore *lends* some to workers. Such a worker runs the same code,
 //! but waits for the store and the socket itself.
 
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -29,7 +31,7 @@ use crate::rpc::stats::CloseReason;
 use crate::store::access::Calls;
 use crate::sys::{Event, Instant, thread};
 
-/// How often the deadlines of all connections are checked.
+/// How often all connections are searched for deadlines that are near.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A connection is *busy* once it has had this many slices between two sweeps, and while it is lent.
@@ -86,6 +88,8 @@ struct EventLoop {
     free_tokens: Vec<usize>,
     ready: Vec<Served>,
     next_sweep: Instant,
+    /// The deadlines before the next sweep, with their tokens. A connection may have left its slot since.
+    timers: BinaryHeap<Reverse<(Instant, usize)>>,
     /// The number of connections that have been busy since the last sweep.
     busy: usize,
     lent: usize,
@@ -112,6 +116,7 @@ pub(crate) fn start(
         free_tokens: Vec::new(),
         ready: Vec::new(),
         next_sweep: Instant::now(),
+        timers: BinaryHeap::new(),
         busy: 0,
         lent: 0,
         is_stopped: false,
@@ -224,7 +229,12 @@ impl EventLoop {
         let token = served.token;
         match served.guarded(Connection::end_slice) {
             Some(Next::Event(_) | Next::Slice) if self.should_lend(&served) => self.lend(served),
-            Some(Next::Event(deadline)) => self.slots[token] = Slot::Waiting(served, deadline),
+            Some(Next::Event(deadline)) => {
+                self.slots[token] = Slot::Waiting(served, deadline);
+                if deadline < self.next_sweep {
+                    self.timers.push(Reverse((deadline, token)));
+                }
+            }
             Some(Next::Slice) => self.ready.push(served),
             Some(Next::Close) | None => {
                 debug!(
@@ -286,7 +296,8 @@ impl EventLoop {
     fn wait(&mut self) {
         let mut timeout = Duration::ZERO;
         if self.ready.is_empty() && self.mailbox.fall_asleep() {
-            timeout = self.next_sweep - Instant::now();
+            let next_timer = self.timers.peek().map(|Reverse((deadline, _))| *deadline);
+            timeout = next_timer.unwrap_or(self.next_sweep) - Instant::now();
         }
         let events = self.mailbox.poller.wait(timeout);
         for message in self.mailbox.take() {
@@ -298,6 +309,14 @@ impl EventLoop {
         let now = Instant::now();
         if now >= self.next_sweep {
             self.sweep(now);
+        }
+        while let Some(&Reverse((deadline, token))) = self.timers.peek()
+            && deadline <= now
+        {
+            self.timers.pop();
+            if matches!(self.slots[token], Slot::Waiting(_, present) if present <= now) {
+                self.wake(token);
+            }
         }
     }
 
@@ -356,15 +375,17 @@ impl EventLoop {
         self.slots[event.token] = Slot::Taken(Some(event));
     }
 
-    /// Restarts the count of busy connections, and gives a slice to the connections whose deadlines have passed.
+    /// Restarts the count of busy connections, and sets the timers until the next sweep.
     fn sweep(&mut self, now: Instant) {
         self.next_sweep = now + SWEEP_INTERVAL;
         self.is_crowded
             .store(self.busy > MAX_BUSY || self.workers.has_backlog(), Relaxed);
         self.busy = self.lent;
-        for token in 0..self.slots.len() {
-            if matches!(self.slots[token], Slot::Waiting(_, deadline) if now >= deadline) {
-                self.wake(token);
+        for (token, slot) in self.slots.iter().enumerate() {
+            if let Slot::Waiting(_, deadline) = slot
+                && *deadline < self.next_sweep
+            {
+                self.timers.push(Reverse((*deadline, token)));
             }
         }
     }

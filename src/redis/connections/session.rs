@@ -4,21 +4,25 @@
 //! for that batch. A `GET`, an `MGET` or a short read of a collection needs no batch if this node can answer at once.
 //!
 //! `intake` takes each request from the input, `dispatch` decides what becomes of it, and this file runs the batches.
+//! `blocked` runs a blocking command, for which all later requests wait.
 
+mod blocked;
 mod dispatch;
 mod intake;
 
-use std::mem;
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
+use std::{iter, mem};
 
+use self::blocked::Blocked;
 use crate::base::budget::{Shortage, UNIT};
 use crate::protocol::placement::KeyBytes;
 use crate::redis::execution::batch::Batch;
 use crate::redis::execution::exec::Exec;
 use crate::redis::execution::need::{Answer, Need, StoreCall};
 use crate::redis::execution::pipeline::{Handled, MAX_PIPELINE, Pipeline};
+use crate::redis::execution::task::KeyTask;
 use crate::redis::execution::transaction::Transaction;
 use crate::redis::execution::updater::Updater;
 use crate::redis::state::client::Client;
@@ -41,6 +45,10 @@ enum Purpose {
     Watch(Vec<KeyBytes>),
     /// A transaction with this many tasks.
     Exec(Exec, usize),
+    /// One attempt of the blocked command.
+    Attempt,
+    /// Returns what an attempt has popped for a client that has left.
+    PutBack,
 }
 
 /// The state of one connection's commands.
@@ -53,6 +61,7 @@ pub(crate) struct Session {
     updater: Arc<Updater>,
     pipeline: Pipeline,
     running: Option<Box<(Batch, Purpose)>>,
+    blocked: Option<Box<Blocked>>,
     /// When the work for the next replies began. A wait for the client to read earlier replies is not included.
     began: Option<Instant>,
     max_message: usize,
@@ -73,6 +82,7 @@ impl Session {
             transaction: Transaction::default(),
             pipeline: Pipeline::default(),
             running: None,
+            blocked: None,
             began: None,
             max_message,
             command_bytes: 0,
@@ -119,13 +129,14 @@ impl Session {
     /// Frees what a connection that has failed no longer needs.
     pub fn clear(&mut self) {
         (self.output, self.transaction, self.pipeline) = Default::default();
-        (self.running, self.client.subscriber) = (None, None);
+        (self.running, self.blocked, self.client.subscriber) = (None, None, None);
         self.settle();
         self.report();
     }
 
     fn held_bytes(&mut self) -> usize {
-        if !self.is_busy() && self.pipeline.is_empty() && !self.transaction.is_queueing() {
+        let is_waiting = self.is_busy() || self.is_blocked();
+        if !is_waiting && self.pipeline.is_empty() && !self.transaction.is_queueing() {
             self.command_bytes = 0;
         }
         self.command_bytes + self.transaction.watched_bytes() + self.output.memory()
@@ -135,6 +146,7 @@ impl Session {
     pub fn report(&self) {
         self.client.report(Backlog {
             queued: self.transaction.queued(),
+            is_blocked: self.is_blocked(),
             command_bytes: self.command_bytes,
             output_bytes: self.output.len(),
         });
@@ -144,6 +156,12 @@ impl Session {
         self.began
             .take()
             .map_or(Duration::ZERO, |began| began.elapsed())
+    }
+
+    fn start(&mut self, tasks: Vec<KeyTask>, purpose: Purpose) {
+        let commands = iter::repeat_n(1, tasks.len());
+        let batch = Batch::new(&self.client, tasks, commands);
+        self.running = Some(Box::new((batch, purpose)));
     }
 
     fn run_commands(&mut self, input: &Input, effort: Effort) -> Option<Need> {
@@ -170,6 +188,7 @@ impl Session {
             Purpose::Pipeline(pipeline) => pipeline.next_count(),
             Purpose::Watch(keys) => keys.len(),
             Purpose::Exec(_, count) => *count,
+            Purpose::Attempt | Purpose::PutBack => 1,
         };
         self.began.get_or_insert_with(Instant::now);
         let mut need = batch.advance(&self.updater, effort, count);
@@ -302,6 +321,11 @@ impl Session {
                 exec.record_time(&self.client, time);
                 self.answer("exec", &reply);
             }
+            Purpose::Attempt => {
+                self.began = None;
+                self.end_attempt(replies().swap_remove(0));
+            }
+            Purpose::PutBack => self.end_put_back(&replies()[0]),
         }
         // The output takes over the replies first, so that nobody else gets their memory in between.
         self.settle();

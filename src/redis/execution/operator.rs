@@ -177,6 +177,11 @@ impl Keys for Operator<'_, '_> {
         Ok(self.workspace.state(position).clone())
     }
 
+    fn peek(&mut self, key: &[u8]) -> Result<&KeyState, Reply> {
+        let position = self.open_and_pay(key, 0)?;
+        Ok(self.workspace.state(position))
+    }
+
     fn write(&mut self, key: &[u8], state: &KeyState) -> Result<(), Reply> {
         self.workspace.store.check_key(key)?;
         state.check_size()?;

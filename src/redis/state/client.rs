@@ -159,6 +159,17 @@ impl Client {
         Ok(())
     }
 
+    /// Protects the connection from eviction while it waits, unless too many connections are protected already.
+    pub fn pin_if_possible(&self) {
+        self.seat.set_pinned(true);
+    }
+
+    pub fn unpin_unless_subscribed(&self) {
+        if self.subscriber.is_none() {
+            self.seat.set_pinned(false);
+        }
+    }
+
     pub fn with_subscriber<T>(&mut self, change: impl FnOnce(&mut Subscriber) -> T) -> T {
         let waker = self.waker();
         let new = || Box::new(Subscriber::new(&self.service.hub, self.id, waker));
@@ -167,13 +178,11 @@ impl Client {
         self.subscriber.take_if(|subscriber| {
             subscriber.is_empty() && subscriber.inbox.waiting_bytes().is_ok()
         });
-        if self.subscriber.is_none() {
-            self.seat.set_pinned(false);
-        }
+        self.unpin_unless_subscribed();
         result
     }
 
-    fn waker(&self) -> Waker {
+    pub fn waker(&self) -> Waker {
         self.waker
             .clone()
             .expect("the connection belongs to an event loop")

@@ -46,6 +46,7 @@ pub(crate) struct Activity {
 pub(crate) struct Backlog {
     /// The number of commands in its transaction, if one has begun.
     pub queued: Option<usize>,
+    pub is_blocked: bool,
     pub command_bytes: usize,
     pub output_bytes: usize,
 }

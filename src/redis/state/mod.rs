@@ -8,3 +8,4 @@ pub(super) mod password;
 pub(super) mod service;
 pub(super) mod slow_log;
 pub(super) mod statistics;
+pub(super) mod waiters;

@@ -10,6 +10,7 @@ use super::logins::Logins;
 use super::password::Password;
 use super::slow_log::SlowLog;
 use super::statistics::Statistics;
+use super::waiters::Waiters;
 use crate::auth::Gate;
 use crate::base::budget::Budget;
 use crate::base::location::Location;
@@ -86,6 +87,7 @@ pub(crate) struct Service {
     pub logins: Logins,
     pub slow_log: SlowLog,
     pub clients: Clients,
+    pub waiters: Waiters,
     pub sentinel: Option<Arc<Sentinel>>,
 }
 
@@ -176,6 +178,7 @@ impl Service {
             interpreters: Interpreters::default(),
             slow_log: SlowLog::default(),
             clients: Clients::default(),
+            waiters: Waiters::default(),
             cursors: Cursors::default(),
         })
     }
@@ -238,12 +241,13 @@ impl Service {
         self.sentinel.is_some() && sentinel::is_event(text)
     }
 
-    /// Takes samples, and disconnects the subscribers that may have missed messages. Call it several times a second.
+    /// Takes samples, and looks after the subscribers and the waiters. Call it several times a second.
     pub fn review(&self) {
         self.store.tick();
         self.statistics.sample(&self.server, self.store.memory().0);
         self.store.bus.receiver.review();
         self.board.expire(&self.store.bus);
+        self.waiters.review(&self.store);
     }
 }
 
@@ -294,6 +298,10 @@ impl Listener for Service {
             BusTopic::CHECK_ANNOUNCEMENT if is_new => count(self.board.check(name, body)),
             BusTopic::ANNOUNCE | BusTopic::CHECK_ANNOUNCEMENT => {
                 count(self.board.count_earlier(name)?)
+            }
+            BusTopic::NOTICE => {
+                self.waiters.on_notice(name);
+                None
             }
             BusTopic::END_ANNOUNCEMENT => {
                 self.board.end(name);

@@ -1,5 +1,7 @@
 //! Formats the status of a store as a text table or as JSON.
 
+use std::collections::BTreeSet;
+
 use serde_json::{Value, json};
 
 use super::{NodeStatus, StoreStatus, printable};
@@ -33,6 +35,7 @@ impl StoreStatus {
             .chain(self.incidents(|stats| &stats.denials))
             .chain(self.incidents(|stats| &stats.redis_refusals))
             .chain(self.incidents(|stats| &stats.size_warnings))
+            .chain(self.queue_warnings())
             .map(|warning| warning + "\n")
             .collect();
         let notes = self.redis_traffic()
@@ -62,6 +65,13 @@ impl StoreStatus {
             );
         }
         sentences
+    }
+
+    /// Returns each warning about job queues once, because it concerns the whole cluster.
+    fn queue_warnings(&self) -> BTreeSet<String> {
+        let stats = self.nodes.iter().flat_map(|node| &node.stats);
+        let warnings = stats.flat_map(|stats| &stats.queue_warnings).flatten();
+        warnings.map(|warning| printable(warning)).collect()
     }
 
     /// Returns a line with the number of keys that the running nodes have evicted, if there are any.
@@ -138,6 +148,7 @@ impl StoreStatus {
             "denials": self.incidents(|stats| &stats.denials),
             "redis_refusals": self.incidents(|stats| &stats.redis_refusals),
             "size_warnings": self.incidents(|stats| &stats.size_warnings),
+            "queue_warnings": self.queue_warnings(),
             "nodes": self.nodes.iter().map(NodeStatus::json).collect::<Vec<_>>(),
         })
     }

@@ -7,6 +7,8 @@
 //!   a partition with `--on-split continue`, the members of both sides rejoin.
 //! * A sender gives up after ten seconds and fails. A member that misses publications then sees a gap in their numbers.
 //!
+//! The bus also carries the [notices](super::storage::notices) that wake blocking commands, each to a single member.
+//!
 //! The bus keeps nothing that a new or restarted member would have to catch up on.
 
 mod link;
@@ -22,11 +24,13 @@ use self::receiver::{Delivery, Receiver};
 use super::cluster::peers::Peers;
 use super::cluster::view::View;
 use super::partitions::guard::PartitionGuard;
+use super::rebalance::ReadRoute;
+use super::storage::Storage;
 use crate::base::collector::Collector;
 use crate::base::refusal::{RefusalKind, StoreError};
-use crate::diststore::{BusAnswer, BusMessage};
+use crate::diststore::{BusAnswer, BusMessage, BusTopic};
 use crate::protocol::limits::MAX_VALUE;
-use crate::protocol::placement::ProcessId;
+use crate::protocol::placement::{Key, ProcessId};
 use crate::protocol::types::call_deadline;
 use crate::sys::Mutex;
 
@@ -47,14 +51,27 @@ pub(crate) struct Bus {
 }
 
 impl Bus {
-    pub(super) fn new(view: &Arc<View>, peers: &Arc<Peers>, guard: &Arc<PartitionGuard>) -> Bus {
-        Bus {
-            receiver: Receiver::new(view),
+    pub(super) fn new(
+        view: &Arc<View>,
+        peers: &Arc<Peers>,
+        storage: &Arc<Storage>,
+        guard: &Arc<PartitionGuard>,
+    ) -> Arc<Bus> {
+        let bus = Arc::new(Bus {
+            receiver: Receiver::new(view, storage),
             view: view.clone(),
             peers: peers.clone(),
             guard: guard.clone(),
             links: Mutex::default(),
-        }
+        });
+        let weak = Arc::downgrade(&bus);
+        let send = move |key: &[u8], generation| {
+            if let Some(bus) = weak.upgrade() {
+                bus.send_notice(key, generation);
+            }
+        };
+        storage.hints.notices.send_with(Box::new(send));
+        bus
     }
 
     /// Returns the most bytes in the body of a message, or in the data of an answer.
@@ -98,6 +115,44 @@ impl Bus {
             answers.add_slot().fill(Some((index, answer)));
         }
         Some(answers)
+    }
+
+    /// Asks for a `NOTICE` once the version of `key` is not `version`, which is 0 for a key without a value. The request
+    /// goes to the replica that serves the key's reads, so a read after the notice finds the change. Never blocks.
+    ///
+    /// Either message can be lost. Ask again after each change of the [situation](super::cluster::situation).
+    pub fn request_notice(&self, key: &[u8], version: i64) {
+        let body = [self.generation(), version].map(i64::to_be_bytes).concat();
+        let request = BusMessage::new(BusTopic::REQUEST_NOTICE, key.into(), body);
+        match self.view.read_route(Key::new(key)) {
+            ReadRoute::Remote(_, replica) => self.post(&replica, request),
+            ReadRoute::Local => _ = self.receiver.answer(&request, Delivery::First),
+            ReadRoute::Unavailable => (),
+        }
+    }
+
+    fn send_notice(&self, key: &[u8], generation: i64) {
+        let notice = BusMessage::new(BusTopic::NOTICE, key.into(), Vec::new());
+        let routing = self.view.routing().clone();
+        if routing.me().generation == generation {
+            self.receiver.answer(&notice, Delivery::First);
+        }
+        for member in recipients(&routing).filter(|member| member.generation == generation) {
+            self.post(member, notice.clone());
+        }
+    }
+
+    /// Sends a message to one other member, and does not wait for the answer.
+    fn post(&self, member: &ProcessId, message: BusMessage) {
+        let mut links = self.links.lock();
+        if !links.contains_key(member) {
+            let routing = self.view.routing();
+            links.retain(|known, _| recipients(&routing).any(|other| other == known));
+        }
+        let new = || Link::new(&self.view, &self.peers, member);
+        let link = links.entry(member.clone()).or_insert_with(new).clone();
+        drop(links);
+        link.send(&[Arc::new(message)], &Collector::with_capacity(1));
     }
 
     fn retry<T>(&self, attempt: impl Fn() -> Option<T>) -> Result<T, StoreError> {

@@ -6,8 +6,10 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use super::members::is_in_contact;
-use crate::diststore::{BusAnswer, BusMessage};
+use crate::diststore::{BusAnswer, BusMessage, BusTopic};
+use crate::protocol::placement::Key;
 use crate::store::cluster::view::View;
+use crate::store::storage::Storage;
 use crate::sys::{Instant, Mutex};
 
 /// A reply takes no further answers once they have this many bytes.
@@ -39,6 +41,7 @@ pub(crate) enum Delivery {
 
 pub(crate) struct Receiver {
     view: Arc<View>,
+    storage: Arc<Storage>,
     listener: OnceLock<Weak<dyn Listener>>,
     /// The lock is held while the listener answers a member, so that no message overtakes another message or a loss.
     reception: Mutex<Reception>,
@@ -65,9 +68,10 @@ enum Contact {
 }
 
 impl Receiver {
-    pub(super) fn new(view: &Arc<View>) -> Receiver {
+    pub(super) fn new(view: &Arc<View>, storage: &Arc<Storage>) -> Receiver {
         Receiver {
             view: view.clone(),
+            storage: storage.clone(),
             listener: OnceLock::new(),
             reception: Mutex::default(),
         }
@@ -157,8 +161,23 @@ impl Receiver {
     }
 
     pub(super) fn answer(&self, message: &BusMessage, delivery: Delivery) -> BusAnswer {
+        // A replica need not have a Redis port.
+        if message.topic == BusTopic::REQUEST_NOTICE {
+            self.accept_request(&message.name, &message.body);
+        }
         let answer = self.listener().and_then(|it| it.answer(message, delivery));
         answer.unwrap_or(BusAnswer::new(None, None))
+    }
+
+    fn accept_request(&self, key: &[u8], body: &[u8]) {
+        let ([generation, version], []) = body.as_chunks() else {
+            return;
+        };
+        let notices = &self.storage.hints.notices;
+        notices.request(key, i64::from_be_bytes(*generation));
+        if self.storage.table.version_of_value(Key::new(key)) != i64::from_be_bytes(*version) {
+            notices.on_changed(key);
+        }
     }
 
     fn report_loss(&self) {

@@ -1,7 +1,7 @@
 //! The cluster as the other parts of the store see it.
 //!
 //! * [`view`] publishes the routing snapshot, decides whether this node may serve with it, and lets threads
-//!   wait for the next snapshot.
+//!   wait for the next snapshot. A [`situation`] is the part of it that concerns the waits for keys.
 //! * [`peers`] holds the connections to other nodes, and the [`watchdog`] detects calls that hang on them.
 //! * [`releases`] and `other_store` recognize the nodes with which this node must not form a cluster, and a [`survey`]
 //!   asks the members before the join.
@@ -15,6 +15,7 @@ mod lineage_file;
 mod other_store;
 pub(super) mod peers;
 pub(super) mod releases;
+pub(super) mod situation;
 pub(super) mod survey;
 pub(super) mod throttle;
 pub(super) mod view;

@@ -1,7 +1,7 @@
 //! `Hints`: tells the watchers on this node that a key may have changed.
 //!
 //! A hint says nothing about the new state, and a watcher always reads the key to learn it. While nobody watches,
-//! a write pays for hints with the load of one atomic integer.
+//! a write pays for hints with the loads of a few atomics.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -11,6 +11,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use super::key_log::KeyLog;
+use super::notices::Notices;
 use crate::sys::{Condvar, Instant, Mutex, wait_while};
 
 /// The keys and prefixes that are being watched on this node. Shared between threads.
@@ -23,6 +24,8 @@ pub(crate) struct Hints {
     /// it has changed the table. The table's lock therefore ensures that one of them sees the other.
     watched_keys: AtomicUsize,
     watched_prefixes: AtomicUsize,
+    /// The keys for which the Redis clients of any member are waiting.
+    pub notices: Notices,
 }
 
 /// Counts the hints for one key.
@@ -65,6 +68,7 @@ impl Hints {
     /// Reports that the table has a new entry for `key`, which may be pending. Prefix watches need no such
     /// hint, because they get one from the write's coordinator.
     pub fn on_stored(&self, key: &[u8]) {
+        self.notices.on_changed(key);
         if self.watched_keys.load(Relaxed) == 0 {
             return;
         }

@@ -9,6 +9,7 @@ pub(super) mod hints;
 pub(super) mod key_locks;
 pub(super) mod key_log;
 pub(super) mod memory;
+pub(super) mod notices;
 pub mod pending_writes;
 pub(super) mod recovered;
 mod snapshots;

@@ -179,6 +179,13 @@ impl Table {
         self.stripe(stripe_of(key)).find(key).map(|row| row.version)
     }
 
+    /// Returns the version of the value of `key`, or 0 if it has none.
+    pub(crate) fn version_of_value(&self, key: Key<'_>) -> i64 {
+        let stripe = self.stripe(stripe_of(key));
+        let value = stripe.find(key).filter(|row| !row.is_tombstone);
+        value.map_or(0, |row| row.version)
+    }
+
     /// Returns true if some key at `point` has a committed entry with `version`.
     pub fn has_version(&self, point: u32, version: i64) -> bool {
         let stripe = self.stripe(stripe_at(point));

@@ -10,6 +10,7 @@ use crate::base::error::Error;
 use crate::base::location::Location;
 use crate::diststore as wire;
 use crate::node::Node;
+use crate::node::redis_errors::QUEUE_WARNING;
 use crate::protocol::placement::Key;
 use crate::service::http::Source;
 use crate::service::http::metrics::Metrics;
@@ -175,6 +176,7 @@ pub(super) fn node_stats(store: &Store, count_primary: bool) -> wire::NodeStats 
     let (denials, mut cut_links) = (store.view.node.denials(), store.view.node.cut_links());
     cut_links.retain(|peer| !denials.contains_key(peer));
     let has_history = count_primary && Traffic::is_sampled(endpoint);
+    let has_unsafe_queue = endpoint.redis_errors.has_unsafe_queue.load(Relaxed);
     wire::NodeStats {
         keys: Some(keys as i64),
         primary_keys: count_primary.then(|| primary_keys(store) as i64),
@@ -227,6 +229,7 @@ pub(super) fn node_stats(store: &Store, count_primary: bool) -> wire::NodeStats 
         ),
         denials: Some(endpoint.gate.audit.recent()),
         size_warnings: Some(store.large_values.warnings()),
+        queue_warnings: has_unsafe_queue.then(|| vec![QUEUE_WARNING.into()]),
         redis_refusals: Some(endpoint.redis_errors.recent()),
         redis: if count_primary {
             redis_stats(endpoint)

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use super::admission::Admission;
 use super::prefix::PrefixWaits;
-use crate::base::location::Location;
 use crate::base::refusal::{RefusalKind, StoreError};
+use crate::store::cluster::situation::Situation;
 use crate::store::cluster::view::View;
 use crate::store::storage::Storage;
 use crate::sys::{Instant, Mutex, thread};
@@ -28,29 +28,6 @@ pub(super) struct Monitor {
     prefixes: Arc<PrefixWaits>,
     /// The lock is held while the thread is started.
     is_running: Mutex<bool>,
-}
-
-/// Everything that decides where a long poll must wait, and by which route it gets there.
-#[derive(PartialEq, Eq)]
-struct Situation {
-    placement_id: u64,
-    read_placement_id: Option<u64>,
-    is_settled: bool,
-    is_serving: bool,
-    cut_links: Vec<Location>,
-}
-
-impl Situation {
-    fn of(view: &View) -> Situation {
-        let routing = view.routing();
-        Situation {
-            placement_id: routing.current().id(),
-            read_placement_id: routing.read_placement().map(|read| read.id()),
-            is_settled: routing.is_settled(),
-            is_serving: routing.is_serving() && view.is_current(&routing),
-            cut_links: view.node.cut_links(),
-        }
-    }
 }
 
 impl Monitor {

@@ -193,6 +193,16 @@ pub fn reset_on_close(stream: &TcpStream) {
     }
 }
 
+pub fn has_hung_up(stream: &TcpStream) -> bool {
+    match stream {
+        Real(stream) => system::has_hung_up(stream),
+        Simulated(kernel, id) => {
+            kernel.wait_readable(&[*id], Duration::ZERO)[0]
+                && !matches!(stream.peek(&mut [0]), Ok(1..))
+        }
+    }
+}
+
 pub fn wait_readable<'a>(
     streams: impl Iterator<Item = &'a TcpStream>,
     timeout: Duration,

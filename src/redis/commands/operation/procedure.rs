@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::wait::Wait;
 use super::{Operation, Parsed};
 use crate::base::budget::Reservation;
 use crate::protocol::collections::{Item, Kind, MAX_ITEM_OVERHEAD};
@@ -16,6 +17,9 @@ use crate::redis::wire::reply::{Outcome, Reply, count};
 pub(crate) trait Keys {
     /// Returns a copy of a key's state, and counts the lookup.
     fn read(&mut self, key: &[u8]) -> Result<KeyState, Reply>;
+
+    /// Returns a key's state without counting a lookup.
+    fn peek(&mut self, key: &[u8]) -> Result<&KeyState, Reply>;
 
     /// Gives a key the value and the expiry of `state`.
     fn write(&mut self, key: &[u8], state: &KeyState) -> Result<(), Reply>;
@@ -76,11 +80,18 @@ pub(crate) struct Procedure {
     /// The stored keys that it is known to use.
     pub keys: Vec<KeyBytes>,
     pub run: Box<dyn Run>,
+    pub wait: Option<Arc<Wait>>,
 }
 
 pub(crate) fn procedure(keys: Vec<KeyBytes>, run: impl Run) -> Parsed {
-    let run = Box::new(run);
-    Ok(Operation::Across(Arc::new(Procedure { keys, run })))
+    let (run, wait) = (Box::new(run), None);
+    Ok(Operation::Across(Arc::new(Procedure { keys, run, wait })))
+}
+
+/// Returns the procedure of a command that may block.
+pub(crate) fn waiting_procedure(keys: Vec<KeyBytes>, wait: Arc<Wait>, run: impl Run) -> Parsed {
+    let (run, wait) = (Box::new(run), Some(wait));
+    Ok(Operation::Across(Arc::new(Procedure { keys, run, wait })))
 }
 
 /// Replaces the value of `key` by a new collection, or deletes it if there are no items. Replies with their number.

@@ -1,7 +1,7 @@
 //! Decides what becomes of one request: it is refused, answered at once, or added to a pipeline or a transaction.
 
+use std::mem;
 use std::task::Poll;
-use std::{iter, mem};
 
 use super::{Purpose, Session, UNKNOWN};
 use crate::auth::Principal;
@@ -11,10 +11,9 @@ use crate::protocol::header::has_header;
 use crate::redis::commands::definition::{Command, Handler, Verb};
 use crate::redis::commands::operation::Operation;
 use crate::redis::commands::{pubsub, table};
-use crate::redis::execution::batch::Batch;
 use crate::redis::execution::need::SLICE_BYTES;
 use crate::redis::execution::pipeline::{Handled, Pipeline};
-use crate::redis::execution::task::{KeyTask, Task};
+use crate::redis::execution::task::Task;
 use crate::redis::execution::transaction::Transaction;
 use crate::redis::pubsub::inbox::Loss;
 use crate::redis::sentinel::Port;
@@ -221,6 +220,11 @@ impl Session {
 
     /// Adds a command to the pipeline, unless it can be answered at once.
     fn add(&mut self, command: &'static Command, words: &[&[u8]], effort: Effort) -> Handled {
+        if matches!(command.handler, Handler::Across(across) if across.may_block)
+            && let Some(handled) = self.block(command, &words[1..])
+        {
+            return handled;
+        }
         if self.pipeline.is_empty()
             && let Some((reply, [hits, misses])) = self.read_at_once(command, &words[1..])
             && self
@@ -270,12 +274,6 @@ impl Session {
         let (key, operation) = planned?;
         let (reply, is_hit) = operation.query_in_place(store, &key)?;
         Some((reply, counted(is_hit)))
-    }
-
-    fn start(&mut self, tasks: Vec<KeyTask>, purpose: Purpose) {
-        let commands = iter::repeat_n(1, tasks.len());
-        let batch = Batch::new(&self.client, tasks, commands);
-        self.running = Some(Box::new((batch, purpose)));
     }
 
     /// Runs or queues a command that does not belong in a pipeline. Returns None if its reply comes another way.

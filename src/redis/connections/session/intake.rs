@@ -29,6 +29,9 @@ fn next_command(input: &Input) -> Option<&'static Command> {
 impl Session {
     /// Handles requests from `input`, until one batch has replies. Returns what is needed to get there, if anything.
     pub fn advance(&mut self, input: &mut Input, effort: Effort) -> Option<Need> {
+        if !self.is_busy() {
+            self.review_wait();
+        }
         let before = self.pipeline.len();
         let mut need = self.take_requests(input, effort);
         // A request that has been left in the input must wait for the pipeline.
@@ -65,6 +68,7 @@ impl Session {
     fn take_requests(&mut self, input: &mut Input, effort: Effort) -> Option<Need> {
         let mut bytes = 0;
         while !self.is_busy()
+            && !self.is_blocked()
             && self.end.is_none()
             && self.has_room(input)
             && bytes < SLICE_BYTES

@@ -29,7 +29,9 @@ function drawHeader() {
 function drawWarnings() {
   const lines = (status.nodes ?? [status.here])
     .flatMap(node => node.tls_warnings.map(text => `⚠ ${node.location}: ${text}`))
-    .concat([status.access_warnings, status.denials, status.redis_refusals, status.size_warnings]
+    .concat([
+      status.access_warnings, status.denials, status.redis_refusals, status.size_warnings, status.queue_warnings,
+    ]
       .flatMap(texts => texts ?? []).map(text => `⚠ ${text}`));
   const more = lines.length > 5 ? [`There are ${lines.length - 5} more warnings, which storestatus shows.`] : [];
   show(byId("warnings"), ...[...lines.slice(0, 5), ...more].map(line => make("p", {}, line)));

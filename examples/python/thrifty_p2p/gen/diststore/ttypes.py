@@ -147,6 +147,8 @@ class BusTopic(TBase):
     ABANDON_ANNOUNCEMENT = 12
     FIND_SENTINEL = 13
     IDLE_TIME = 14
+    REQUEST_NOTICE = 15
+    NOTICE = 16
 
     _VALUES_TO_NAMES = {
         1: "PUBLISH",
@@ -163,6 +165,8 @@ class BusTopic(TBase):
         12: "ABANDON_ANNOUNCEMENT",
         13: "FIND_SENTINEL",
         14: "IDLE_TIME",
+        15: "REQUEST_NOTICE",
+        16: "NOTICE",
     }
 
     _NAMES_TO_VALUES = {
@@ -180,6 +184,8 @@ class BusTopic(TBase):
         "ABANDON_ANNOUNCEMENT": 12,
         "FIND_SENTINEL": 13,
         "IDLE_TIME": 14,
+        "REQUEST_NOTICE": 15,
+        "NOTICE": 16,
     }
 
 
@@ -1080,6 +1086,7 @@ class NodeStats(TBase):
      - cluster_size: The `--cluster-size` that is in force, or before the first vote the node's own. It is 0 if there is none.
      - denials: A sentence for each kind of request or login that the node has denied within the last hour.
      - size_warnings: A sentence for each of the largest collections that are near their limit and have this node as primary.
+     - queue_warnings: A sentence if clients have used this node as a job queue, and the cluster runs with `--on-split continue`.
 
     """
 
@@ -1125,10 +1132,11 @@ class NodeStats(TBase):
         'cluster_size',
         'denials',
         'size_warnings',
+        'queue_warnings',
     )
 
 
-    def __init__(self, keys=None, primary_keys=None, bytes=None, replicas=None, phase=None, serving=None, keys_received=None, placement_id=None, server=None, silent=None, silent_for=None, superseded=None, cut_links=None, is_stopped=None, stops_on_split=None, program=None, missing=None, full_disk=None, out_of_service=None, fault=None, stalled_by=None, certificate_expires_at=None, tls_warnings=None, full_memory=None, node_id=None, node_age=None, outdated=None, side_keys=None, lacks_keys=None, evicted_keys=None, is_making_room=None, keeps_tombstones_for=None, users_digest=None, access_warnings=None, redis_refusals=None, redis=None, history=None, waiting=None, cluster_size=None, denials=None, size_warnings=None,):
+    def __init__(self, keys=None, primary_keys=None, bytes=None, replicas=None, phase=None, serving=None, keys_received=None, placement_id=None, server=None, silent=None, silent_for=None, superseded=None, cut_links=None, is_stopped=None, stops_on_split=None, program=None, missing=None, full_disk=None, out_of_service=None, fault=None, stalled_by=None, certificate_expires_at=None, tls_warnings=None, full_memory=None, node_id=None, node_age=None, outdated=None, side_keys=None, lacks_keys=None, evicted_keys=None, is_making_room=None, keeps_tombstones_for=None, users_digest=None, access_warnings=None, redis_refusals=None, redis=None, history=None, waiting=None, cluster_size=None, denials=None, size_warnings=None, queue_warnings=None,):
         self.keys = keys
         self.primary_keys = primary_keys
         self.bytes = bytes
@@ -1170,6 +1178,7 @@ class NodeStats(TBase):
         self.cluster_size = cluster_size
         self.denials = denials
         self.size_warnings = size_warnings
+        self.queue_warnings = queue_warnings
 
 
 class HeldCopy(TBase):
@@ -2577,6 +2586,7 @@ NodeStats.thrift_spec = (
     (51, TType.I32, 'cluster_size', None, None, ),  # 51
     (52, TType.LIST, 'denials', (TType.STRING, 'UTF8', False), None, ),  # 52
     (53, TType.LIST, 'size_warnings', (TType.STRING, 'UTF8', False), None, ),  # 53
+    (54, TType.LIST, 'queue_warnings', (TType.STRING, 'UTF8', False), None, ),  # 54
 )
 all_structs.append(HeldCopy)
 HeldCopy.thrift_spec = (

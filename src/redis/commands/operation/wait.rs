@@ -1,0 +1,127 @@
+//! `Wait`: what a blocking command waits for, and what its attempts have found.
+//!
+//! The command's [procedure](super::procedure) never blocks. It replies with nil if there is nothing to take, which is
+//! all that happens in a script or a transaction. Otherwise the connection [begins](Wait::begin) the wait, and runs the
+//! procedure again whenever its waiter is woken.
+
+use std::mem;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use super::Operation;
+use crate::base::closer::Closer;
+use crate::protocol::placement::KeyBytes;
+use crate::redis::commands::key_state::KeyState;
+use crate::redis::state::client::Client;
+use crate::redis::state::service::Service;
+use crate::redis::state::waiters::{Demand, Finding, Waiter};
+use crate::redis::wire::reply::Reply;
+use crate::sys::{Mutex, has_hung_up};
+
+/// Returns the key and the operation that put back what the command has taken, given its reply.
+pub(crate) type Undo = Box<dyn Fn(&Reply) -> Option<(KeyBytes, Operation)> + Send + Sync>;
+
+pub(crate) struct Wait {
+    pub keys: Vec<KeyBytes>,
+    pub demand: Demand,
+    /// None if this call does not block, and `Duration::MAX` if it has no timeout.
+    pub timeout: Option<Duration>,
+    /// None if a lost reply loses no item.
+    pub undo: Option<Undo>,
+    caller: OnceLock<Caller>,
+}
+
+struct Caller {
+    service: Arc<Service>,
+    closer: Arc<Closer>,
+    waiter: Arc<Waiter>,
+    /// What the present attempt has found at each key.
+    findings: Mutex<Vec<Finding>>,
+    has_looked: AtomicBool,
+}
+
+impl Wait {
+    pub fn new(
+        keys: Vec<KeyBytes>,
+        demand: Demand,
+        timeout: Option<Duration>,
+        undo: Option<Undo>,
+    ) -> Arc<Wait> {
+        Arc::new(Wait {
+            keys,
+            demand,
+            timeout,
+            undo,
+            caller: OnceLock::new(),
+        })
+    }
+
+    /// Returns true if an earlier attempt has found nothing.
+    pub fn is_repeated(&self) -> bool {
+        self.caller
+            .get()
+            .is_some_and(|caller| caller.has_looked.load(Relaxed))
+    }
+
+    /// Records that the `nth` key has nothing to take.
+    pub fn find_nothing(&self, nth: usize, state: &KeyState) {
+        if let Some(caller) = self.caller.get() {
+            let version = if state.exists() { state.version } else { 0 };
+            caller.findings.lock()[nth] = Finding::Nothing(version);
+        }
+    }
+
+    /// Returns true if the command may take from its `nth` key, which has enough for `shares` such commands.
+    pub fn may_take(&self, nth: usize, shares: usize) -> bool {
+        let Some(caller) = self.caller.get() else {
+            return true;
+        };
+        caller.findings.lock()[nth] = Finding::Claimed;
+        // The read before this call may have taken seconds, so an earlier check would not do.
+        !self.has_client_left() && caller.service.waiters.claim(&caller.waiter, nth, shares)
+    }
+
+    /// Makes the command wait on behalf of this client, until [`end`](Wait::end) is called.
+    pub fn begin(&self, client: &Client) -> Arc<Waiter> {
+        let waiters = &client.service.waiters;
+        let caller = self.caller.get_or_init(|| Caller {
+            service: client.service.clone(),
+            closer: client.entry.closer.clone(),
+            waiter: waiters.create(client.id, &self.keys, &self.demand, client.waker()),
+            findings: Mutex::new(vec![Finding::Unknown; self.keys.len()]),
+            has_looked: AtomicBool::new(false),
+        });
+        caller.waiter.clone()
+    }
+
+    /// Returns true if the connection has ended, or can receive nothing further because the node is stopping.
+    pub fn has_client_left(&self) -> bool {
+        let closer = &self.caller().closer;
+        closer.is_requested() || has_hung_up(&closer.tcp)
+    }
+
+    /// Lets the waiter sleep after an attempt that has taken nothing. The findings count only if it has not `failed`.
+    pub fn sleep(&self, failed: bool) {
+        let (caller, unknown) = (self.caller(), vec![Finding::Unknown; self.keys.len()]);
+        let mut findings = mem::replace(&mut *caller.findings.lock(), unknown);
+        if failed {
+            findings.fill(Finding::Unknown);
+        } else {
+            caller.has_looked.store(true, Relaxed);
+        }
+        let service = &caller.service;
+        service
+            .waiters
+            .sleep(&service.store, &caller.waiter, &findings);
+    }
+
+    pub fn end(&self) {
+        let caller = self.caller();
+        caller.service.waiters.remove(&caller.waiter);
+    }
+
+    fn caller(&self) -> &Caller {
+        self.caller.get().expect("the wait has begun")
+    }
+}
