@@ -44,6 +44,8 @@ pub enum Feature {
     LargeValues,
     /// Telling another member of a write for which its clients wait. Without this feature, they poll.
     Notices,
+    /// Creating streams.
+    Streams,
 }
 
 impl Feature {
@@ -53,7 +55,9 @@ impl Feature {
             Feature::Updates | Feature::Watches | Feature::Locks => level >= 1,
             Feature::Databases | Feature::LockQueues => level >= 2,
             Feature::Collections => level >= 4,
-            Feature::Transactions | Feature::LargeValues | Feature::Notices => level >= 5,
+            Feature::Transactions | Feature::LargeValues | Feature::Notices | Feature::Streams => {
+                level >= 5
+            }
         }
     }
 
@@ -69,6 +73,7 @@ impl Feature {
             Feature::Transactions => "transactions on several keys",
             Feature::LargeValues => "collections of more than 16 MiB",
             Feature::Notices => "notices of writes",
+            Feature::Streams => "new streams",
         };
         RefusalKind::Unsupported.because(format!(
             "{operations} are not supported while {obstacle}; upgrade all nodes first"

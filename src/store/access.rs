@@ -18,6 +18,7 @@ use crate::base::collector::Collector;
 use crate::base::refusal::{RefusalKind, StoreError};
 use crate::diststore::{KeyPage, RingKeys};
 use crate::node::Node;
+use crate::protocol::collections::Kind;
 use crate::protocol::databases::DATABASES;
 use crate::protocol::features::Feature;
 use crate::protocol::large::{Attachment, sizes};
@@ -441,8 +442,11 @@ impl Store {
         self.view.require(Feature::Databases)
     }
 
-    /// Checks that no member would take a collection for a string. Never blocks.
-    pub(crate) fn require_collections(&self) -> Result<(), StoreError> {
-        self.view.require(Feature::Collections)
+    /// Checks that all members know this kind of collection. Never blocks.
+    pub(crate) fn require_kind(&self, kind: Kind) -> Result<(), StoreError> {
+        self.view.require(match kind {
+            Kind::Stream => Feature::Streams,
+            _ => Feature::Collections,
+        })
     }
 }

@@ -21,6 +21,7 @@ pub(crate) mod pairs;
 pub mod progress;
 pub(crate) mod redis_commands;
 pub(crate) mod redis_files;
+mod redis_streams;
 mod table;
 mod text;
 pub mod tsv;

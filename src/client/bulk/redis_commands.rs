@@ -11,6 +11,8 @@
 use std::borrow::Cow;
 use std::io::Write;
 
+use super::redis_streams::write_stream;
+use crate::protocol::collections::stream::Stream;
 use crate::protocol::collections::{Collection, Contents, Kind};
 use crate::protocol::databases::{DATABASES, Database};
 
@@ -26,6 +28,8 @@ const MAX_ITEMS: usize = 3_000;
 /// A script that runs a command only if it can select the command's database.
 const IN_DATABASE: &[u8] =
     b"redis.call('SELECT',ARGV[1]) redis.call(ARGV[2],KEYS[1],unpack(ARGV,3))";
+const SUBCOMMAND_IN_DATABASE: &[u8] =
+    b"redis.call('SELECT',ARGV[1]) redis.call(ARGV[2],ARGV[3],KEYS[1],unpack(ARGV,4))";
 
 /// A pair that Redis cannot hold: a damaged collection, a value of a later release, or a key in no database.
 pub(super) struct Untranslatable;
@@ -62,19 +66,17 @@ impl Commands {
         }
         let key = database.name(key);
         let mut write = |name: &str, arguments: &[&[u8]]| {
+            let name = Vec::from_iter(name.split(' ').map(str::as_bytes));
             if self.uses_scripts && database.number() > 0 {
                 let number = database.number().to_string();
-                let eval = [
-                    b"EVAL",
-                    IN_DATABASE,
-                    b"1",
-                    key,
-                    number.as_bytes(),
-                    name.as_bytes(),
-                ];
-                append(&[&eval, arguments].concat(), output);
+                let script = match name.len() {
+                    1 => IN_DATABASE,
+                    _ => SUBCOMMAND_IN_DATABASE,
+                };
+                let eval = [b"EVAL", script, b"1", key, number.as_bytes()];
+                append(&[&eval, &name[..], arguments].concat(), output);
             } else {
-                append(&[&[name.as_bytes(), key], arguments].concat(), output);
+                append(&[&name, &[key][..], arguments].concat(), output);
             }
         };
         match Contents::of(value.into()) {
@@ -83,6 +85,7 @@ impl Commands {
                 collection.unpack().or(Err(Untranslatable))?;
                 write("DEL", &[]);
                 write_items(&collection, &mut write);
+                collection.check().or(Err(Untranslatable))?;
             }
             Contents::LargeString(_) | Contents::Unreadable(_) => return Err(Untranslatable),
         }
@@ -117,6 +120,7 @@ fn write_items(collection: &Collection<'_>, mut write: impl FnMut(&str, &[&[u8]]
         Kind::Set => "SADD",
         Kind::SortedSet => "ZADD",
         Kind::List => "RPUSH",
+        Kind::Stream => return write_stream(Stream(collection), write),
     };
     for start in (0..collection.len()).step_by(MAX_ITEMS) {
         let mut words: Vec<Cow<'_, [u8]>> = Vec::new();

@@ -1,4 +1,4 @@
-//! `Collection`: a sequence of items. Except in a list, they can also be found by their names.
+//! `Collection`: a sequence of items. Except in a list or a stream, they can also be found by their names.
 //!
 //! A read touches only the stored items that it needs, and a change takes about logarithmic time. If the collection is
 //! flat, the first change and the encoding at the end also take time in proportion to its size.
@@ -166,7 +166,15 @@ impl<'a> Collection<'a> {
         }
     }
 
-    /// Returns the item with this name. The collection must not be a list.
+    /// Returns the position of the first record of a stream that is not below `key`.
+    pub(super) fn seek(&self, key: &[u8]) -> usize {
+        match &self.form {
+            Form::Large(large) => self.unless_damaged(large.seek(key).ok()),
+            _ => bisect(self.len(), |position| self.get(position).name < key),
+        }
+    }
+
+    /// Returns the item with this name. The collection must have an index.
     pub fn find(&self, name: &[u8]) -> Option<Item<'_>> {
         match &self.form {
             Form::Packed(_) => self
@@ -179,7 +187,7 @@ impl<'a> Collection<'a> {
     }
 
     /// Yields the items from `cursor` on, each with its own cursor. A cursor is the hash of a name, so several
-    /// items can share one. The collection must not be a list.
+    /// items can share one. The collection must have an index.
     pub fn scan(&self, cursor: u32) -> impl Iterator<Item = (u32, Item<'_>)> {
         let items: Box<dyn Iterator<Item = Item<'_>>> = match &self.form {
             Form::Large(large) => {
@@ -196,7 +204,7 @@ impl<'a> Collection<'a> {
         items.map(|item| (hash_of(item.name), item))
     }
 
-    /// Inserts an element into a list.
+    /// Inserts an element into a list, or a record into a stream.
     pub fn insert(&mut self, position: usize, element: &[u8]) -> Result<(), Damaged> {
         self.longest_added = self.longest_added.max(element.len());
         self.edit(
@@ -205,14 +213,14 @@ impl<'a> Collection<'a> {
         )
     }
 
-    /// Adds an item, or replaces the item with its name. The collection must not be a list.
+    /// Adds an item, or replaces the item with its name. The collection must have an index.
     pub fn put(&mut self, name: &[u8], value: &[u8]) -> Result<(), Damaged> {
         let item = Item { name, value };
         self.longest_added = self.longest_added.max(item.len());
         self.edit(|edits| edits.put(item), |large| large.put(item))
     }
 
-    /// Removes the item with this name, if there is one. The collection must not be a list.
+    /// Removes the item with this name, if there is one. The collection must have an index.
     pub fn remove(&mut self, name: &[u8]) -> Result<(), Damaged> {
         if self.find(name).is_none() {
             return Ok(());
@@ -335,7 +343,7 @@ impl<'a> Collection<'a> {
         (first..self.len()).map(indexed)
     }
 
-    fn unless_damaged<T: Default>(&self, found: Option<T>) -> T {
+    pub(super) fn unless_damaged<T: Default>(&self, found: Option<T>) -> T {
         match found {
             Some(found) if !self.is_damaged.get() => found,
             _ => {

@@ -7,10 +7,18 @@ pub(crate) enum Kind {
     Set = 2,
     SortedSet = 3,
     List = 4,
+    /// It is stored like a list, whose elements are the [records](super::stream) of the stream.
+    Stream = 5,
 }
 
 impl Kind {
-    pub const ALL: [Kind; 4] = [Kind::Hash, Kind::Set, Kind::SortedSet, Kind::List];
+    pub const ALL: [Kind; 5] = [
+        Kind::Hash,
+        Kind::Set,
+        Kind::SortedSet,
+        Kind::List,
+        Kind::Stream,
+    ];
 
     pub(super) fn numbered(type_number: u8) -> Option<Kind> {
         Kind::ALL
@@ -25,12 +33,13 @@ impl Kind {
             Kind::Set => "set",
             Kind::SortedSet => "zset",
             Kind::List => "list",
+            Kind::Stream => "stream",
         }
     }
 
     /// Returns true if the names of the items are distinct, and can be looked up.
-    pub(super) fn has_index(self) -> bool {
-        self != Kind::List
+    pub fn has_index(self) -> bool {
+        !matches!(self, Kind::List | Kind::Stream)
     }
 }
 

@@ -1,6 +1,6 @@
 //! `LargeCollection`: a collection in the records of a [large value](crate::protocol::large).
 //!
-//! A list has one record for each element. Any other collection of N items has N records of an index, and then N
+//! A list or a stream has one record for each item. Any other collection of N items has N records of an index, and then N
 //! records of items. An item begins with its *key*, by which the items are ordered.
 //!
 //! | kind | the key | the rest of the item |
@@ -51,7 +51,7 @@ fn leading_number(record: &[u8]) -> u64 {
 fn with_record<T>(kind: Kind, number: u64, item: Item<'_>, put: impl FnOnce(&[&[u8]]) -> T) -> T {
     let [_, name_len @ ..] = (item.name.len() as u32).to_be_bytes();
     match kind {
-        Kind::List => put(&[item.name]),
+        Kind::List | Kind::Stream => put(&[item.name]),
         Kind::Set => put(&[&six_bytes(number), item.name]),
         Kind::Hash => put(&[&six_bytes(number), &name_len, item.name, item.value]),
         Kind::SortedSet => put(&[item.value, item.name]),
@@ -70,7 +70,7 @@ fn with_entry<T>(kind: Kind, number: u64, item: Item<'_>, put: impl FnOnce(&[&[u
 #[inline]
 pub(super) fn decode(kind: Kind, record: &[u8]) -> Option<Item<'_>> {
     let (name, value) = match kind {
-        Kind::List => (record, &b""[..]),
+        Kind::List | Kind::Stream => (record, &b""[..]),
         Kind::Set => (record.get(NUMBER_LEN..)?, &b""[..]),
         Kind::Hash => {
             let (&[high, middle, low], rest) = record.get(NUMBER_LEN..)?.split_first_chunk()?;
@@ -153,7 +153,7 @@ impl LargeCollection {
         let (count, bytes) = (self.len(), self.tree().totals().bytes);
         let without = |overhead: usize| bytes.saturating_sub(count.saturating_mul(overhead));
         let data_len = match self.kind {
-            Kind::List => bytes,
+            Kind::List | Kind::Stream => bytes,
             Kind::Set => without(TAG_LEN + 2 * NUMBER_LEN),
             Kind::Hash => without(TAG_LEN + 2 * NUMBER_LEN + NAME_LEN_LEN),
             Kind::SortedSet => without(TAG_LEN) / 2,
@@ -179,6 +179,21 @@ impl LargeCollection {
         is_before: impl Fn(Item<'_>) -> bool,
     ) -> Result<usize, Damaged> {
         self.search_members(self.first_item(), score, is_before)
+    }
+
+    /// Works like [`Collection::seek`](super::Collection::seek).
+    pub fn seek(&self, key: &[u8]) -> Result<usize, Damaged> {
+        let known = key.len().min(size_of::<Head>());
+        let by_head = |head: Head| {
+            let order = head[..known].cmp(&key[..known]);
+            // A short record's head is filled up with zeros, so only a key that ends with another byte is decisive.
+            let is_decided = order.is_ne() || (known == key.len() && key.last() != Some(&0));
+            is_decided.then_some(order.is_lt())
+        };
+        let found = self
+            .tree()
+            .search(0..self.len(), by_head, |record| record < key);
+        Ok(found?.0)
     }
 
     /// Searches a sorted set whose items begin at `first`, and returns a position among the items.
@@ -384,7 +399,7 @@ impl LargeCollection {
             let record = record?;
             let (number, item) = (leading_number(record), decode(kind, record).ok_or(Damaged)?);
             let follows = |(other_number, other): (u64, Item<'_>)| match kind {
-                Kind::List => true,
+                Kind::List | Kind::Stream => true,
                 Kind::SortedSet => other.precedes(item),
                 Kind::Hash | Kind::Set => other_number < number,
             };

@@ -1,4 +1,4 @@
-//! Hashes, sets, sorted sets and lists, each of which is one stored value.
+//! Hashes, sets, sorted sets, lists and streams, each of which is one stored value.
 //!
 //! The type is a part of the value's bytes. The table, the disk, the wire and dumps therefore need not know about it.
 //! A small collection is *flat*, and each write replaces all its bytes. A collection or a string that has outgrown
@@ -8,11 +8,12 @@
 //! |---|---|
 //! | `forms` | Converts between flat and large values. |
 //! | `contents`, `display` | Tell a collection from a string, and show it. |
+//! | `stream` | Gives the items of a stream their meaning. |
 //! | `collection` | Reads and changes the items of a collection in any form. |
 //! | `large_collection`, `large_string` | Define the records of large values, and change them. |
 //! | `edits`, `rope` | Hold the changes to a flat collection until it is encoded again. |
 //! | `packed` | Defines the flat format. |
-//! | `item` | Defines the four kinds, and their items. |
+//! | `item` | Defines the five kinds, and their items. |
 
 mod collection;
 mod contents;
@@ -24,6 +25,7 @@ mod large_collection;
 mod large_string;
 mod packed;
 mod rope;
+pub(crate) mod stream;
 #[cfg(test)]
 mod tests;
 

@@ -7,7 +7,7 @@
 //! | one byte | W, which is 1, 2 or 3 in encoding 1, and 4 in encoding 2 |
 //! | a number | the count of the items, at least 1 |
 //! | the ends | for each item, where it ends in the data; in a hash, first where its name ends |
-//! | the index | except in a list: the positions of the items, ordered by [`hash_of`] their names and then by name |
+//! | the index | except in a list or a stream: the positions of the items, ordered by [`hash_of`] their names and then by name |
 //! | the data | the name and the value of each item |
 //!
 //! A sorted set is ordered by score and then by name. A hash and a set keep the order of insertion, as small ones do
@@ -230,7 +230,7 @@ impl<'a> Packed<'a> {
         };
         let (name, value) = match layout.kind {
             Kind::Hash => (string(2 * position)?, string(2 * position + 1)?),
-            Kind::Set | Kind::List => (string(position)?, &b""[..]),
+            Kind::Set | Kind::List | Kind::Stream => (string(position)?, &b""[..]),
             Kind::SortedSet => {
                 let (name, score) = string(position)?.split_last_chunk()?;
                 if f64::from_le_bytes(*score).is_nan() {

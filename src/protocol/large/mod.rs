@@ -40,6 +40,6 @@ pub(crate) use self::content::{Assembly, Content};
 pub(crate) use self::draft::Draft;
 pub(crate) use self::link::{ContentId, LINK_LEN, Link};
 pub(crate) use self::patch::Patch;
-pub(crate) use self::records::Damaged;
+pub(crate) use self::records::{Damaged, Records, put_record};
 pub(crate) use self::sizes::sizes;
 pub(crate) use self::tree::{Cursor, Tree};

@@ -31,14 +31,14 @@ pub(super) fn take_number(bytes: &mut &[u8]) -> Option<usize> {
 }
 
 /// Appends one record, which consists of these parts.
-pub(super) fn put_record(parts: &[&[u8]], run: &mut Vec<u8>) {
+pub(crate) fn put_record(parts: &[&[u8]], run: &mut Vec<u8>) {
     put_number(parts.iter().map(|part| part.len()).sum(), run);
     parts.iter().for_each(|part| run.extend_from_slice(part));
 }
 
 /// Yields the records of a run. The field is the part of the run that has not been read.
 #[derive(Clone, Default)]
-pub(super) struct Records<'a>(pub &'a [u8]);
+pub(crate) struct Records<'a>(pub &'a [u8]);
 
 impl<'a> Iterator for Records<'a> {
     type Item = &'a [u8];

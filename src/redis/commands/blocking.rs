@@ -9,6 +9,7 @@ use super::operation::procedure::{Keys, waiting_procedure};
 use super::operation::wait::{Undo, Wait};
 use crate::protocol::collections::Kind;
 use crate::protocol::placement::KeyBytes;
+use crate::protocol::types::unix_millis;
 use crate::protocol::updates::parse_number;
 use crate::redis::state::waiters::Demand;
 use crate::redis::wire::arguments::stored_key;
@@ -27,22 +28,22 @@ pub(super) const POPS_COUNTED: KeyUse = (Access::Write, [3, 3, 1], |words| {
 
 const OUT_OF_RANGE: Reply = Reply::error("ERR timeout is out of range");
 
-pub(super) fn timeout_in_seconds(call: &Call<'_>, word: &[u8]) -> Result<Duration, Reply> {
+pub(super) fn timeout_in_seconds(word: &[u8]) -> Result<Duration, Reply> {
     let invalid = Reply::error("ERR timeout is not a float or out of range");
     let millis = (parse_double(word).ok_or(invalid)? * 1000.0).ceil();
-    timeout_of(call, millis as i64)
+    timeout_of(millis as i64)
 }
 
-pub(super) fn timeout_in_millis(call: &Call<'_>, word: &[u8]) -> Result<Duration, Reply> {
+pub(super) fn timeout_in_millis(word: &[u8]) -> Result<Duration, Reply> {
     let invalid = Reply::error("ERR timeout is not an integer or out of range");
-    timeout_of(call, parse_number(word).ok_or(invalid)?)
+    timeout_of(parse_number(word).ok_or(invalid)?)
 }
 
-fn timeout_of(call: &Call<'_>, millis: i64) -> Result<Duration, Reply> {
+fn timeout_of(millis: i64) -> Result<Duration, Reply> {
     match millis {
         ..0 => Err(Reply::error("ERR timeout is negative")),
         0 => Ok(Duration::MAX),
-        _ if call.now.checked_add(millis).is_none() => Err(OUT_OF_RANGE),
+        _ if unix_millis().checked_add(millis).is_none() => Err(OUT_OF_RANGE),
         _ => Ok(Duration::from_millis(millis as u64)),
     }
 }

@@ -255,7 +255,7 @@ impl<'a> MultiPop<'a> {
             sources: stored.clone(),
             destination: None,
             count: self.count,
-            timeout: timeout_in_seconds(call, call.arguments[0])?,
+            timeout: timeout_in_seconds(call.arguments[0])?,
             undo: Some(undo_with(call, put_back)),
         };
         pop.taking(move |keys, nth| keys.apply(&stored[nth], &pops[nth]))
@@ -293,7 +293,7 @@ pub(super) fn pop_one_waiting(
         sources: stored.clone(),
         destination: None,
         count: 1,
-        timeout: timeout_in_seconds(call, timeout)?,
+        timeout: timeout_in_seconds(timeout)?,
         undo: Some(undo_with(call, put_back)),
     };
     pop.taking(move |keys, nth| {

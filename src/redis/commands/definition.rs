@@ -125,7 +125,7 @@ impl Call<'_> {
 #[derive(Clone, Copy)]
 pub(crate) struct Across {
     /// The positions of the first and the last key among the words of a request, and the distance between two keys. If
-    /// the request states the number of keys, these cover only the first key.
+    /// the request states the number of keys, these cover only the first key. If the keys follow options, all are 0.
     pub positions: [i8; 3],
     /// `Write` if any call of the command may write.
     pub access: Access,
@@ -511,6 +511,14 @@ impl Command {
         };
         let (key, operation) = match self.handler {
             Handler::Key(_, at, parse) => plan_one(parse, arguments, at)?,
+            Handler::Across(Across {
+                positions: [0, ..],
+                parse,
+                ..
+            }) => {
+                let (_, operation) = plan_one(parse, arguments, 0)?;
+                (stored_key(database, self.keys(arguments)[0])?, operation)
+            }
             Handler::Across(Across {
                 positions: [first, ..],
                 parse,

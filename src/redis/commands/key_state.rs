@@ -22,6 +22,9 @@ const PATH_BYTES: usize = 4096;
 /// Changing a large value takes about as long as computing this many bytes for each byte of the patch.
 const PATCH_FACTOR: usize = 16;
 
+/// One in this many bytes of a stream's limit is kept for its pending entries, so that a full stream can be consumed.
+const STREAM_RESERVE: usize = 16;
+
 /// What a client is told about a value that exceeds this node's own limit.
 const SEE_OPTION: &str = "see --max-value";
 
@@ -331,11 +334,14 @@ impl KeyState {
             Some(_) => return Err(self.wrong_type()),
         };
         let (changes, patch_len, mut before) = (collection.changes(), collection.patch_len(), None);
-        // A clone makes the change slower, so there is one only near the limit.
+        let mut max = self.max_collection;
+        if kind == Kind::Stream && growth > 0 {
+            max -= max / STREAM_RESERVE;
+        }
+        // A clone makes the change slower, so there is one only near the limit, or if the change may fail halfway.
         let most = growth + MAX_NUMBER;
-        if growth > 0
-            && (collection.widest_len() + most > self.max_collection || most > self.max_value)
-        {
+        let is_near_limit = collection.widest_len() + most > max || most > self.max_value;
+        if kind == Kind::Stream || (growth > 0 && is_near_limit) {
             collection.unpack()?;
             self.computed_bytes += collection.added_bytes();
             before = Some(collection.clone());
@@ -346,11 +352,15 @@ impl KeyState {
             return outcome;
         }
         if let Some(before) = before {
-            if collection.encoded_len() > self.max_collection {
+            let (length, max_item) = (collection.encoded_len(), self.max_value.min(MAX_ITEM));
+            if outcome.is_err() {
                 *collection = before;
-                return Err(self.too_large_collection(kind));
+                return outcome;
             }
-            let max_item = self.max_value.min(MAX_ITEM);
+            if length > max && (growth > 0 || length > before.encoded_len()) {
+                *collection = before;
+                return Err(self.too_large_collection(kind, max));
+            }
             if collection.longest_added() > max_item {
                 *collection = before;
                 return Err(too_large("item", max_item, SEE_OPTION));
@@ -404,19 +414,21 @@ impl KeyState {
         Ok(())
     }
 
-    fn too_large_collection(&self, kind: Kind) -> Reply {
+    fn too_large_collection(&self, kind: Kind, max: usize) -> Reply {
         let advice = if self.needs_upgrade {
             "until all nodes run version 0.1.4 or later"
         } else {
             SEE_OPTION
         };
-        too_large(kind.name(), self.max_collection, advice)
+        too_large(kind.name(), max, advice)
     }
 
     /// Checks that the value is within the limit for its type.
     pub fn check_size(&self) -> Result<(), Reply> {
         match self.kind() {
-            Some(kind) if self.len() > self.max_collection => Err(self.too_large_collection(kind)),
+            Some(kind) if self.len() > self.max_collection => {
+                Err(self.too_large_collection(kind, self.max_collection))
+            }
             Some(_) => Ok(()),
             None => self.check_length(self.len()),
         }

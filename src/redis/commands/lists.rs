@@ -123,7 +123,7 @@ fn move_waiting(call: &Call<'_>, from: End, to: End) -> Parsed {
         sources: vec![pair[0].clone()],
         destination: Some(pair[1].clone()),
         count: 1,
-        timeout: timeout_in_seconds(call, call.rest[call.rest.len() - 1])?,
+        timeout: timeout_in_seconds(call.rest[call.rest.len() - 1])?,
         undo: None,
     };
     pop.taking(move |keys, _| move_between(keys, &pair, from, to))

@@ -3,7 +3,7 @@
 //! A short command can ask for a reply of any size. If the thread cannot afford the time or the memory, the command
 //! stops before it has changed anything, and runs again on a worker or after a wait.
 
-use crate::protocol::collections::{Collection, Item, Kind};
+use crate::protocol::collections::{Collection, Item};
 use crate::redis::wire::reply::{MAX_WORKING_BYTES, Outcome, Reply, TOO_MUCH_DATA};
 
 /// The bytes that any command may spend without asking.
@@ -52,10 +52,15 @@ impl<'a> Meter<'a> {
             return Ok(());
         }
         let mut each = collection.encoded_len() / collection.len().max(1);
-        if collection.kind() != Kind::List {
+        if collection.kind().has_index() {
             each += UNINDEXING;
         }
-        self.spend(count.saturating_mul(each).min(MAX_REMOVAL))
+        self.work(count.saturating_mul(each))
+    }
+
+    /// Pays for a removal that takes as long as computing this many bytes, but needs little memory.
+    pub fn work(&mut self, bytes: usize) -> Result<(), Reply> {
+        self.spend(bytes.min(MAX_REMOVAL))
     }
 
     pub fn copy(&mut self, bytes: &[u8]) -> Outcome {

@@ -3,7 +3,7 @@
 //! | part | job |
 //! |---|---|
 //! | `table` | Finds a command by its name. |
-//! | `strings`, `hashes`, `sets`, `sorted_sets`, `lists` | Hold the commands of each type. |
+//! | `strings`, `hashes`, `sets`, `sorted_sets`, `lists`, `streams` | Hold the commands of each type. |
 //! | `algebra`, `lcs` | Hold the commands that combine sets or sorted sets, and that compare strings. |
 //! | `bitmaps`, `hyperloglog`, `geo` | Hold the commands that give strings and sorted sets another meaning. |
 //! | `keys`, `expiry`, `object`, `sort`, `keyspace`, `flush` | Hold the commands on keys of several types. |
@@ -44,5 +44,6 @@ pub(super) mod server;
 pub(super) mod sets;
 pub(super) mod sort;
 pub(super) mod sorted_sets;
+pub(super) mod streams;
 pub(super) mod strings;
 pub(super) mod table;

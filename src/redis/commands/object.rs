@@ -77,6 +77,7 @@ fn encoding_of(collection: &Collection<'_>) -> &'static str {
                 .all(|item| item.name.len().max(item.value.len()) <= 64)
     };
     match collection.kind() {
+        Kind::Stream => "stream",
         Kind::List if collection.encoded_len() > 8192 => "quicklist",
         Kind::Set if sorted_integers(collection).is_some() => "intset",
         Kind::Set if !is_compact(128) => "hashtable",

@@ -37,7 +37,8 @@ pub(crate) enum Operation {
     Deletion(Arc<dyn Change>),
     /// May create a collection, or add about this many bytes to it.
     Addition(Kind, usize, Arc<dyn Edit>),
-    /// Takes items out of a collection. It is ordered as a deletion, because it may release a semaphore.
+    /// Takes items out of a collection, or delivers the entries of a stream. It is ordered as a deletion, because it
+    /// may release a semaphore.
     Removal(Kind, Arc<dyn Edit>),
     /// Uses other keys too, so only a `Workspace` can apply it.
     Across(Arc<Procedure>),
@@ -66,7 +67,8 @@ pub(crate) trait Query:
 
 impl<F: Fn(&Collection<'_>, &mut Meter<'_>) -> Outcome + Send + Sync + 'static> Query for F {}
 
-/// Changes a collection, and returns the reply. A failure must change nothing, so all spending precedes the change.
+/// Changes a collection, and returns the reply. A failure must change nothing, so all spending precedes the change,
+/// except in a stream.
 pub(crate) trait Edit:
     Fn(&mut Collection<'_>, &mut Meter<'_>) -> Outcome + Send + Sync + 'static
 {
@@ -301,7 +303,7 @@ impl Operation {
             Self::Update(.., change) | Self::Deletion(change) => change(state)?,
             Self::Addition(kind, growth, edit) => {
                 if !state.exists() {
-                    store.require_collections()?;
+                    store.require_kind(*kind)?;
                 }
                 state.computed_bytes += EDIT_BYTES + growth;
                 state.edit(*kind, *growth, |collection| edit(collection, meter))?

@@ -7,7 +7,8 @@ use super::definition::{ANY, Access, Command, Context, Handler, ServerCommand, c
 use super::rights::NO_RIGHT;
 use super::{
     algebra, bitmaps, diagnostics, expiry, flush, geo, hashes, hyperloglog, info, keys, keyspace,
-    lcs, lists, object, pubsub, role, scripts, sentinel, server, sets, sort, sorted_sets, strings,
+    lcs, lists, object, pubsub, role, scripts, sentinel, server, sets, sort, sorted_sets, streams,
+    strings,
 };
 use crate::node::redis_errors::Refusal;
 use crate::redis::sentinel::Port;
@@ -33,6 +34,11 @@ static GROUPS: &[(&str, &[Command])] = &[
     ("set", sets::COMMANDS),
     ("sorted-set", sorted_sets::COMMANDS),
     ("list", lists::COMMANDS),
+    ("stream", streams::entries::COMMANDS),
+    ("stream", streams::reading::COMMANDS),
+    ("stream", streams::pending::COMMANDS),
+    ("stream", streams::groups::COMMANDS),
+    ("stream", streams::info::COMMANDS),
     ("set", algebra::OF_SETS),
     ("sorted-set", algebra::OF_SORTED_SETS),
     ("string", lcs::COMMANDS),
@@ -55,14 +61,10 @@ static GROUPS: &[(&str, &[Command])] = &[
 ];
 
 /// The commands of Redis that this server lacks, each group with the reason.
-const UNSUPPORTED: [(&str, &str); 5] = [
+const UNSUPPORTED: [(&str, &str); 4] = [
     (
         "fields that expire are not supported",
         "hexpire hexpireat hexpiretime hgetex hpersist hpexpire hpexpireat hpexpiretime hpttl hsetex httl",
-    ),
-    (
-        "streams are not supported",
-        "xack xadd xautoclaim xclaim xdel xgroup xinfo xlen xpending xrange xread xreadgroup xrevrange xtrim",
     ),
     ("functions are not supported; use EVAL", "fcall fcall_ro"),
     (

@@ -56,6 +56,8 @@ pub(crate) enum Reply {
     Map(Vec<(Reply, Reply)>),
     /// A flat array in RESP2, and an array of pairs in RESP3.
     Pairs(Vec<(Reply, Reply)>),
+    /// An array of pairs in RESP2, and a map in RESP3.
+    NestedMap(Vec<(Reply, Reply)>),
     Set(Vec<Reply>),
     Boolean(bool),
     /// A floating-point number, as text.
@@ -141,7 +143,7 @@ impl Reply {
             | Reply::Double(text)
             | Reply::BigNumber(text) => text.len(),
             Reply::Array(items) | Reply::Set(items) => items.iter().map(nested).sum(),
-            Reply::Map(pairs) | Reply::Pairs(pairs) => pairs
+            Reply::Map(pairs) | Reply::Pairs(pairs) | Reply::NestedMap(pairs) => pairs
                 .iter()
                 .map(|(name, value)| nested(name) + nested(value))
                 .sum(),
@@ -178,7 +180,7 @@ impl Reply {
             }
             (Reply::Set(items), Resp::Three) => put_items(b'~', items, resp, sink),
             (Reply::Array(items) | Reply::Set(items), _) => put_items(b'*', items, resp, sink),
-            (Reply::Pairs(pairs), Resp::Three) => {
+            (Reply::Pairs(pairs), Resp::Three) | (Reply::NestedMap(pairs), Resp::Two) => {
                 put_number(b'*', pairs.len() as i64, sink);
                 for (name, value) in pairs {
                     put_number(b'*', 2, sink);
@@ -186,7 +188,7 @@ impl Reply {
                     value.encode(resp, sink);
                 }
             }
-            (Reply::Map(pairs) | Reply::Pairs(pairs), _) => {
+            (Reply::Map(pairs) | Reply::Pairs(pairs) | Reply::NestedMap(pairs), _) => {
                 match resp {
                     Resp::Two => put_number(b'*', 2 * pairs.len() as i64, sink),
                     Resp::Three => put_number(b'%', pairs.len() as i64, sink),

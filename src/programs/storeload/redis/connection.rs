@@ -4,12 +4,12 @@
 
 use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::TcpStream;
-use std::str::FromStr;
 use std::time::Duration;
 
 use rustls::{ClientConnection, StreamOwned};
 
 use super::tls;
+use super::words::{Words, number};
 use crate::base::error::Error;
 use crate::base::location::Location;
 use crate::base::refusal::RefusalKind;
@@ -33,37 +33,6 @@ pub(super) enum Reply {
     Refused(String),
     /// The reply has been read and thrown away.
     TooLarge,
-}
-
-/// The strings and numbers of a reply, without the nesting of its arrays and without its nulls.
-#[derive(Default)]
-pub(super) struct Words {
-    bytes: Vec<u8>,
-    ends: Vec<u32>,
-}
-
-impl Words {
-    pub fn iter(&self) -> impl Iterator<Item = &[u8]> {
-        let bounds = [&0].into_iter().chain(&self.ends).zip(&self.ends);
-        bounds.map(|(start, end)| &self.bytes[*start as usize..*end as usize])
-    }
-
-    pub fn first(&self) -> Option<&[u8]> {
-        self.iter().next()
-    }
-
-    pub fn number<N: FromStr>(&self) -> Option<N> {
-        number(self.first()?)
-    }
-
-    /// Returns the bytes of memory that the words take.
-    pub fn size(&self) -> usize {
-        self.bytes.len() + size_of_val(&self.ends[..])
-    }
-}
-
-pub(super) fn number<N: FromStr>(word: &[u8]) -> Option<N> {
-    str::from_utf8(word).ok()?.parse().ok()
 }
 
 trait Stream: Read + Write {}
@@ -225,8 +194,12 @@ fn read_reply(input: &mut impl BufRead, limit: usize) -> io::Result<Reply> {
         missing -= 1;
         let length = |text| number::<usize>(text).ok_or(ErrorKind::InvalidData);
         match read_line(input, &mut line)? {
-            b"$-1" | b"*-1" => (),
-            [b'*', count @ ..] => missing = missing.saturating_add(length(count)?),
+            b"$-1" | b"*-1" => begin_array(0, &mut reply, limit),
+            [b'*', count @ ..] => {
+                let count = number(count).ok_or(ErrorKind::InvalidData)?;
+                begin_array(count, &mut reply, limit);
+                missing = missing.saturating_add(count as usize);
+            }
             [b'+' | b':', word @ ..] => read_word(word, word.len(), &mut reply, limit)?,
             [b'$', bytes @ ..] => {
                 read_word(&mut *input, length(bytes)?, &mut reply, limit)?;
@@ -253,19 +226,20 @@ fn read_line<'a>(input: &mut impl BufRead, line: &'a mut Vec<u8>) -> io::Result<
     Ok(line.strip_suffix(b"\r\n").ok_or(ErrorKind::InvalidData)?)
 }
 
+fn begin_array(length: u32, reply: &mut Reply, limit: usize) {
+    if let Reply::Words(words) = reply {
+        words.begin_array(length);
+        if words.size() > limit {
+            *reply = Reply::TooLarge;
+        }
+    }
+}
+
 /// Adds a word to the reply if there is room for it, and skips the word otherwise.
-fn read_word(
-    mut input: impl Read,
-    length: usize,
-    reply: &mut Reply,
-    limit: usize,
-) -> io::Result<()> {
+fn read_word(input: impl Read, length: usize, reply: &mut Reply, limit: usize) -> io::Result<()> {
     if let Reply::Words(words) = reply {
         if length.saturating_add(words.size() + size_of::<u32>()) <= limit {
-            let start = words.bytes.len();
-            words.bytes.resize(start + length, 0);
-            words.ends.push(words.bytes.len() as u32);
-            return input.read_exact(&mut words.bytes[start..]);
+            return words.read_word(input, length);
         }
         *reply = Reply::TooLarge;
     }
@@ -281,8 +255,8 @@ mod tests {
     #[test]
     fn a_reply_over_the_limit_is_skipped_and_the_next_is_read() {
         let mut input = NESTED.chain(NESTED);
-        assert!(matches!(read_reply(&mut input, 16), Ok(Reply::TooLarge)));
-        let Ok(Reply::Words(words)) = read_reply(&mut input, 17) else {
+        assert!(matches!(read_reply(&mut input, 40), Ok(Reply::TooLarge)));
+        let Ok(Reply::Words(words)) = read_reply(&mut input, 41) else {
             panic!("the reply fits");
         };
         assert!(words.iter().eq(["17", "a\r\n", ""].map(str::as_bytes)));

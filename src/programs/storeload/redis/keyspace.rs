@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use log::warn;
 
-use super::connection::{Connection, Reply, Words};
+use super::connection::{Connection, Reply};
+use super::words::Words;
 use crate::base::error::Error;
 
 /// The `COUNT` of a scan. A smaller one is tried if the keys are too long for one reply.

@@ -6,18 +6,20 @@
 //! | `source` | Turns the keys into writes, and names the keys that cannot be copied. |
 //! | `resumption` | Replaces a connection that has dropped. |
 //! | `keyspace` | Checks the server, and lists its keys. |
-//! | `values`, `types` | Read the values, and convert them. |
-//! | `login`, `connection`, `tls`, `url` | Talk to the server. |
+//! | `values`, `types`, `streams` | Read the values, and convert them. |
+//! | `login`, `connection`, `words`, `tls`, `url` | Talk to the server. |
 
 mod connection;
 mod keyspace;
 mod login;
 mod resumption;
 mod source;
+mod streams;
 mod tls;
 mod types;
 mod url;
 mod values;
+mod words;
 
 use std::process::ExitCode;
 
@@ -29,6 +31,7 @@ use crate::base::refusal::RefusalKind;
 use crate::client::bulk::load::{Failure, Line, ReadAhead, store_lines, write};
 use crate::client::ring::RingClient;
 use crate::programs::cli;
+use crate::protocol::collections::{Collection, Kind};
 use crate::protocol::databases::{Database, MARKER};
 use crate::protocol::features::Feature;
 use crate::protocol::header::has_header;
@@ -108,6 +111,10 @@ fn next(source: &mut Source<'_>, client: &RingClient) -> Result<Option<Line>, Er
     }
     if line.value.as_deref().is_some_and(has_header) {
         client.require(Feature::Collections)?;
+    }
+    let collection = line.value.as_deref().and_then(Collection::within);
+    if collection.is_some_and(|it| it.kind() == Kind::Stream) {
+        client.require(Feature::Streams)?;
     }
     Ok(Some(line))
 }

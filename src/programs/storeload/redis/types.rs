@@ -1,6 +1,7 @@
 //! `Type`: the commands that read each type of Redis value, and the conversion of their replies.
 
-use super::connection::{Words, number};
+use super::streams;
+use super::words::{Words, number};
 use crate::protocol::collections::{Collection, Kind, stored_string};
 use crate::protocol::limits::{DEFAULT_COLLECTION, MAX_VALUE};
 
@@ -33,6 +34,7 @@ impl Type {
             Type::Collection(Kind::Set) => b"SCARD",
             Type::Collection(Kind::SortedSet) => b"ZCARD",
             Type::Collection(Kind::List) => b"LLEN",
+            Type::Collection(Kind::Stream) => b"XLEN",
         }
     }
 
@@ -44,6 +46,9 @@ impl Type {
             Type::Collection(Kind::Set) => vec![b"SMEMBERS", key],
             Type::Collection(Kind::SortedSet) => vec![b"ZRANGE", key, b"0", b"-1", b"WITHSCORES"],
             Type::Collection(Kind::List) => vec![b"LRANGE", key, b"0", b"-1"],
+            Type::Collection(Kind::Stream) => {
+                vec![b"XINFO", b"STREAM", key, b"FULL", b"COUNT", b"0"]
+            }
         }
     }
 
@@ -56,25 +61,36 @@ impl Type {
             }
             return Ok(string.into());
         };
-        let (mut collection, mut words) = (Collection::empty(kind), reply.iter());
-        while let Some(name) = words.next() {
-            let added = match kind {
-                Kind::List => collection.insert(collection.len(), name),
-                Kind::Set => collection.put(name, b""),
-                Kind::Hash => collection.put(name, words.next().ok_or(Unfit::Malformed)?),
-                Kind::SortedSet => {
-                    let score = words
-                        .next()
-                        .and_then(number::<f64>)
-                        .filter(|score| !score.is_nan());
-                    collection.put(name, &score.ok_or(Unfit::Malformed)?.to_le_bytes())
-                }
-            };
-            added.or(Err(Unfit::Malformed))?;
-            if collection.encoded_len() > DEFAULT_COLLECTION {
-                return Err(Unfit::TooLarge);
-            }
+        let collection = match kind {
+            Kind::Stream => streams::decode(reply.nested()).ok_or(Unfit::Malformed)?,
+            _ => collect(kind, reply)?,
+        };
+        if collection.encoded_len() > DEFAULT_COLLECTION {
+            return Err(Unfit::TooLarge);
         }
         Ok(collection.encode().or(Err(Unfit::Malformed))?.into())
     }
+}
+
+/// Returns the collection with the items of a reply, or as many of them as show that it is too large.
+fn collect(kind: Kind, reply: &Words) -> Result<Collection<'static>, Unfit> {
+    let (mut collection, mut words) = (Collection::empty(kind), reply.iter());
+    while collection.encoded_len() <= DEFAULT_COLLECTION
+        && let Some(name) = words.next()
+    {
+        let added = match kind {
+            Kind::Set => collection.put(name, b""),
+            Kind::Hash => collection.put(name, words.next().ok_or(Unfit::Malformed)?),
+            Kind::SortedSet => {
+                let score = words
+                    .next()
+                    .and_then(number::<f64>)
+                    .filter(|score| !score.is_nan());
+                collection.put(name, &score.ok_or(Unfit::Malformed)?.to_le_bytes())
+            }
+            _ => collection.insert(collection.len(), name),
+        };
+        added.or(Err(Unfit::Malformed))?;
+    }
+    Ok(collection)
 }

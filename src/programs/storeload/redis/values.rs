@@ -13,9 +13,11 @@ use std::collections::VecDeque;
 
 use log::warn;
 
-use super::connection::{Connection, MAX_REPLY, Reply, Words};
+use super::connection::{Connection, MAX_REPLY, Reply};
 use super::types::{Type, Unfit};
+use super::words::Words;
 use crate::base::error::Error;
+use crate::protocol::collections::stream::Id;
 use crate::protocol::collections::{Collection, Kind};
 use crate::protocol::limits::{DEFAULT_COLLECTION, MAX_VALUE};
 use crate::protocol::types::unix_millis;
@@ -244,6 +246,8 @@ impl Values {
             Reply::TooLarge => self.omit(key, TOO_LARGE),
             Reply::Refused(why) => match why.split(' ').next() {
                 Some("WRONGTYPE") => self.retry(key),
+                // A stream has vanished.
+                Some("ERR") if why == "ERR no such key" => (),
                 Some("NOPERM" | "ERR") => self.omit(key, &why),
                 _ => return Err(server.refusal(&why)),
             },
@@ -267,30 +271,47 @@ impl Values {
 /// Returns true if a collection is too large for one reply. It is measured page by page, because the server would
 /// stop serving its clients while it builds a reply of gigabytes.
 fn is_huge(server: &mut Connection, key: &[u8], kind: Kind) -> Result<bool, Error> {
-    let (mut cursor, mut size, step) = (0, 0, PAGE_ITEMS as u64);
-    while size <= MAX_REPLY {
-        let [first, last, count] = [cursor, u64::saturating_add(cursor, step - 1), step]
-            .map(|number| number.to_string().into_bytes());
+    let (mut cursor, mut size, count) = (Some("0".to_owned()), 0, PAGE_ITEMS.to_string());
+    while let Some(first) = cursor
+        && size <= MAX_REPLY
+    {
+        let after = first
+            .parse::<usize>()
+            .unwrap_or(0)
+            .saturating_add(PAGE_ITEMS);
+        let (first, count, last) = (first.as_bytes(), count.as_bytes(), (after - 1).to_string());
         let reply = match kind {
-            Kind::Hash => server.call(&[b"HSCAN", key, &first, b"COUNT", &count]),
-            Kind::Set => server.call(&[b"SSCAN", key, &first, b"COUNT", &count]),
-            Kind::SortedSet => server.call(&[b"ZSCAN", key, &first, b"COUNT", &count]),
-            Kind::List => server.call(&[b"LRANGE", key, &first, &last]),
+            Kind::Hash => server.call(&[b"HSCAN", key, first, b"COUNT", count]),
+            Kind::Set => server.call(&[b"SSCAN", key, first, b"COUNT", count]),
+            Kind::SortedSet => server.call(&[b"ZSCAN", key, first, b"COUNT", count]),
+            Kind::List => server.call(&[b"LRANGE", key, first, last.as_bytes()]),
+            Kind::Stream => server.call(&[b"XRANGE", key, first, b"+", b"COUNT", count]),
         };
         let page = match reply? {
             Reply::Words(page) => page,
             // The read of the value meets the same obstacle, or finds out the size by itself.
             Reply::Refused(_) => return Ok(false),
-            Reply::TooLarge => break,
+            Reply::TooLarge => return Ok(true),
         };
         size += page.size();
         cursor = match kind {
-            Kind::List if page.first().is_some() => cursor + step,
-            _ => page.number().unwrap_or(0),
+            Kind::List => page.first().map(|_| after.to_string()),
+            Kind::Stream => last_id(&page).and_then(Id::next).map(|id| id.to_string()),
+            _ => page
+                .number::<u64>()
+                .filter(|next| *next != 0)
+                .map(|next| next.to_string()),
         };
-        if cursor == 0 {
-            return Ok(size > MAX_REPLY);
-        }
     }
-    Ok(true)
+    Ok(size > MAX_REPLY)
+}
+
+/// Returns the id of the last entry in a page of a stream.
+fn last_id(page: &Words) -> Option<Id> {
+    let mut entries = page.nested();
+    for _ in 1..entries.array()? {
+        entries.skip()?;
+    }
+    entries.array()?;
+    Id::parse(entries.word()?, 0)
 }

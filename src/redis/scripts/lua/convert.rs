@@ -56,7 +56,7 @@ fn to_value(lua: &Lua, reply: &Reply, resp: Resp) -> Result<Value> {
             }
             tagged(lua, "set", set)
         }
-        (Reply::Pairs(pairs), Resp::Three) => {
+        (Reply::Pairs(pairs), Resp::Three) | (Reply::NestedMap(pairs), Resp::Two) => {
             let table = lua.create_table()?;
             for (name, value) in pairs {
                 table.raw_push(list(&mut [name, value].into_iter())?)?;
@@ -66,7 +66,7 @@ fn to_value(lua: &Lua, reply: &Reply, resp: Resp) -> Result<Value> {
         (Reply::Map(pairs) | Reply::Pairs(pairs), Resp::Two) => {
             list(&mut pairs.iter().flat_map(|(name, value)| [name, value]))
         }
-        (Reply::Map(pairs), Resp::Three) => {
+        (Reply::Map(pairs) | Reply::NestedMap(pairs), Resp::Three) => {
             let map = lua.create_table()?;
             for (name, value) in pairs {
                 map.raw_set(to_value(lua, name, resp)?, to_value(lua, value, resp)?)?;
