@@ -33,10 +33,7 @@ fn each_kind_of_refusal_reaches_the_log_the_metrics_and_the_status() {
         "JSON.GET secret",
         "CONFIG SET requirepass secret",
         "WATCH a b",
-        &eval(
-            "redis.pcall('xadd', 'a') pcall(function() return cmsgpack end)",
-            "0",
-        ),
+        &eval("redis.pcall('xadd', 'a')", "0"),
     ]);
     client.pipeline(&[
         "MULTI",
@@ -48,15 +45,7 @@ fn each_kind_of_refusal_reaches_the_log_the_metrics_and_the_status() {
         "EXEC",
     ]);
     let status = status();
-    for command in [
-        "JSON.GET",
-        "CONFIG SET",
-        "WATCH",
-        "XADD",
-        "CMSGPACK",
-        "MULTI",
-        "SADD",
-    ] {
+    for command in ["JSON.GET", "CONFIG SET", "WATCH", "XADD", "MULTI", "SADD"] {
         let words = format!("refused {command} 1 time ");
         node.wait_for(&words);
         assert!(
@@ -74,11 +63,11 @@ fn each_kind_of_refusal_reaches_the_log_the_metrics_and_the_status() {
             &get(&http_of(&node), "/metrics").body,
             "thrifty_redis_refused_commands_total"
         ),
-        107.0
+        106.0
     );
     let info = client.call("INFO errorstats");
     for line in [
-        "errorstat_ERR:count=112",
+        "errorstat_ERR:count=111",
         "errorstat_CROSSSLOT:count=2",
         "refused_unsupported_blpop:count=100",
     ] {

@@ -13,6 +13,9 @@ const MAX_ARGUMENTS: usize = 4096;
 /// `redis.call` needs few other values. Scripts often pass the items of a collection in batches of 5,000 or 7,000.
 const MAX_WORDS: usize = 7200;
 
+/// The most values that a Rust function may unpack from a string. mlua has to refer to all of them at once.
+pub(super) const MAX_RESULTS: usize = 7200;
+
 /// The most stack frames that are searched for a line of the script.
 const MAX_LEVELS: usize = 16;
 

@@ -84,6 +84,11 @@ impl Meter<'_> {
         if self.unpaid_steps < METER_INTERVAL {
             return Ok(());
         }
+        self.charge()
+    }
+
+    /// Charges for what has been counted, and lifts or restores the limit.
+    pub fn charge(&mut self) -> Result<()> {
         // At worst, the tables double and a string as large as the heap is copied.
         let (lua, ceiling) = (self.lua, of(self.lua).ceiling);
         let is_far = has_room(lua, 3 * lua.used_memory());

@@ -7,7 +7,8 @@
 //! | `tests` | Tests limits and isolation, and calls every function with generated arguments. |
 //! | `interpreter` | Compiles, caches and runs scripts. |
 //! | `sandbox`, `sandbox.lua` | Build the read-only globals, and guard Lua's own functions. |
-//! | `server`, `json`, `strings`, `numbers` | Implement `redis`, `cjson`, `bit`, and parts of `string` and `math`. |
+//! | `server`, `json`, `msgpack`, `structs` | Implement `redis`, `cjson`, `cmsgpack` and `struct`. |
+//! | `strings`, `numbers` | Implement `bit`, and parts of `string` and `math`. |
 //! | `convert` | Turns replies into Lua values, and Lua values into replies. |
 //! | `binding`, `pattern` | Make Rust functions callable from Lua, and match Lua's patterns. |
 //! | `budget`, `script` | Enforce the limits of a run, and hash a script and read its shebang. |
@@ -33,12 +34,14 @@ mod collector;
 mod convert;
 mod interpreter;
 mod json;
+mod msgpack;
 mod numbers;
 mod pattern;
 mod sandbox;
 mod script;
 mod server;
 mod strings;
+mod structs;
 #[cfg(test)]
 mod tests;
 

@@ -17,7 +17,7 @@ local type, select, search = type, select, helpers.search
 local public = {
     _VERSION = _VERSION, assert = assert, error = error, gcinfo = gcinfo, getmetatable = getmetatable,
     ipairs = ipairs, rawequal = rawequal, select = select, tonumber = tonumber, tostring = tostring, type = type,
-    bit = bit, cjson = cjson, os = os, redis = redis,
+    bit = bit, cjson = cjson, cmsgpack = cmsgpack, os = os, redis = redis, struct = struct,
     coroutine = copy(coroutine), math = copy(math), string = copy(string), table = copy(table),
 }
 
@@ -289,8 +289,6 @@ for name in pairs(_G) do _G[name] = nil end
 public._G, public.server = protect(public, _G), public.redis
 setmetatable(public, {
     __index = function(_, name)
-        -- Redis has these libraries. The call makes the host report them like the commands that it lacks.
-        if name == "cmsgpack" or name == "struct" then redis.pcall(name) end
         error("Script attempted to access nonexistent global variable '" .. tostring(name) .. "'", 2)
     end,
 })

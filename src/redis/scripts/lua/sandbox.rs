@@ -6,7 +6,7 @@ use super::binding::{Call, define, script_line};
 use super::budget::{self, Stopped};
 use super::convert::tagged;
 use super::script::MAX_SOURCE_BYTES;
-use super::{json, numbers, server, strings};
+use super::{json, msgpack, numbers, server, strings, structs};
 
 /// The size of the 8000 stack slots that a C function may ask for.
 const MAX_FRAME_BYTES: usize = 128_000;
@@ -23,6 +23,8 @@ pub(super) fn create() -> Result<(Lua, Function, Table)> {
     globals.raw_set("os", os)?;
     globals.raw_set("redis", server::library(&lua)?)?;
     globals.raw_set("cjson", json::library(&lua, &helpers)?)?;
+    globals.raw_set("cmsgpack", msgpack::library(&lua)?)?;
+    globals.raw_set("struct", structs::library(&lua)?)?;
     globals.raw_set("bit", numbers::bit_library(&lua)?)?;
     numbers::replace_random(&lua, &globals.raw_get("math")?)?;
     strings::replace(&lua, &globals.raw_get("string")?, &helpers)?;

@@ -3,6 +3,8 @@
 mod fuzz;
 mod garbage;
 mod json;
+mod msgpack;
+mod structs;
 
 use std::time::Duration;
 
@@ -162,6 +164,10 @@ fn no_script_outlasts_its_steps_or_its_time() {
         "for _ in ('a'):rep(3000):gfind('.*.*.*.*b') do end",
         "table.insert({}, -2^31, 1)",
         "table.insert({}, -1/0, 1)",
+        "local t = {} for i = 1, 9 do t[i] = t end cmsgpack.pack(t)",
+        r"cmsgpack.unpack('\223\255\255\255\255' .. ('\1'):rep(2e5))",
+        "struct.size((' '):rep(2e5))",
+        "struct.size('c' .. ('0'):rep(3e5) .. '1')",
     ];
     assert_stopped(&bodies, SMALL, Stopped::Time);
     let time = Duration::from_millis(1);
@@ -177,6 +183,8 @@ fn no_script_outgrows_its_memory() {
         "string.gsub(('a'):rep(1e4), '.+', ('%0'):rep(1e4))",
         "string.find('a', ('.'):rep(1e5))",
         "local t = {('a'):rep(1e4)} for i = 1, 60 do t = {t, t} end cjson.encode(t)",
+        "local t = {('a'):rep(1e4)} for i = 1, 15 do t = {t, t, t} end cmsgpack.pack(t)",
+        "local s, t = ('1'):rep(1e4), {} for i = 1, 200 do t[i] = s end struct.pack(('s'):rep(200), unpack(t))",
         "local s, t = ('1'):rep(1e4), {} for i = 1, 200 do t[i] = s end redis.call(unpack(t))",
         "local s, t = ('1'):rep(1e4), {} for i = 1, 200 do t[i] = s end math.max(unpack(t))",
         "local f = loadstring((('local N = ... N()'):gsub('N', ('n'):rep(1e4)))) while true do pcall(f, bit.bor) end",
@@ -215,6 +223,8 @@ fn a_lack_of_memory_at_any_point_stops_a_script_and_never_changes_its_reply() {
         {pcall(redis.call, 'fail')}, redis.pcall('map', 1.5), {pcall(cjson.decode, '[{\"a\":1}]')},
         {pcall(string.match, 'abc', ('(.?)'):rep(30))}, {pcall(loadstring('return 1'))}, {pcall(bit.bor)},
         {coroutine.resume(coroutine.create(function(...) return bit.bor(...) end), ('a'):rep(99):byte(1, -1))},
+        {pcall(cmsgpack.unpack, cmsgpack.pack({1, {a = 'b'}}, unpack({}, 1, 99)))}, {pcall(cmsgpack.unpack, 'a\\145')},
+        {pcall(struct.unpack, 'Bc0s', struct.pack('Bc0s', 2, 'ab', 1.5))},
         {pcall(unpack, {}, 1, 300)}, {pcall(string.gsub, 'ab', '.', string.upper)}}";
     let expected = Fixture::new().run(source, LARGE);
     assert!(matches!(expected, Ok(Reply::Array(_))));
@@ -240,6 +250,7 @@ fn the_deepest_recursion_fits_the_stack_of_a_thread() {
                 {catcher} tries = tries + 1
                 if tries > 4 then return end
                 pcall(cjson.encode, cycle) pcall(cjson.decode, ('['):rep(9999)) loadstring(('('):rep(999))
+                pcall(cmsgpack.pack, cycle) pcall(cmsgpack.unpack, ('\\145'):rep(9999))
             end
             pcall(body) cycle[1] = cycle return cycle"
         );
@@ -351,6 +362,8 @@ fn no_shared_table_can_be_changed() {
     let tables = [
         "_G",
         "redis",
+        "cmsgpack",
+        "struct",
         "getmetatable(_G)",
         "getmetatable('')",
         "getmetatable('').__index",

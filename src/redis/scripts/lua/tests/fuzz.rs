@@ -40,6 +40,7 @@ fn no_call_with_odd_arguments_breaks_or_changes_the_interpreter() {
     let function = select(names.collect::<Vec<_>>());
     let constants = r#"nil true false 0 1 2 3 -1 0.5 0/0 1/0 -1/0 2^31 2^31-1 -2^31 2^63 -2^63 1e308 '' 'a' '1' '\0\255'
         'fail' 'map' 'stop' '%' '%s%99.99f%q' '(.-)%1' '[1,{"a":"\\ud83d"}]' ('a'):rep(9999) {} {3,2,1} {err='a'}
+        '\146\129\161a\192\203' '\221\255\255\255\255' '>!4bi3Bc0sd' 'c2147483647'
         {[2^31]=1} {map=cycle} cycle _G string KEYS cjson.null getmetatable('') coroutine.create(echo) echo
         setmetatable({},{__index=error,__tostring=error,__call=echo,__mode='kv'}) unpack({},1,7990)"#;
     let constant = select(
@@ -97,6 +98,26 @@ fn valid_json_keeps_its_meaning_and_other_text_does_no_harm() {
         let again = fixture.text("return cjson.encode(cjson.decode(ARGV[1]))");
         let parse = |text: &str| serde_json::from_str::<serde_json::Value>(text).ok();
         prop_assert_eq!(parse(&again), parse(&text));
+    });
+}
+
+#[test]
+fn any_bytes_are_unpacked_or_refused_with_a_known_error() {
+    if !isolation::is_inside() {
+        return isolation::run_inside();
+    }
+    let fixture = RefCell::new(Fixture::new());
+    let source = "local ok, problem = pcall(function() return cmsgpack.pack(nil, cmsgpack.unpack(ARGV[1])) end)
+        assert(ok or problem:find('in input') or problem:find('table index'), problem)
+        ok, problem = pcall(struct.unpack, ARGV[2], ARGV[1])
+        assert(ok or problem:find('data') or problem:find('previous size'), problem)
+        return 'known'";
+    let byte = prop_oneof![0..4u8, 0x80..0xa4u8, 0xc0..0xe0u8, any::<u8>()];
+    let options = "> < ! !2 x b B h H l L T i I3 i0 i32 c c0 c9 s f d";
+    proptest!(cases(1000), |(bytes in vec(byte, 0..24), format in joined(options, 6))| {
+        let mut fixture = fixture.borrow_mut();
+        fixture.values = vec![bytes, format.into()];
+        prop_assert_eq!(fixture.text(source), "known");
     });
 }
 

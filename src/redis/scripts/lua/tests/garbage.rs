@@ -24,6 +24,8 @@ fn large_pieces_of_garbage_do_not_stop_a_script() {
         "table.concat({piece, i})",
         "redis.call('big')",
         "cjson.decode(cjson.encode(piece:sub(1, 2^19 + i)))",
+        "cmsgpack.unpack(cmsgpack.pack(piece:sub(i)))",
+        "struct.unpack('s', struct.pack('s', piece:sub(i)))",
         "coroutine.wrap(function() return piece .. i end)()",
     ] {
         for (others, live_mib) in [(0, 0), (300, 16)] {
@@ -62,6 +64,7 @@ fn small_pieces_of_garbage_do_not_stop_a_script() {
             "s = s .. 'x'",
             "cjson.decode('[[1]]')",
             "cjson.new()",
+            "cmsgpack.unpack(cmsgpack.pack({{i}}))",
         ] {
             let source = format!(
                 "local s, live = '', {{}} for i = 1, 7000 do live[i] = {{}} end for i = 1, 1e4 do {work} end"
