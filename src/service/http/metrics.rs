@@ -4,7 +4,8 @@
 //! the Prometheus conventions, and every name starts with `thrifty_`.
 //!
 //! A new metric needs a line in `DESCRIPTIONS` and a call of [`Metrics::add`]: in this file if every node has it,
-//! and otherwise in `store/thrift_port/monitoring.rs`. Check its value in `tests/network/http.rs`.
+//! and otherwise in `store/thrift_port/monitoring.rs`. Check its value in `tests/network/http.rs`, and list it in
+//! `guide/monitoring.md`.
 
 use std::fmt::Display;
 use std::sync::atomic::Ordering::Relaxed;
@@ -339,5 +340,33 @@ pub(super) fn encode(source: &dyn Source, format: Format) -> String {
     match format {
         Format::Text => metrics.text,
         Format::OpenMetrics => metrics.text + "# EOF\n",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn the_tables_of_the_guide_name_every_metric_and_no_other() {
+        let exported = |line: &str| {
+            let (name, rest) = line.split_once(' ').unwrap();
+            let is_counter = rest.starts_with("counter ");
+            format!("{name}{}", if is_counter { "_total" } else { "" })
+        };
+        let exported = BTreeSet::from_iter(DESCRIPTIONS.lines().map(exported));
+
+        let page = include_str!("../../guide/monitoring.md");
+        let mut sections = page.split("\n## ");
+        let section = sections.find(|text| text.starts_with("Finding a metric"));
+        let rows = section.unwrap().lines();
+        let last_cells = rows.filter_map(|row| row.strip_suffix(" |")?.rsplit('|').next());
+        let names = last_cells.flat_map(|cell| cell.split('`').skip(1).step_by(2));
+        let listed = BTreeSet::from_iter(names.map(str::to_owned));
+
+        let differences = Vec::from_iter(exported.symmetric_difference(&listed));
+        assert!(differences.is_empty(), "{differences:?}");
     }
 }
