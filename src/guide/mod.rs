@@ -9,7 +9,7 @@
 //!   [adding, replacing and restarting nodes](crate::guide::operations); [data on disk](crate::guide::durability);
 //!   [memory and caches](crate::guide::memory); [users and security](crate::guide::security);
 //!   [TLS](crate::guide::tls); [status and metrics](crate::guide::monitoring);
-//!   [backup and import](crate::guide::backup);
+//!   [backup, import and export](crate::guide::backup);
 //!   [upgrades and legacy nodes](crate::guide::upgrades).
 //! - **Guarantees:** [the consistency model](crate::guide::consistency);
 //!   [failures and partitions](crate::guide::failures);

@@ -78,7 +78,7 @@ fn the_commands_that_spread_work_print_what_the_guide_shows() {
 }
 
 #[test]
-fn the_restore_drills_print_what_the_guide_shows_also_when_they_are_pasted() {
+fn the_restore_drills_and_exports_print_what_the_guide_shows_also_when_they_are_pasted() {
     long_test!();
     let dump = "# storedump: begin\na\tapple\nb\tbanana\n# storedump: end of 2 pairs\n";
     let installed = |command: &str| {
@@ -88,9 +88,10 @@ fn the_restore_drills_print_what_the_guide_shows_also_when_they_are_pasted() {
         }
         let is_ours = command.starts_with("store");
         let directory = if is_ours { "target/debug/" } else { "" };
+        let command = command.replace("| store", "| target/debug/store");
         typed(&format!("{directory}{command}"))
     };
-    run_page("src/guide/backup.md", 20, installed);
+    run_page("src/guide/backup.md", 27, installed);
 }
 
 #[test]
