@@ -20,11 +20,13 @@
 // Each Markdown file ends with link definitions such as `[tls]: tls.md`, which work for people who read the
 // files directly. In rustdoc each page is a module, so the links must lead to modules instead. Markdown uses
 // the first definition of a link, so this macro puts a definition for every module in front of each page.
+// A link to a section, such as `[zones]: operations.md#…`, has its definition for rustdoc in `sections.txt`.
 macro_rules! pages {
     (all $($page:ident)*) => { pages!(each [$($page)*] $($page)*); };
     (each $all:tt $($page:ident)*) => { $(pages!(one $page $all);)* };
     (one $page:ident [$($other:ident)*]) => {
         #[doc = concat!($("[", stringify!($other), "]: crate::guide::", stringify!($other), "\n"),*)]
+        #[doc = include_str!("sections.txt")]
         #[doc = include_str!(concat!(stringify!($page), ".md"))]
         pub mod $page {}
     };

@@ -3,7 +3,7 @@
 //! The pages use the default ports from 9900 upward and four Redis ports, one page at a time. A page is skipped, with a
 //! message, if another process uses one of the ports.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -138,32 +138,105 @@ fn pages() -> Vec<(PathBuf, String)> {
         .collect()
 }
 
-/// The files that a page links to, by `](FILE)` or by a definition `[name]: FILE`.
+/// The lines of a page outside its code blocks.
+fn prose(page: &str) -> impl Iterator<Item = &str> {
+    page.split("```").step_by(2).flat_map(str::lines)
+}
+
+/// The labels and targets of the definitions `[label]: TARGET`.
+fn definitions(page: &str) -> BTreeMap<&str, &str> {
+    prose(page)
+        .filter_map(|line| line.strip_prefix('[')?.split_once("]: "))
+        .collect()
+}
+
+/// The targets that a page links to, by `](TARGET)` or by a definition.
 fn links(page: &str) -> Vec<&str> {
-    let inline = page.split("](").skip(1);
+    let inline = prose(page).flat_map(|line| line.split("](").skip(1));
     let inline = inline.filter_map(|rest| rest.split(')').next());
-    let lines = page.lines().filter(|line| line.starts_with('['));
-    let defined = lines.filter_map(|line| Some(line.split_once("]: ")?.1));
-    inline.chain(defined).collect()
+    inline.chain(definitions(page).into_values()).collect()
+}
+
+/// The anchors of a page's headings. GitHub and rustdoc derive them by the same rule.
+fn anchors(page: &str) -> Vec<String> {
+    let anchor = |heading: &str| {
+        let words = heading.trim_start_matches('#').trim();
+        let mut anchor = words.to_lowercase().replace(' ', "-");
+        anchor.retain(|letter| letter.is_alphanumeric() || "-_".contains(letter));
+        anchor
+    };
+    let headings = prose(page).filter(|line| line.starts_with('#'));
+    headings.map(anchor).collect()
 }
 
 #[test]
-fn the_links_of_the_readme_and_the_guide_lead_to_files() {
-    let pages = pages();
-    for (file, page) in &pages {
-        let directory = file.parent().unwrap();
-        for link in links(page) {
-            assert!(directory.join(link).is_file(), "{link} in {file:?}");
-        }
-        for (name, _) in &pages {
-            let name = name.file_stem().unwrap().to_str().unwrap();
-            let is_defined = page.contains(&format!("\n[{name}]: {name}.md\n"));
-            assert!(
-                is_defined || !page.contains(&format!("[{name}]")),
-                "[{name}] in {file:?}"
-            );
+fn the_links_of_the_readme_and_the_guide_lead_to_files_and_headings() {
+    for (file, page) in pages() {
+        for link in links(&page) {
+            let (path, anchor) = link.split_once('#').unwrap_or((link, ""));
+            let target = match path {
+                "" => file.clone(),
+                _ => file.with_file_name(path),
+            };
+            assert!(target.is_file(), "{link} in {file:?} leads to no file");
+            if !anchor.is_empty() {
+                let anchors = anchors(&std::fs::read_to_string(target).unwrap());
+                assert!(
+                    anchors.iter().any(|it| it == anchor),
+                    "{link} in {file:?} leads to none of {anchors:#?}"
+                );
+            }
         }
     }
+}
+
+/// A forge reads the definitions at the end of a page, and rustdoc reads those that `guide/mod.rs` puts before it.
+#[test]
+fn a_link_of_the_guide_leads_to_the_same_place_in_rustdoc() {
+    let mut pages = pages();
+    pages.retain(|(file, _)| !file.ends_with("README.md"));
+    let mut sections = read("src/guide/sections.txt");
+    for (file, _) in &pages {
+        let name = file.file_stem().unwrap().to_str().unwrap();
+        sections += &format!("[{name}]: crate::guide::{name}\n");
+    }
+    let in_rustdoc = definitions(&sections);
+    assert_eq!(
+        in_rustdoc.len(),
+        sections.lines().count(),
+        "a label is taken"
+    );
+
+    for (file, page) in &pages {
+        let on_page = definitions(page);
+        for (label, target) in &on_page {
+            let module = format!("crate::guide::{}", target.replacen(".md", "", 1));
+            assert!(
+                in_rustdoc.get(label) == Some(&module.as_str()),
+                "{file:?} needs this line in sections.txt: [{label}]: {module}"
+            );
+        }
+        for line in prose(page) {
+            assert!(
+                line.split("](").skip(1).all(|rest| !rest.contains(".md")),
+                "rustdoc cannot follow an inline link to a page in {file:?}: {line}"
+            );
+            // Brackets within backticks are code.
+            let text: String = line.split('`').step_by(2).collect();
+            for label in labels(&text) {
+                assert!(on_page.contains_key(label), "[{label}] in {file:?}");
+            }
+        }
+    }
+}
+
+/// The labels that a line refers to, by `[text][label]` or by `[label]`.
+fn labels(line: &str) -> impl Iterator<Item = &str> {
+    let brackets = line.match_indices('[');
+    let brackets = brackets.filter_map(|(start, _)| line[start + 1..].split_once(']'));
+    brackets
+        .filter(|(_, rest)| !rest.starts_with(['[', '(']))
+        .map(|(label, _)| label)
 }
 
 #[test]
