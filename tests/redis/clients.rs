@@ -18,6 +18,7 @@ const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
 const DEFAULT: &[&str] = &[];
 const PER_KEY: &[&str] = &["--redis-transactions", "per-key"];
+const STOP: &[&str] = &["--on-split", "stop"];
 
 #[track_caller]
 fn succeed(command: &mut Command, input: &str) -> String {
@@ -396,10 +397,18 @@ fn two_workers_of_arq_run_each_job_once() {
 }
 
 #[test]
-fn the_worker_of_a_job_queue_reports_an_error_and_leaves_the_jobs_queued() {
-    run("job_queues.py", "rq", "rq", DEFAULT);
-    run("job_queues.py", "celery", "celery", DEFAULT);
-    run("job_queues.py", "huey", "huey", DEFAULT);
+fn celery_retries_delays_and_recovers_jobs() {
+    run("job_queues.py", "celery", "celery", STOP);
+}
+
+#[test]
+fn rq_retries_delays_and_recovers_jobs() {
+    run("job_queues.py", "rq", "rq", STOP);
+}
+
+#[test]
+fn bullmq_retries_delays_orders_and_recovers_jobs() {
+    run("job_queues.js", "bullmq", "bullmq", STOP);
 }
 
 #[test]
