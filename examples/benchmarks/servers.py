@@ -30,10 +30,10 @@ class Server:
 class Connection:
     """A Redis connection for commands without spaces in their arguments. It never retries."""
 
-    def __init__(self, port: int, tls: ssl.SSLContext | None = None) -> None:
-        stream = socket.create_connection(("127.0.0.1", port), timeout=30)
+    def __init__(self, port: int, tls: ssl.SSLContext | None = None, host: str = "127.0.0.1") -> None:
+        stream = socket.create_connection((host, port), timeout=30)
         if tls:
-            stream = tls.wrap_socket(stream, server_hostname="127.0.0.1")
+            stream = tls.wrap_socket(stream, server_hostname=host)
         self.file = stream.makefile("rwb")
 
     def call(self, command: str) -> str | None:
