@@ -12,14 +12,17 @@ servers, on 127.0.0.1 or in network namespaces of its own.
 from __future__ import annotations
 
 import argparse
+import os
 import re
 import resource
+import signal
 import time
 from collections.abc import Iterable
 from contextlib import ExitStack
 from itertools import product
 from pathlib import Path
 from statistics import median
+from subprocess import Popen
 
 import lost_jobs
 from hosts import enter_own_network
@@ -52,11 +55,19 @@ def start(stack: ExitStack, commands: Path, system: str, durability: str) -> lis
     return start_redis(stack, 3, "--maxclients", "20000", *synced)
 
 
-def job_rate(clients: Clients, seconds: float) -> float:
-    (clients.directory / "runs").unlink(missing_ok=True)
+def start_worker(clients: Clients) -> Popen[bytes]:
+    """Fills a queue, and returns its worker, which is paused once it has run a job."""
+    clients.run("fill")
     worker, deadline = clients.start("cycle"), time.monotonic() + 60
     while not clients.lines("runs") and worker.poll() is None and time.monotonic() < deadline:
         time.sleep(0.05)
+    os.killpg(worker.pid, signal.SIGSTOP)
+    return worker
+
+
+def job_rate(clients: Clients, worker: Popen[bytes], seconds: float) -> float:
+    """Lets a paused worker run for a while. Stopping it instead could take half a minute, or lose jobs."""
+    os.killpg(worker.pid, signal.SIGCONT)
     # The first second warms the worker up.
     time.sleep(1)
     began, before = time.monotonic(), len(clients.lines("runs"))
@@ -64,7 +75,7 @@ def job_rate(clients: Clients, seconds: float) -> float:
     spent, runs = time.monotonic() - began, len(clients.lines("runs")) - before
     if not runs or worker.poll() is not None:
         raise clients.failure("the worker runs no jobs")
-    clients.stop(worker)
+    os.killpg(worker.pid, signal.SIGSTOP)
     return runs / spent
 
 
@@ -78,9 +89,9 @@ def speed(options: argparse.Namespace) -> None:
             for backlog, system in product([SMALL_BACKLOG, options.backlog], SYSTEMS):
                 port = start(stack, options.commands, system, durability)[0].port
                 queues.append(Clients(stack, library, f"redis://127.0.0.1:{port}", backlog))
-                queues[-1].run("fill")
+            workers = [(one, start_worker(one)) for one in queues]
             # The four take turns, so that a slow moment affects all of them.
-            rounds = [[job_rate(one, options.seconds) for one in queues] for _ in range(options.rounds)]
+            rounds = [[job_rate(*one, options.seconds) for one in workers] for _ in range(options.rounds)]
         ours_small, theirs_small, ours_large, theirs_large = zip(*rounds)
         cells = [
             f"{median(ours):,.0f}; {median(theirs):,.0f}; {ratio(ours, theirs)}"
