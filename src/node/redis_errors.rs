@@ -171,12 +171,12 @@ mod tests {
             errors.count(&name);
             errors.refuse(Refusal::Unsupported, &name, "a client");
         }
-        errors.refuse(Refusal::Unsupported, "BLPOP", "a client");
+        errors.refuse(Refusal::Unsupported, "FCALL", "a client");
         errors.refuse(Refusal::Unsupported, "a\r\nb:c", "a client");
         assert_eq!(errors.codes().len(), MAX_KINDS + 1);
         assert_eq!(errors.codes().values().sum::<u64>(), 26 * 26);
         assert!(errors.refusals().len() <= MAX_KINDS);
-        for command in ["blpop", "other"] {
+        for command in ["fcall", "other"] {
             assert!(
                 errors
                     .refusals()

@@ -57,7 +57,8 @@ const tests = {
     assert.deepEqual(await client.multi().set("key", "value").get("fruit").exec(), ["OK", "äpfel 🍎"]);
     assert.equal(await client.hSet("user", "name", "Ada"), 1);
     assert.deepEqual({ ...(await client.hGetAll("user")) }, { name: "Ada" });
-    await assert.rejects(client.blPop("jobs", 1), /not supported/);
+    assert.equal(await client.blPop("jobs", 0.01), null);
+    await assert.rejects(client.fCall("job"), /not supported/);
     await client.quit();
   },
 

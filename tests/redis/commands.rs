@@ -126,7 +126,7 @@ fn what_the_store_cannot_do_is_refused_by_name() {
     }
     assert_eq!(client.call("EXISTS a b"), ":0");
     for (command, expected) in [
-        ("BLPOP l 0", "blocking commands are not supported"),
+        ("HTTL h FIELDS 1 f", "fields that expire are not supported"),
         ("FCALL f 0", "functions are not supported"),
         ("SETRANGE a 99999999999 x", "maximum allowed size"),
         ("MSET a 1 b 12345678901", "maximum allowed size"),

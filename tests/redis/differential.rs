@@ -77,9 +77,33 @@ const ENCODED: [&str; 3] = [
      geosearch K bybox R R UNIT frommember M WITH,set K V ; geopos K M ; georadius K 0 0 R m ; del K",
 ];
 
+/// The blocking commands, whose timeout `TO` is short or invalid.
+const BLOCKING: &str = "rpush J M M,zadd J S M S M,del J,set c V,lrange J 0 -1,zrange J 0 -1 withscores,pexpireat J U,\
+    pexpiretime J,blpop J TO,brpop J J TO,blmpop TO 2 J J E,blmpop TO 1 J right count P,blmpop TO P J left,\
+    brpoplpush J J TO,blmove J J E E TO,blmove J J left right TO,bzpopmin J TO,bzpopmax J J TO,bzmpop TO 2 J J E,\
+    bzmpop TO 1 J max count P";
+
+/// The commands on streams, with the groups `GR` and the consumers `CO`.
+const STREAMS: &str = "xadd K ID f V,xadd K NEW f V g V,xadd K NEW f V,xadd K 9-* f V,xadd K 9-* f V,xadd K 9-* f,\
+    xadd K nomkstream NEW f V,xadd K maxlen P 9-* f V,xadd K minid = ID NEW f V,xadd K TRIM TRIM 9-* f V,xlen K,\
+    xrange K - +,xrange K END END,xrevrange K END END count N,xtrim K TRIM,xtrim K TRIM TRIM,xdel K ID ID,\
+    xsetid K ID,xsetid K 9-9 entriesadded P maxdeletedid ID,del c,set c V,type K,object encoding a,copy K b replace,\
+    xread streams K FROM,xread count P block 1 streams K J FROM FROM,xread block N0 streams K,xread noack streams K 0,\
+    xgroup create K GR FROM mkstream,xgroup create K GR 0 mkstream,xgroup create K GR ID entriesread READ,\
+    xgroup setid K GR FROM,xgroup setid K GR END entriesread READ,xgroup destroy K GR,xgroup create K GR 0 x,\
+    xgroup createconsumer K GR CO,xgroup delconsumer K GR CO,xreadgroup group GR CO streams K >,\
+    xreadgroup group GR CO count 1 streams K >,xreadgroup group GR CO count P block 1 streams K J > FROM,\
+    xreadgroup group GR CO noack count 2 streams K >,xreadgroup group GR CO count P streams K FROM,\
+    xreadgroup count 1 noack noack streams K >,xack K GR ID ID,xpending K GR,xpending K GR END END N,\
+    xpending K GR - + 9 CO,xpending K GR idle IDLE - + 9,xpending K GR - +,xclaim K GR CO IDLE ID ID,\
+    xclaim K GR CO 0 ID ID CLAIM CLAIM,xautoclaim K GR CO IDLE END,xautoclaim K GR CO 0 0 count P justid,\
+    xinfo stream K,xinfo stream K full,xinfo stream K full count P,xinfo stream K x,xinfo groups K,\
+    xinfo groups K,xinfo consumers K GR";
+
 /// The commands on several keys, of which `J` is any, in groups that have their keys to themselves. A set is stored
 /// before it is compared, because its order is undefined. So is the order of equal weights in `SORT`.
-const ACROSS: [&str; 6] = [
+const ACROSS: [&str; 7] = [
+    BLOCKING,
     "set J V,set J V pxat 4000000000000,del J J,lpush J M,rename J J,renamenx J J,copy J J,copy J J replace,\
      copy J J db D,copy J J db D replace,copy J J x,move J D,select D,msetnx J V J V,msetnx J V J,mset J V J V,\
      mget a b c,exists a b c,pexpiretime J,type J,dbsize,keys a*,bitop OP J J,bitop OP J J J J,lcs J J,\
@@ -110,6 +134,24 @@ const ACROSS: [&str; 6] = [
 
 const WORDS: &[(&str, &str)] = &[
     ("J", "a|a|b|b|c"),
+    ("TO", "0.001|0.001|0.001|1e-3|-1|x|1e18"),
+    ("N0", "1|-1|x"),
+    ("ID", "1|1-1|2-0|3|9-0|9-1|9-1|9-2|9-3|9-4|0|0-0|-|x|1-x"),
+    ("NEW", "0-*|1-*|1-1|2|3-*|3-5|9-*|x-*|1-1-*"),
+    ("END", "-|-|+|+|1|9|9-1|(1|(9-1|(9|(0-0|(-|x"),
+    ("FROM", "0|0|0|1|9-1|$|>|x"),
+    (
+        "TRIM",
+        "maxlen 3|maxlen = 1|maxlen -1|maxlen ~ 0|minid 3|minid 9-2|minid x|limit 0|limit 5|nomkstream",
+    ),
+    ("GR", "g|g|g|g|longer"),
+    ("CO", "ann|b|b|"),
+    ("READ", "-1|0|1|-2"),
+    ("IDLE", "0|0|0|-1|3600000|x"),
+    (
+        "CLAIM",
+        "force|force|justid|justid|retrycount 7|retrycount x|idle 5|time x|lastid 9-1|x",
+    ),
     ("OP", "and|OR|xor|not|x"),
     ("AG", "sum|MIN|max|x"),
     ("L1", "len|idx|withmatchlen|x"),
@@ -369,6 +411,71 @@ fn compare_several_keys(start: fn(usize, &[&str]) -> Stores) {
             compare(&mut ours, &mut theirs, &commands);
         }
     }
+}
+
+#[test]
+fn streams_give_the_same_replies_as_a_real_server() {
+    isolated_test!();
+    compare_streams(Stores::start);
+    compare_streams(Stores::start_with_tiny_chunks);
+}
+
+fn compare_streams(start: fn(usize, &[&str]) -> Stores) {
+    let Some(server) = Reference::start("") else {
+        return;
+    };
+    let mut theirs = connect_to(server.port).unwrap();
+    if theirs.call("delifeq a b") != ":0" {
+        return skip(format!(
+            "streams are not compared with {}, which is not Valkey 9",
+            program()
+        ));
+    }
+    let (stores, mut random) = (start(4, &REDIS), Rng::new(1));
+    for turn in 0..long::amount(8, 24) {
+        let mut ours = connect(&stores.nodes[turn % 4]);
+        for redis in [&mut ours, &mut theirs] {
+            redis.pipeline(&["flushall", &format!("hello {}", 2 + turn / 4 % 2)]);
+        }
+        for _ in 0..150 {
+            let key = pick(&mut random, "a|a|a|a|a|a|b|c", '|');
+            let mut next = || command(&mut random, STREAMS, key);
+            let commands = match next().len() % 8 {
+                0 => format!("multi ; {} ; {} ; exec", next(), next()),
+                1 => script(&mut random, STREAMS, key),
+                _ => next(),
+            };
+            let commands = Vec::from_iter(commands.split(" ; "));
+            let [got, expected] = [&mut ours, &mut theirs]
+                .map(|redis| without_times(&redis.pipeline(&commands).join(" ")));
+            assert_eq!(
+                got,
+                expected,
+                "{commands:?} with {}",
+                theirs.call(&format!("xinfo stream {key} full"))
+            );
+        }
+    }
+}
+
+/// Hides the numbers in the replies about streams that depend on the clock, or on how Redis stores entries.
+fn without_times(replies: &str) -> String {
+    let mut parts = Vec::from_iter(replies.split(", "));
+    for at in 1..parts.len() {
+        let name = parts[at - 1].trim_start_matches('"');
+        let is_named = name.starts_with("radix") || ["idle", "inactive"].contains(&name);
+        let digits = parts[at]
+            .trim_end_matches(']')
+            .strip_prefix(':')
+            .unwrap_or("");
+        // In the reply to `XPENDING`, the idle time stands between the consumer and the last number.
+        let is_idle_time = ["ann", "b", ""].contains(&name)
+            && parts.get(at + 1).is_some_and(|next| next.starts_with(':'));
+        if digits.len() == 13 || ((is_named || is_idle_time) && digits != "-1") {
+            parts[at] = "?";
+        }
+    }
+    parts.join(", ")
 }
 
 #[track_caller]

@@ -7,6 +7,7 @@ mod long;
 #[path = "../common/mod.rs"]
 mod common;
 
+mod blocking;
 mod cache;
 mod clients;
 mod collections;
@@ -29,6 +30,7 @@ mod resp;
 mod safety;
 mod scripts;
 mod sentinel;
+mod streams;
 mod tools;
 mod traffic;
 mod transaction_workload;

@@ -115,6 +115,54 @@ fn all_types_databases_and_expiries_survive_the_way_there_and_back() {
 }
 
 #[test]
+fn streams_keep_their_groups_and_pending_entries_on_the_way_there_and_back() {
+    let Some(mut scene) = Move::new("") else {
+        return;
+    };
+    let fill = r"for i = 1,700 do redis.call('xadd','s',i,'\0\255',i,'','') end";
+    let prepare = format!(
+        "{}, xgroup create s g 0, xgroup create s late $, xgroup createconsumer s late idle, \
+         xreadgroup group g a count 5 streams s >, xreadgroup group g bb count 300 streams s >, xack s g 7, \
+         xclaim s g a 0 9 retrycount 4, xdel s 2, xdel s 10, xtrim s minid 4, xdel s 700, \
+         xadd trimmed 1 a b, xadd trimmed 2 a b, xgroup create trimmed g 0, xreadgroup group g a streams trimmed >, \
+         xtrim trimmed maxlen 0, xadd empty maxlen 0 5-5 a b, xgroup create new g $ mkstream",
+        eval(fill, "0")
+    );
+    scene.redis(&format!("{prepare}, select 3, {prepare}"));
+    let describe = |mut client: Resp<TcpStream>| {
+        let keys =
+            ["s", "trimmed", "empty", "new"].map(|key| format!("xinfo stream {key} full count 0"));
+        let replies = client
+            .pipeline(&[&keys[..], &["select 3".into()], &keys].concat())
+            .join(", ");
+        // The way back cannot set the dates of consumers, and Redis 7.0 has only one of them.
+        let (mut kept, mut parts) = (Vec::new(), replies.split(", "));
+        while let Some(part) = parts.next() {
+            if part.starts_with("\"radix") || part.ends_with("-time") {
+                parts.next();
+            } else {
+                kept.push(part);
+            }
+        }
+        kept.join(", ")
+    };
+    let expected = describe(connect_to(scene.server.port).unwrap());
+    scene.says(0, LOAD, "copied 8 keys");
+    let first = std::mem::replace(&mut scene.node, start(&[]));
+    scene.says(
+        0,
+        &format!("storeload redis://127.0.0.1:{}", port_of(&first)),
+        "copied 8 keys",
+    );
+    assert_eq!(describe(connect(&scene.node)), expected);
+    for line in [BACK, BACK_IN_SCRIPTS] {
+        scene.redis("flushall, xadd s * old 1");
+        scene.says(0, line, "errors: 0");
+        assert_eq!(describe(connect_to(scene.server.port).unwrap()), expected);
+    }
+}
+
+#[test]
 fn a_hyperloglog_keeps_the_count_of_redis_while_it_moves_and_grows() {
     let Some(scene) = Move::new("") else { return };
     let mut store = connect(&scene.node);
@@ -154,9 +202,7 @@ fn keys_that_cannot_be_copied_are_named_and_the_others_are_copied() {
     let Some(scene) = Move::new("--databases 20") else {
         return;
     };
-    scene.redis(
-        "set good 1, xadd events * a 1, setrange large 16777216 x, set @db-k7q2x9vw4m/1/a 1",
-    );
+    scene.redis("set good 1, setrange large 16777216 x, set @db-k7q2x9vw4m/1/a 1");
     scene.redis(&format!(
         "set {} 1, select 16, set far 1",
         "k".repeat(65_532)
@@ -164,8 +210,7 @@ fn keys_that_cannot_be_copied_are_named_and_the_others_are_copied() {
     let lists = "local s = string.rep('x',2^20) for i = 1,274 do redis.call('rpush',i > 17 and 'huge' or 'long',s) end";
     scene.redis(&eval(lists, "0"));
     let mut expected = vec![
-        "database 0, key \"events\": the type stream",
-        "\"large\": the value is too large",
+        "database 0, key \"large\": the value is too large",
         "\"huge\": the value is too large",
         "1/a\": the store reserves",
         "kk…\": the key is longer",
@@ -568,7 +613,7 @@ fn the_files_of_redis_are_recognized_and_the_advice_loads_them() {
 #[test]
 fn the_guide_leads_from_redis_to_the_store_and_back() {
     let Some(scene) = Move::new("") else { return };
-    scene.redis("set a 1, hset b f 2, xadd events * a 1");
+    scene.redis("set a 1, hset b f 2, setrange video 16777216 x");
     let (redis, store) = (format!("127.0.0.1:{}", scene.server.port), scene.node.at());
     let typed = |command: &str| {
         Some(

@@ -28,12 +28,12 @@ fn each_kind_of_refusal_reaches_the_log_the_metrics_and_the_status() {
     ]);
     assert!(!status().contains("refused"));
 
-    client.pipeline(&["BLPOP secret 0"; 100]);
+    client.pipeline(&["FCALL secret 0"; 100]);
     client.pipeline(&[
         "JSON.GET secret",
         "CONFIG SET requirepass secret",
         "WATCH a b",
-        &eval("redis.pcall('xadd', 'a')", "0"),
+        &eval("redis.pcall('httl', 'a')", "0"),
     ]);
     client.pipeline(&[
         "MULTI",
@@ -45,7 +45,7 @@ fn each_kind_of_refusal_reaches_the_log_the_metrics_and_the_status() {
         "EXEC",
     ]);
     let status = status();
-    for command in ["JSON.GET", "CONFIG SET", "WATCH", "XADD", "MULTI", "SADD"] {
+    for command in ["JSON.GET", "CONFIG SET", "WATCH", "HTTL", "MULTI", "SADD"] {
         let words = format!("refused {command} 1 time ");
         node.wait_for(&words);
         assert!(
@@ -55,8 +55,8 @@ fn each_kind_of_refusal_reaches_the_log_the_metrics_and_the_status() {
             "{command}: {status}"
         );
     }
-    assert!(status.contains("refused BLPOP 100 times"), "{status}");
-    assert_eq!(node.lines().concat().matches("BLPOP").count(), 1);
+    assert!(status.contains("refused FCALL 100 times"), "{status}");
+    assert_eq!(node.lines().concat().matches("FCALL").count(), 1);
     assert!(!node.says("secret") && !status.contains("secret"));
     assert_eq!(
         metric(
@@ -69,7 +69,7 @@ fn each_kind_of_refusal_reaches_the_log_the_metrics_and_the_status() {
     for line in [
         "errorstat_ERR:count=111",
         "errorstat_CROSSSLOT:count=2",
-        "refused_unsupported_blpop:count=100",
+        "refused_unsupported_fcall:count=100",
     ] {
         assert!(info.lines().any(|other| other == line), "{info}");
     }

@@ -18,7 +18,7 @@ const COMMANDS: [&str; 6] = [
     "GET a",
     "GET b",
     "GET",
-    "BLPOP a 0",
+    "FCALL a 0",
 ];
 
 #[test]

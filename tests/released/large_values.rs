@@ -1,5 +1,6 @@
-//! Tests that large values reach a released node only in their flat form.
+//! Tests that large values and streams reach a released node only in their flat form.
 
+use std::io::Write;
 use std::process::Command;
 
 use crate::commands::{E285748, released, today};
@@ -43,6 +44,35 @@ fn a_released_node_joins_only_while_all_collections_fit_into_a_message() {
             connect(&released).call("LLEN list") == ":12"
         });
     }
+}
+
+#[test]
+fn a_released_node_keeps_a_stream_whole_and_pushes_to_the_waiters_of_a_new_one() {
+    let Some(old) = released(E285748) else { return };
+    let mut first = start_with(today(), &["--port=0", "--bootstrap"]);
+    let add = format!("XADD s * f {}", "x".repeat(10_000));
+    connect(&first).pipeline(&[&add; 3]);
+    let released = start_with(&old, &["--port=0", "-h", first.at()]);
+    settle([&first, &released]);
+    let mut waiter = connect(&first);
+    assert!(waiter.call(&add).starts_with('"') && waiter.call("XADD new * f v").contains("0.1.3"));
+    for key in 0..4 {
+        waiter
+            .0
+            .get_mut()
+            .write_all(format!("BLPOP q{key} 0\n").as_bytes())
+            .unwrap();
+        eventually("the client waits", SOON, || {
+            connect(&first).call("INFO").contains("blocked_clients:1")
+        });
+        connect(&released).call(&format!("RPUSH q{key} x"));
+        assert_eq!(waiter.receive().unwrap(), format!("[\"q{key}, \"x]"));
+    }
+    assert!(first.interrupt().success());
+    assert!(connect(&released).call("GET s").contains("later release"));
+    let second = start_with(today(), &["--port=0", "-h", released.at()]);
+    settle([&released, &second]);
+    assert_eq!(connect(&second).call("XLEN s"), ":4");
 }
 
 #[test]

@@ -11,6 +11,7 @@
 //! | `counters` | what increments were told, and whether each counts once |
 //! | `watcher` | a client that watches a key or a prefix |
 //! | `lockers` | clients that contend for a lock, and their judge |
+//! | `queues` | producers and blocked consumers of jobs, and their judge |
 //! | `meter` | steady clients that measure the rate at which nodes serve |
 //! | `scene`, `attempts` | single calls of one key, for a chosen order of events |
 //! | `seeds`, `run`, `story` | which seeds run, a process for each, and what it prints |
@@ -50,6 +51,7 @@ mod legacy_messages;
 mod linearizable;
 mod lockers;
 mod meter;
+mod queues;
 mod rows;
 mod run;
 mod scenarios;

@@ -269,7 +269,7 @@ impl Workload {
         });
     }
 
-    fn any_node(&self) -> Host {
+    pub fn any_node(&self) -> Host {
         any(&self.0.nodes.lock().unwrap())
     }
 

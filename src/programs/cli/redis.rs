@@ -28,8 +28,8 @@ pub(crate) struct RedisOptions {
     /// Serve Redis clients at this address
     ///
     /// If you give only a port, the address is 127.0.0.1. Every node answers for every key, so clients need no
-    /// cluster mode. Strings, hashes, sets, sorted sets, lists, scripts on one key and pub/sub are supported. If
-    /// the node uses TLS, this port uses it too.
+    /// cluster mode. Strings, hashes, sets, sorted sets, lists, streams, blocking commands, transactions, scripts and
+    /// pub/sub are supported. If the node uses TLS, this port uses it too.
     #[arg(long, value_name = "[ADDRESS:]PORT", value_parser = listen_address)]
     redis: Option<SocketAddr>,
 
@@ -104,8 +104,8 @@ pub(crate) struct RedisOptions {
 
     /// Pipeline order
     ///
-    /// The kinds of command are reads, writes, deletions and each script. The commands of one key always keep their
-    /// order. Use `ordered` if a write must not overtake an earlier write of another key.
+    /// The kinds of command are reads, writes, deletions, additions to a collection other than a hash, and each script.
+    /// The commands of one key always keep their order. Use `ordered` if a write must not overtake an earlier write of another key.
     #[arg(
         long,
         value_name = "MODE",

@@ -56,7 +56,7 @@ fn follow(collection: &mut Collection<'_>, steps: Vec<Step>) {
     for step in steps {
         let (before, model_before) = (collection.clone(), model.clone());
         match step {
-            Step::Add(name, _, at) if kind == Kind::List => {
+            Step::Add(name, _, at) if !kind.has_index() => {
                 let position = at.index(model.len() + 1);
                 collection.insert(position, name.as_bytes()).unwrap();
                 model.insert(position, (name.into(), Vec::new()));
@@ -80,7 +80,7 @@ fn follow(collection: &mut Collection<'_>, steps: Vec<Step>) {
                     model.sort_by(|one, other| key(one).partial_cmp(&key(other)).unwrap());
                 }
             }
-            Step::Remove(name) if kind != Kind::List => {
+            Step::Remove(name) if kind.has_index() => {
                 collection.remove(name.as_bytes()).unwrap();
                 model.retain(|(other, _)| other != name.as_bytes());
                 assert_eq!(collection.find(name.as_bytes()), None);
@@ -105,7 +105,7 @@ fn follow(collection: &mut Collection<'_>, steps: Vec<Step>) {
             Step::Remove(_) | Step::Store | Step::StoreLarge => (),
         }
         assert!(model_of(collection) == model && model_of(&before) == model_before);
-        if kind != Kind::List {
+        if kind.has_index() {
             assert!(
                 model
                     .iter()
@@ -198,7 +198,7 @@ proptest! {
             let Some(mut mutant) = decode(&[header, body].concat()) else {
                 continue;
             };
-            if mutant.kind() != Kind::List {
+            if mutant.kind().has_index() {
                 prop_assert!(mutant.clone().scan(u32::MAX / 2).count() <= mutant.len());
             }
             // Overlapping items would let a short value produce a huge reply.

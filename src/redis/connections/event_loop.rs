@@ -311,7 +311,7 @@ impl EventLoop {
             self.sweep(now);
         }
         while let Some(&Reverse((deadline, token))) = self.timers.peek()
-            && deadline <= now
+            && now >= deadline
         {
             self.timers.pop();
             if matches!(self.slots[token], Slot::Waiting(_, present) if present <= now) {

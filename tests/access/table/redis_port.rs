@@ -33,7 +33,16 @@ const REDIS: Table = &[
     (WRITERS, "zremrangebyscore a:z 0 1, zremrangebyrank a:z 0 1, zremrangebylex a:z - +, zpopmin a:z, zpopmax a:z"),
     (WRITERS, "zmpop 1 a:z min, lpush a:q e, rpush a:q e, lpushx a:q e, rpushx a:q e, lset a:q 0 e, lpop a:q"),
     (WRITERS, "rpop a:q, lmpop 1 a:q left, linsert a:q after e e, lrem a:q 1 e, ltrim a:q 0 1, rpoplpush a:q a:q"),
-    (WRITERS, "lmove a:q a:q left left"),
+    (WRITERS, "lmove a:q a:q left left, blpop a:q 1, brpop a:q 1, blmpop 1 1 a:q left, brpoplpush a:q a:q 1"),
+    (WRITERS, "blmove a:q a:q left left 1, bzpopmin a:z 1, bzpopmax a:z 1, bzmpop 1 1 a:z min"),
+    ("owner", "blpop a:q c:q 1, blmpop 1 2 a:q c:q left, blmove a:q c:q left left 1, bzpopmin a:z c:z 1"),
+    (READERS, "xlen a:x, xrange a:x - +, xrevrange a:x + -, xread count 1 streams a:x 0, xpending a:x g"),
+    (READERS, "xinfo stream a:x, xinfo groups a:x, xinfo consumers a:x g"),
+    (WRITERS, "xadd a:x * f v, xtrim a:x maxlen 0, xdel a:x 1, xsetid a:x 9999999999999999, xack a:x g 1"),
+    (WRITERS, "xreadgroup group g streams streams a:x >, xclaim a:x g c 0 1, xautoclaim a:x g c 0 0"),
+    (WRITERS, "xgroup create a:x h 0, xgroup setid a:x g 0, xgroup destroy a:x g, xgroup createconsumer a:x g c"),
+    (WRITERS, "xgroup delconsumer a:x g c"),
+    ("owner backup", "xread streams a:x c:x 0 0"),
     (READERS, "bitcount a:k, bitpos a:k 1, bitfield_ro a:k, pfcount a:p, geopos a:z m, geohash a:z m, geodist a:z m m"),
     (READERS, "geosearch a:z frommember m byradius 1 m, georadius a:z 0 0 1 m, georadius_ro a:z 0 0 1 m"),
     (READERS, "georadiusbymember a:z m 1 m, georadiusbymember_ro a:z m 1 m, object encoding a:k, object idletime a:k"),
@@ -62,7 +71,7 @@ const REDIS: Table = &[
     (ANY_USER, "role, sentinel masters, subscribe +switch-master, psubscribe switch-master, slowlog get, memory help"),
     (READERS, "memory usage a:k, eval redis.call('memory','usage','a:k') 0"),
     (MONITORS, "pubsub numpat, client list, multi; client list"),
-    ("admin", "client kill user nobody-else, slowlog reset, config set slowlog-max-len 9"),
+    ("admin", "client kill user nobody-else, client unblock 99999, slowlog reset, config set slowlog-max-len 9"),
     (NODES, "monitor, subscribe +switch-master c:k, psubscribe +*"),
     ("admin", "flushall, script flush, script kill, script show SHA, function flush"),
     (NODES, "psubscribe a*, subscribe a:k c:k, pubsub channels, pubsub shardchannels *"),
@@ -78,12 +87,14 @@ const ERRORS: [(&str, &str); 2] = [
 ];
 
 /// The keys of the table, each with the command that gives it a value.
-const VALUES: [(&str, &str); 5] = [
+const VALUES: [(&str, &str); 7] = [
     ("a:k", "set a:k 1"),
     ("a:h", "hset a:h f 1"),
     ("a:s", "sadd a:s 1"),
     ("a:z", "zadd a:z 1 m"),
     ("a:q", "rpush a:q e"),
+    ("a:x", "del a:x"),
+    ("a:x", "xgroup create a:x g 0 mkstream"),
 ];
 
 /// Creates the values and the script that `request` names, and returns its commands.

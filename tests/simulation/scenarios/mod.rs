@@ -43,6 +43,7 @@ mod random;
 mod random_absences;
 mod recalls;
 pub mod redis;
+mod redis_blocking;
 mod redis_collections;
 mod redis_crowds;
 mod redis_order;

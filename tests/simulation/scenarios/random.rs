@@ -17,6 +17,7 @@ use crate::cluster::{DATABASE, client, stats};
 use crate::kernel::{self, Host, Link, any, below, ms, now, one_in, sleep, up_to, with_own_stream};
 use crate::long::amount;
 use crate::meter::{Meter, RECOVERY_TIME};
+use crate::queues::Queues;
 use crate::run::{runs, simulate_seeds};
 use crate::workload::CLIENTS;
 use episodes::{Fault, Fault::*, run_episodes};
@@ -118,6 +119,25 @@ fn run_with_upgrade(seed: u64, options: &str, faults: &[Fault]) {
     scenario.upgrade(host, faults);
     sleep(ms(10_000));
     scenario.workload.finish(&scenario.cluster);
+}
+
+/// Consumers wait for jobs during two further episodes.
+fn run_with_queues(options: &str, faults: &[Fault]) {
+    let mut scenario = run_episodes(0, options, &[Slow]);
+    let queues = Queues::start(&scenario.workload, scenario.members[0]);
+    for _ in 0..2 {
+        queues.add_consumers(&scenario.workload);
+        sleep(up_to(500));
+        for _ in 0..=below(4) {
+            scenario.strike(any(faults));
+            sleep(up_to(any(&[1, 30, 300, 1_500, 6_000])));
+        }
+        with_own_stream(|| scenario.repair());
+        queues.assert_no_waiter_sleeps(&scenario.members);
+    }
+    queues.stop(&scenario.members);
+    scenario.workload.finish(&scenario.cluster);
+    queues.check(scenario.members[0]);
 }
 
 /// Cuts the clients off from `victim` if it stays out of reach. Its link is then so bad that it is a side of a
@@ -264,18 +284,32 @@ fn promises_hold_while_nodes_are_half_alive() {
     });
 }
 
+/// Returns all faults that a cluster with these options tolerates.
+fn faults_of(mode: &str) -> Vec<Fault> {
+    let mut faults = ANYTHING.to_vec();
+    if mode.contains("--data") {
+        faults.extend(OF_DISKS);
+    }
+    if mode.contains("stop") {
+        faults.extend([Isolate; 4]);
+    }
+    faults
+}
+
+#[test]
+fn queues_lose_no_job_while_anything_happens() {
+    simulate_seeds(amount(4, 8), |seed| {
+        let mode = MODES[seed as usize % 4];
+        run_with_queues(&format!("{OPTIONS} {mode}"), &faults_of(mode))
+    });
+}
+
 #[test]
 fn transactions_are_serializable_while_anything_happens() {
     simulate_seeds(amount(4, 16), |seed| {
-        let (mode, mut faults) = (MODES[seed as usize % 4], ANYTHING.to_vec());
-        if mode.contains("--data") {
-            faults.extend(OF_DISKS);
-        }
-        if mode.contains("stop") {
-            faults.extend([Isolate; 4]);
-        }
+        let mode = MODES[seed as usize % 4];
         let cache = any(&["", "--evict-prefix cache: --max-memory 1M"]);
-        run(seed, &format!("{OPTIONS} {mode} {cache}"), &faults)
+        run(seed, &format!("{OPTIONS} {mode} {cache}"), &faults_of(mode))
     });
 }
 

@@ -17,6 +17,8 @@ mod editor;
 mod id;
 mod reader;
 mod records;
+#[cfg(test)]
+mod tests;
 
 pub(crate) use self::editor::StreamEditor;
 pub(crate) use self::id::{ALL_IDS, Id};

@@ -42,8 +42,8 @@ impl Progress {
     /// Returns the group's own count, unless entries after its position may have been deleted.
     fn reliable_count(&self, group: Group) -> Option<i64> {
         let deleted = self.header.max_deleted_id;
-        let has_gap = self.length > 0 && deleted != Id::ZERO && group.last_delivered <= deleted;
-        if has_gap {
+        let may_skip = self.length > 0 && deleted != Id::ZERO && group.last_delivered <= deleted;
+        if may_skip {
             return None;
         }
         group.entries_read
