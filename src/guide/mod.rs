@@ -2,7 +2,8 @@
 //!
 //! - **Getting started:** [a tour and the commands](crate::guide::start).
 //! - **Using it:** [spreading work](crate::guide::work); [Redis clients](crate::guide::redis) and
-//!   [the applications that work](crate::guide::applications); [failover with Sentinel](crate::guide::sentinel);
+//!   [the applications that work](crate::guide::applications); [job queues](crate::guide::queues);
+//!   [failover with Sentinel](crate::guide::sentinel);
 //!   [Python](crate::guide::python); [Rust and other languages](crate::guide::rust);
 //!   [recipes for counters, locks and watches](crate::guide::recipes).
 //! - **Operating it:** [a production setup](crate::guide::production);
@@ -34,7 +35,7 @@ macro_rules! pages {
 
 pages! {
     all start
-    work redis applications sentinel python rust recipes
+    work redis applications queues sentinel python rust recipes
     production operations durability memory security tls monitoring backup upgrades
     consistency failures limits performance
     architecture contributing glossary

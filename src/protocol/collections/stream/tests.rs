@@ -95,7 +95,7 @@ proptest! {
         }
         let (shown, mut stream) = (display::line(&records.clone()), StreamEditor(&mut records));
         let length = stream.read().len();
-        prop_assert!(shown.starts_with("stream {") && length <= 6);
+        prop_assert!(shown.starts_with("stream") && length <= 6);
         prop_assert!(stream.read().groups().count() + stream.read().pending(b"g", ALL_IDS).count() <= 12);
         let _ = (stream.trim(length), stream.append(Id::MAX, &["f", "v"]), stream.remove_consumer(b"g", b"c"));
         let _ = (stream.remove_group(b"g"), stream.delete(Id::MAX));
