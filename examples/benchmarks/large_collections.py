@@ -10,7 +10,7 @@ from __future__ import annotations
 import random
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from statistics import median, quantiles
@@ -37,6 +37,14 @@ WRITES = {
     "ZINCRBY": ("zset", "ZINCRBY {key} {number} {name}", ""),
 }
 
+# The same for a stream, all of whose entries are pending at first.
+APPEND = "XADD {key} MAXLEN {count} * name {name}"
+STREAM_WRITES = {
+    "XACK": ("stream", "XACK {key} g {id}", "XCLAIM {key} g c 0 {id} FORCE JUSTID"),
+    "XREADGROUP": ("stream", "XREADGROUP GROUP g c COUNT 1 NOACK STREAMS {key} >", APPEND),
+    "XADD": ("stream", APPEND, ""),
+}
+
 SYSTEMS = ["Store", "Store, `--data`", "Valkey", "Valkey, synced"]
 
 
@@ -61,28 +69,44 @@ def fill(server: Server, kind: str, count: int) -> None:
     load(server, encoded(f"{command} {kind}{count} {part}" for part in parts))
 
 
+def fill_stream(server: Server, count: int) -> None:
+    key = f"stream{count}"
+    commands = [f"XADD {key} {index + 1} name {name_of(index)}" for index in range(count)]
+    commands.append(f"XGROUP CREATE {key} g 0")
+    commands += [f"XREADGROUP GROUP g c COUNT 100 STREAMS {key} >"] * (count // 100)
+    load(server, encoded(commands))
+
+
+def expect_success(connection: Connection, command: str) -> None:
+    reply = connection.receive()
+    if reply is None or reply.startswith("-"):
+        raise SystemExit(f"{command} has failed: {reply}")
+    for _ in range(int(reply[1:]) if reply.startswith("*") else 0):
+        expect_success(connection, command)
+
+
 def step(connections: list[Connection], commands: list[str]) -> float:
     """Sends one command on each connection, and returns the time until the last reply."""
     began = time.perf_counter()
     for connection, command in zip(connections, commands, strict=True):
         connection.send([command])
     for connection in connections:
-        reply = connection.receive()
-        if reply is None or reply.startswith("-"):
-            raise SystemExit(f"{commands[0]} has failed: {reply}")
+        expect_success(connection, commands[0])
     return time.perf_counter() - began
+
+
+def draw(key: str, count: int) -> dict[str, object]:
+    index, number = random.randrange(count), random.randrange(10**6)
+    return {"key": key, "count": count, "name": name_of(index), "id": index + 1, "number": number}
 
 
 def write(server: Server, name: str, count: int, clients: int, seconds: float) -> tuple[int, float]:
     """Keeps changing a collection of `count` items. Returns the number of writes, and their rate."""
-    kind, change, restore = WRITES[name]
+    kind, change, restore = (WRITES | STREAM_WRITES)[name]
     key, connections = f"{kind}{count}", [Connection(server.port) for _ in range(clients)]
     end, writes, spent = time.monotonic() + seconds, 0, 0.0
     while time.monotonic() < end:
-        drawn = [
-            {"key": key, "name": name_of(random.randrange(count)), "number": random.randrange(10**6)}
-            for _ in connections
-        ]
+        drawn = [draw(key, count) for _ in connections]
         spent += step(connections, [change.format_map(words) for words in drawn])
         if restore:
             step(connections, [restore.format_map(words) for words in drawn])
@@ -107,14 +131,26 @@ def bystander(server: Server, count: int, seconds: float) -> float:
     return quantiles(times, n=100)[98] * 1000
 
 
+def ratios(server: Server, names: Iterable[str], seconds: float) -> dict[str, str]:
+    cells = {}
+    for name in names:
+        both = [f"{ratio(server, name, clients, seconds):.2f}" for clients in [1, 50]]
+        cells[f"`{name}`, 1; 50 connections"] = "; ".join(both)
+    return cells
+
+
+def streams(servers: list[Server], seconds: float) -> dict[str, str]:
+    fill_stream(servers[0], SMALL)
+    fill_stream(servers[0], LARGE)
+    return ratios(servers[0], STREAM_WRITES, seconds)
+
+
 def rates(servers: list[Server], seconds: float) -> dict[str, str]:
-    first, cells = servers[0], {}
+    first = servers[0]
     for kind in FILLS:
         fill(first, kind, SMALL)
         fill(first, kind, LARGE)
-    for name in WRITES:
-        ratios = [f"{ratio(first, name, clients, seconds):.2f}" for clients in [1, 50]]
-        cells[f"`{name}`, 1; 50 connections"] = "; ".join(ratios)
+    cells = ratios(first, WRITES, seconds)
     delays = [bystander(first, LARGE, 3 * seconds) / bystander(first, SMALL, 3 * seconds) for _ in range(3)]
     return {**cells, "99th percentile of other keys": f"{median(delays):.2f}"}
 
@@ -156,6 +192,7 @@ def memory(servers: list[Server], seconds: float) -> dict[str, str]:
 
 TABLES: dict[str, Callable[[list[Server], float], dict[str, str]]] = {
     "rates": rates,
+    "streams": streams,
     "curve": curve,
     "memory": memory,
 }
