@@ -50,8 +50,8 @@ pub(crate) use simulated::{
     locks::{ArcSwap, Condvar, Condvar as UnfairCondvar, Mutex, Mutex as UnfairMutex},
     mpsc,
     net::{
-        TcpListener, TcpStream, has_hung_up, keep_alive, listen, receive_now, reset_on_close,
-        resolve, send_now, wait_readable,
+        TcpListener, TcpStream, has_bytes_in_flight, has_hung_up, keep_alive, listen, receive_now,
+        reset_on_close, resolve, send_now, wait_readable,
     },
     poll::Poller,
     process, thread,
@@ -60,8 +60,8 @@ pub(crate) use simulated::{
 pub(crate) use {
     arc_swap::ArcSwap,
     net::{
-        has_hung_up, keep_alive, listen, receive_now, reset_on_close, resolve, send_now,
-        wait_readable,
+        has_bytes_in_flight, has_hung_up, keep_alive, listen, receive_now, reset_on_close, resolve,
+        send_now, wait_readable,
     },
     parking_lot::{Condvar, Mutex},
     poll::Poller,

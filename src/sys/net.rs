@@ -79,6 +79,21 @@ pub fn has_hung_up(stream: &TcpStream) -> bool {
     ) == Ok(1)
 }
 
+/// Returns true if the peer has yet to acknowledge some bytes, and can still do so. Only Linux tells.
+#[cfg(target_os = "linux")]
+#[allow(unsafe_code)] // No library offers this request to safe code.
+pub fn has_bytes_in_flight(stream: &TcpStream) -> bool {
+    let mut bytes: nix::libc::c_int = 0;
+    // SAFETY: The descriptor is open, and this request writes one `c_int`.
+    unsafe { nix::libc::ioctl(stream.as_raw_fd(), nix::libc::TIOCOUTQ, &raw mut bytes) };
+    bytes > 0 && stream.peer_addr().is_ok()
+}
+
+#[cfg(not(target_os = "linux"))]
+pub fn has_bytes_in_flight(_: &TcpStream) -> bool {
+    false
+}
+
 /// Blocks until one of the streams is readable or `timeout` has passed. Returns whether each stream is readable.
 ///
 /// # Errors

@@ -60,3 +60,16 @@ fn a_connection_ends_with_an_alert_whichever_side_closes_it() {
     );
     kept.into_iter().for_each(assert_ends_with_alert);
 }
+
+#[test]
+fn nothing_is_popped_for_a_waiter_that_has_sent_its_alert_and_keeps_its_socket_open() {
+    let site = Site::new("shop read=* write=*");
+    let node = site.start();
+    let mut waiter = after(&site, &redis_of(&node), "shop", b"PING\r\nBLPOP q 0\r\n");
+    waiter.conn.send_close_notify();
+    assert_ends_with_alert(waiter);
+    let replies = site
+        .redis(&node, Some("shop"))
+        .pipeline(&["RPUSH q x", "LLEN q"]);
+    assert_eq!(replies, [":1", ":1"]);
+}

@@ -59,10 +59,25 @@ fn a_waiter_that_closes_its_connection_is_forgotten_even_with_unread_commands() 
     let node = start(&[]);
     let (mut waiter, mut client) = (send(&node, &["BLPOP q 0"]), connect(&node));
     expect_waiters(&mut client, 1);
-    waiter.0.get_mut().write_all(&encode("PING")).unwrap();
+    let behind = format!("SET a {}", "x".repeat(1 << 20));
+    waiter.0.get_mut().write_all(&encode(&behind)).unwrap();
     drop(waiter);
     expect_waiters(&mut client, 0);
     assert_eq!(client.pipeline(&["RPUSH q x", "LLEN q"]), [":1", ":1"]);
+}
+
+#[test]
+fn a_node_that_stops_waits_until_a_slow_client_has_received_its_item() {
+    let mut node = start(&[]);
+    let (mut waiter, mut client) = (send(&node, &["BLPOP q 0"]), connect(&node));
+    expect_waiters(&mut client, 1);
+    client.call(&format!("RPUSH q {}", "x".repeat(1 << 20)));
+    expect_waiters(&mut client, 0);
+    let stopping = std::thread::spawn(move || node.interrupt());
+    assert!(client.receive().is_err());
+    waiter.0.get_mut().write_all(&encode("PING")).unwrap();
+    assert_eq!(waiter.receive().unwrap().len(), (1 << 20) + 7);
+    assert!(stopping.join().unwrap().success());
 }
 
 #[test]
@@ -105,6 +120,24 @@ fn waiters_are_not_evicted_for_new_connections() {
     others[59].receive().unwrap();
     others[59].call("RPUSH q x");
     assert_eq!(waiter.receive().unwrap(), "[\"q, \"x]");
+}
+
+#[test]
+fn waiters_for_many_keys_are_refused_before_they_take_the_memory_of_other_commands() {
+    let node = start(&["--max-work-memory=67108864", "--max-value=2M"]);
+    let keys = String::from_iter((0..1_000).map(|number| format!(" q{number}")));
+    let (wait, mut client) = (format!("BLPOP{keys} 0"), connect(&node));
+    let _waiters = Vec::from_iter((1..=4).map(|count| {
+        let waiter = send(&node, &[&wait]);
+        expect_waiters(&mut client, count);
+        waiter
+    }));
+    assert!(client.call(&wait).starts_with("-OOM the waiting clients"));
+    assert_eq!(
+        client.call(&format!("RPUSH q0 {}", "x".repeat(2_000_000))),
+        ":1"
+    );
+    expect_waiters(&mut client, 3);
 }
 
 #[test]

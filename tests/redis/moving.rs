@@ -125,13 +125,15 @@ fn streams_keep_their_groups_and_pending_entries_on_the_way_there_and_back() {
          xreadgroup group g a count 5 streams s >, xreadgroup group g bb count 300 streams s >, xack s g 7, \
          xclaim s g a 0 9 retrycount 4, xdel s 2, xdel s 10, xtrim s minid 4, xdel s 700, \
          xadd trimmed 1 a b, xadd trimmed 2 a b, xgroup create trimmed g 0, xreadgroup group g a streams trimmed >, \
-         xtrim trimmed maxlen 0, xadd empty maxlen 0 5-5 a b, xgroup create new g $ mkstream",
+         xtrim trimmed maxlen 0, xadd empty maxlen 0 5-5 a b, xadd gap 1 a b, xadd gap 2 a b, xadd gap 3 a b, \
+         xgroup create gap g 0, xreadgroup group g a streams gap >, xdel gap 2, xsetid gap 3 entriesadded 2 maxdeletedid 0-1, \
+         xgroup create new g $ mkstream",
         eval(fill, "0")
     );
     scene.redis(&format!("{prepare}, select 3, {prepare}"));
     let describe = |mut client: Resp<TcpStream>| {
-        let keys =
-            ["s", "trimmed", "empty", "new"].map(|key| format!("xinfo stream {key} full count 0"));
+        let keys = ["s", "trimmed", "empty", "gap", "new"]
+            .map(|key| format!("xinfo stream {key} full count 0"));
         let replies = client
             .pipeline(&[&keys[..], &["select 3".into()], &keys].concat())
             .join(", ");
@@ -147,12 +149,12 @@ fn streams_keep_their_groups_and_pending_entries_on_the_way_there_and_back() {
         kept.join(", ")
     };
     let expected = describe(connect_to(scene.server.port).unwrap());
-    scene.says(0, LOAD, "copied 8 keys");
+    scene.says(0, LOAD, "copied 10 keys");
     let first = std::mem::replace(&mut scene.node, start(&[]));
     scene.says(
         0,
         &format!("storeload redis://127.0.0.1:{}", port_of(&first)),
-        "copied 8 keys",
+        "copied 10 keys",
     );
     assert_eq!(describe(connect(&scene.node)), expected);
     for line in [BACK, BACK_IN_SCRIPTS] {

@@ -51,6 +51,21 @@ fn only_entries_that_have_been_idle_for_long_enough_are_claimed() {
 }
 
 #[test]
+fn one_transaction_can_fill_and_consume_a_long_stream() {
+    let node = start(&[]);
+    let mut commands = vec![
+        "MULTI".to_owned(),
+        "XGROUP CREATE s g 0 MKSTREAM".to_owned(),
+    ];
+    for id in 1..=8_000 {
+        commands.push(format!("XADD s {id} f {id:0200}"));
+        commands.push("XREADGROUP GROUP g c NOACK STREAMS s >".into());
+    }
+    commands.extend(["EXEC".into(), "XLEN s".into()]);
+    assert_eq!(connect(&node).pipeline(&commands).pop().unwrap(), ":8000");
+}
+
+#[test]
 fn a_full_stream_refuses_entries_but_can_be_consumed() {
     let node = start(&["--max-value=100000"]);
     let mut client = connect(&node);

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::protocol::collections::stream::{ALL_IDS, Id, Stream};
+use crate::protocol::collections::stream::{ALL_IDS, Header, Stream};
 
 fn text(value: impl ToString) -> Vec<u8> {
     value.to_string().into_bytes()
@@ -33,7 +33,33 @@ pub(super) fn write_stream(stream: Stream<'_>, mut write: impl FnMut(&str, &[&[u
     if stream.len() + stand_ins.len() == 0 {
         write("XADD", &[b"MAXLEN", b"0", b"0-1", b"", b""]);
     }
+    // A server may limit the count of a group to the number of entries that were ever added.
     let header = stream.header();
+    let added = header
+        .entries_added
+        .max((stream.len() + stand_ins.len()) as i64);
+    write_header(
+        Header {
+            entries_added: added,
+            ..header
+        },
+        &mut write,
+    );
+    write_groups(stream, &mut write);
+    if stand_ins.is_empty() {
+        return;
+    }
+    // The stand-ins before the first entry are trimmed, because deleting them would raise the highest deleted id.
+    if stream.len() > 0 {
+        for id in stand_ins.range(stream.first_id()..) {
+            write("XDEL", &[&text(id)]);
+        }
+    }
+    write("XTRIM", &[b"MAXLEN", &text(stream.len())]);
+    write_header(header, write);
+}
+
+fn write_header(header: Header, mut write: impl FnMut(&str, &[&[u8]])) {
     let (added, deleted) = (text(header.entries_added), text(header.max_deleted_id));
     write(
         "XSETID",
@@ -45,14 +71,6 @@ pub(super) fn write_stream(stream: Stream<'_>, mut write: impl FnMut(&str, &[&[u
             &deleted,
         ],
     );
-    write_groups(stream, &mut write);
-    // Deleting a stand-in for a trimmed entry would change the highest deleted id.
-    for id in stand_ins.range(Id::ZERO..=header.max_deleted_id) {
-        write("XDEL", &[&text(id)]);
-    }
-    if !stand_ins.is_empty() {
-        write("XTRIM", &[b"MAXLEN", &text(stream.len())]);
-    }
 }
 
 fn write_groups(stream: Stream<'_>, mut write: impl FnMut(&str, &[&[u8]])) {

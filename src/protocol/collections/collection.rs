@@ -12,7 +12,7 @@ use super::edits::Edits;
 use super::item::{Item, Kind};
 use super::large_collection::{LargeCollection, decode};
 use super::packed::{Layout, Packed, Source, hash_of};
-use crate::protocol::large::{Attachment, Content, Cursor, Damaged, Link};
+use crate::protocol::large::{Attachment, Content, Cursor, Damaged, Link, sizes};
 
 /// Fewer bytes of removed items than this are not worth a compaction.
 const MAX_GARBAGE: usize = 64 * 1024;
@@ -255,6 +255,15 @@ impl<'a> Collection<'a> {
         if let Form::Packed(packed) = &self.form {
             let edits = Edits::begin(packed).inspect_err(|_| self.is_damaged.set(true))?;
             self.form = Form::Edited(Arc::new(edits));
+        }
+        Ok(())
+    }
+
+    /// Makes the collection large if it has the size for that. A change after a clone then copies only a few chunks,
+    /// instead of all items that were added to the flat form.
+    pub fn make_cheap_to_undo(&mut self) -> Result<(), Damaged> {
+        if self.encoded_len() >= sizes().large_value {
+            self.as_large()?;
         }
         Ok(())
     }

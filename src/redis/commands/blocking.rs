@@ -9,7 +9,6 @@ use super::operation::procedure::{Keys, waiting_procedure};
 use super::operation::wait::{Undo, Wait};
 use crate::protocol::collections::Kind;
 use crate::protocol::placement::KeyBytes;
-use crate::protocol::types::unix_millis;
 use crate::protocol::updates::parse_number;
 use crate::redis::state::waiters::Demand;
 use crate::redis::wire::arguments::stored_key;
@@ -26,7 +25,8 @@ pub(super) const POPS_COUNTED: KeyUse = (Access::Write, [3, 3, 1], |words| {
     Touch::each(Access::Write, counted(&words[1..]))
 });
 
-const OUT_OF_RANGE: Reply = Reply::error("ERR timeout is out of range");
+/// As in Redis, the date at which a timeout ends must fit into 64 bits. This leaves room for the dates until 2109.
+const MAX_MILLIS: i64 = i64::MAX - (1 << 42);
 
 pub(super) fn timeout_in_seconds(word: &[u8]) -> Result<Duration, Reply> {
     let invalid = Reply::error("ERR timeout is not a float or out of range");
@@ -43,8 +43,8 @@ fn timeout_of(millis: i64) -> Result<Duration, Reply> {
     match millis {
         ..0 => Err(Reply::error("ERR timeout is negative")),
         0 => Ok(Duration::MAX),
-        _ if unix_millis().checked_add(millis).is_none() => Err(OUT_OF_RANGE),
-        _ => Ok(Duration::from_millis(millis as u64)),
+        1..=MAX_MILLIS => Ok(Duration::from_millis(millis as u64)),
+        _ => Err(Reply::error("ERR timeout is out of range")),
     }
 }
 

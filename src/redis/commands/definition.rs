@@ -511,6 +511,7 @@ impl Command {
         };
         let (key, operation) = match self.handler {
             Handler::Key(_, at, parse) => plan_one(parse, arguments, at)?,
+            // The keys follow options, so only the command can find them. It does not use the key of its call.
             Handler::Across(Across {
                 positions: [0, ..],
                 parse,

@@ -23,7 +23,7 @@ const PATH_BYTES: usize = 4096;
 const PATCH_FACTOR: usize = 16;
 
 /// One in this many bytes of a stream's limit is kept for its pending entries, so that a full stream can be consumed.
-const STREAM_RESERVE: usize = 16;
+const RESERVE_DIVISOR: usize = 16;
 
 /// What a client is told about a value that exceeds this node's own limit.
 const SEE_OPTION: &str = "see --max-value";
@@ -333,15 +333,19 @@ impl KeyState {
             Some(Form::Collection(collection)) if collection.kind() == kind => collection,
             Some(_) => return Err(self.wrong_type()),
         };
+        let may_fail_halfway = kind == Kind::Stream && growth == 0;
+        if may_fail_halfway {
+            collection.make_cheap_to_undo()?;
+        }
         let (changes, patch_len, mut before) = (collection.changes(), collection.patch_len(), None);
         let mut max = self.max_collection;
         if kind == Kind::Stream && growth > 0 {
-            max -= max / STREAM_RESERVE;
+            max -= max / RESERVE_DIVISOR;
         }
-        // A clone makes the change slower, so there is one only near the limit, or if the change may fail halfway.
+        // A clone makes the change slower, so there is one only if the change may have to be undone.
         let most = growth + MAX_NUMBER;
         let is_near_limit = collection.widest_len() + most > max || most > self.max_value;
-        if kind == Kind::Stream || (growth > 0 && is_near_limit) {
+        if may_fail_halfway || (growth > 0 && is_near_limit) {
             collection.unpack()?;
             self.computed_bytes += collection.added_bytes();
             before = Some(collection.clone());

@@ -1,7 +1,7 @@
 //! `Meter`: makes a command on a collection pay for its work before it does that work.
 //!
 //! A short command can ask for a reply of any size. If the thread cannot afford the time or the memory, the command
-//! stops before it has changed anything, and runs again on a worker or after a wait.
+//! stops without any change, and runs again on a worker or after a wait.
 
 use crate::protocol::collections::{Collection, Item};
 use crate::redis::wire::reply::{MAX_WORKING_BYTES, Outcome, Reply, TOO_MUCH_DATA};

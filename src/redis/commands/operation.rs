@@ -67,8 +67,8 @@ pub(crate) trait Query:
 
 impl<F: Fn(&Collection<'_>, &mut Meter<'_>) -> Outcome + Send + Sync + 'static> Query for F {}
 
-/// Changes a collection, and returns the reply. A failure must change nothing, so all spending precedes the change,
-/// except in a stream.
+/// Changes a collection, and returns the reply. A failure must change nothing, so all spending precedes the change.
+/// Only a `Removal` from a stream is undone if it fails.
 pub(crate) trait Edit:
     Fn(&mut Collection<'_>, &mut Meter<'_>) -> Outcome + Send + Sync + 'static
 {

@@ -19,7 +19,7 @@ use crate::rpc::polled::PolledStream;
 use crate::rpc::server::LINGER;
 use crate::rpc::server_state::{Closing, Connection as Accepted};
 use crate::rpc::stats::CloseReason;
-use crate::sys::Instant;
+use crate::sys::{Instant, has_bytes_in_flight};
 
 /// The most bytes of requests that are received ahead while a client does not read its replies. Many clients send a
 /// whole pipeline before they read. If the server stopped reading at once, each side would wait for the other.
@@ -30,6 +30,9 @@ const SHORT_READ: usize = 8 * 1024;
 
 /// How often a connection checks whether its wait for memory or a login is over, or others wait for its memory.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How often a node that stops checks whether a client has received its last replies.
+const FLUSH_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A client gets more time for a request, or for reading its replies, whenever it has moved this many bytes.
 const PROGRESS: usize = 8 * 1024;
@@ -226,10 +229,17 @@ impl Connection {
 
     fn handle_requests(&mut self, scratch: &mut [u8]) -> Result<Option<Need>, Closing> {
         let lacked_memory = mem::take(&mut self.input_lacks_memory);
-        if self.wants_input() {
+        if self.wants_input() && self.session.is_popping() {
+            // Failing now would drop the popped item. The session puts it back instead, and then ends.
+            self.stream.look_again();
+            self.has_all_input |= self.receive_within_budget(scratch).is_err();
+        } else if self.wants_input() {
             self.receive_within_budget(scratch)?;
         } else if lacked_memory {
             self.input.release();
+        }
+        if self.has_all_input {
+            self.session.client.entry.has_all_input.store(true, Relaxed);
         }
         Ok(self.session.advance(&mut self.input, Effort::Brief))
     }
@@ -263,10 +273,14 @@ impl Connection {
             }
             Next::Event(Instant::now() + CHECK_INTERVAL)
         } else if self.session.is_blocked() {
-            self.awaited = None;
-            let never = || Instant::now() + NO_TIMEOUT;
-            Next::Event(self.session.wakes_at().unwrap_or_else(never))
+            self.wait_while_blocked()?
         } else if self.has_all_input || self.session.end.is_some() {
+            // After a close, any further byte of the client would make the kernel discard the rest of the replies.
+            if self.accepted.server.stopping.is_requested()
+                && has_bytes_in_flight(&self.accepted.tcp)
+            {
+                return Ok(Next::Event(Instant::now() + FLUSH_INTERVAL));
+            }
             self.session.end.replace(Ok(())).transpose()?;
             return Ok(Next::Close);
         } else if self.input.len() > 0 {
@@ -282,6 +296,20 @@ impl Connection {
             return Ok(Next::Slice);
         }
         Ok(event)
+    }
+
+    /// Lets a blocked connection sleep, as long as it can still notice that its client leaves.
+    fn wait_while_blocked(&mut self) -> Result<Next, Closing> {
+        if self.input.len() >= self.max_backlog() {
+            let why = format!(
+                "it has sent {} bytes of commands behind a blocking one",
+                self.input.len()
+            );
+            return Err(Closing::new(CloseReason::TooLarge, why));
+        }
+        self.awaited = None;
+        let never = || Instant::now() + NO_TIMEOUT;
+        Ok(Next::Event(self.session.wakes_at().unwrap_or_else(never)))
     }
 
     /// Looks for more commands of a bulk edit. They are worth a wait only if the next of them has begun to arrive.
@@ -346,14 +374,17 @@ impl Connection {
         if self.has_all_input || (self.session.end.is_some() && self.stream.is_writable()) {
             return false;
         }
+        // The end of the input can be behind further requests, or within a record of TLS.
+        if self.session.is_blocked() {
+            return self.input.len() < self.max_backlog();
+        }
         if !self.stream.is_writable() {
             return self.session.client.is_authenticated() && self.input.len() < self.max_backlog();
         }
         // The output of a subscriber may never be empty.
         let is_answered =
             self.session.output.is_empty() || self.session.client.subscriber.is_some();
-        let is_waiting = self.session.is_busy() || self.session.is_blocked();
-        self.input.is_exhausted() && is_answered && !is_waiting
+        self.input.is_exhausted() && is_answered && !self.session.is_busy()
     }
 
     /// Receives as many bytes as there is memory for.
@@ -365,6 +396,7 @@ impl Connection {
                 Poll::Ready(Err(shortage))
                     if self.session.output.is_empty()
                         && self.session.gathers_until().is_none()
+                        && !self.session.is_popping()
                         && self.stream.is_writable() =>
                 {
                     self.session.end_for(shortage);

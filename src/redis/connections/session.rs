@@ -47,8 +47,8 @@ enum Purpose {
     Exec(Exec, usize),
     /// One attempt of the blocked command.
     Attempt,
-    /// Returns what an attempt has popped for a client that has left.
-    PutBack,
+    /// Returns what an attempt has popped for a client that has left. The number counts the tries.
+    PutBack(KeyTask, usize),
 }
 
 /// The state of one connection's commands.
@@ -135,8 +135,7 @@ impl Session {
     }
 
     fn held_bytes(&mut self) -> usize {
-        let is_waiting = self.is_busy() || self.is_blocked();
-        if !is_waiting && self.pipeline.is_empty() && !self.transaction.is_queueing() {
+        if !self.is_busy() && self.pipeline.is_empty() && !self.transaction.is_queueing() {
             self.command_bytes = 0;
         }
         self.command_bytes + self.transaction.watched_bytes() + self.output.memory()
@@ -188,7 +187,7 @@ impl Session {
             Purpose::Pipeline(pipeline) => pipeline.next_count(),
             Purpose::Watch(keys) => keys.len(),
             Purpose::Exec(_, count) => *count,
-            Purpose::Attempt | Purpose::PutBack => 1,
+            Purpose::Attempt | Purpose::PutBack(..) => 1,
         };
         self.began.get_or_insert_with(Instant::now);
         let mut need = batch.advance(&self.updater, effort, count);
@@ -233,6 +232,7 @@ impl Session {
 
     /// Ends the session with an error that explains the shortage.
     pub fn end_for(&mut self, shortage: Shortage) {
+        self.blocked = None;
         self.answer(UNKNOWN, &shortage.into());
         let reason = match shortage {
             Shortage::TooLarge(_) => CloseReason::TooLarge,
@@ -325,7 +325,7 @@ impl Session {
                 self.began = None;
                 self.end_attempt(replies().swap_remove(0));
             }
-            Purpose::PutBack => self.end_put_back(&replies()[0]),
+            Purpose::PutBack(task, tries) => self.end_put_back(task, tries, &replies()[0]),
         }
         // The output takes over the replies first, so that nobody else gets their memory in between.
         self.settle();

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use crate::base::closer::Closer;
@@ -24,6 +25,8 @@ pub(crate) struct Entry {
     pub id: i64,
     pub opened: Instant,
     pub closer: Arc<Closer>,
+    /// True once the end of the input has been read. With TLS, the socket may stay open after that.
+    pub has_all_input: AtomicBool,
     /// The lock is held only to update or copy it.
     pub activity: Mutex<Activity>,
 }
@@ -101,6 +104,7 @@ impl Clients {
             id,
             opened,
             closer: closer.clone(),
+            has_all_input: AtomicBool::new(false),
             activity: Mutex::new(activity),
         });
         self.by_id.lock().insert(id, entry.clone());

@@ -3,17 +3,20 @@
 //! A blocking command is a series of *attempts*, each of which is an ordinary command. Between them, its waiter sleeps
 //! and takes no thread. Waking is only a hint, so nothing here can lose an item or deliver it twice.
 //!
-//! No waiter sleeps beside an item, because each queue is always in one of two states. Either one of its waiters is
-//! awake, or the node has asked the key's replica for a [notice](crate::store::bus::Bus::request_notice) as soon as the
-//! key differs from the version in which a waiter has found nothing.
+//! A waiter never stays asleep while its key has an item for it, because each queue is always in one of two states.
+//! Either one of its waiters is awake, or the node has asked the key's replica for a
+//! [notice](crate::store::bus::Bus::request_notice) as soon as the key differs from the version in which a waiter has
+//! found nothing.
 //!
 //! ```text
 //! a notice arrives, or a waiter leaves  -->  the first waiter wakes
-//! a waiter finds N items                -->  the first N waiters wake, and only they may take one
+//! a waiter finds N items                -->  the first N waiters wake, and take them in their order
 //! a waiter finds nothing                -->  it sleeps, and the node asks for a notice
+//! an attempt fails                      -->  its waiter leaves the queues until its next attempt
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::mem;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -23,6 +26,7 @@ use log::warn;
 use crate::base::budget::Waker;
 use crate::base::plural::counted;
 use crate::protocol::collections::Kind;
+use crate::protocol::collections::stream::Id;
 use crate::protocol::placement::KeyBytes;
 use crate::redis::wire::reply::Reply;
 use crate::store::access::{NOTICE_RENEWAL, OPERATION_TIMEOUT, Situation};
@@ -65,6 +69,12 @@ impl Waiter {
         self.signal.lock().take()
     }
 
+    fn ignore_wake_up(&self) {
+        self.signal
+            .lock()
+            .take_if(|signal| matches!(signal, Signal::Attempt));
+    }
+
     fn raise(&self, signal: Signal) {
         let mut raised = self.signal.lock();
         if matches!(*raised, None | Some(Signal::Attempt)) {
@@ -78,12 +88,11 @@ impl Waiter {
 /// What an attempt has found at one key.
 #[derive(Clone, Copy)]
 pub(crate) enum Finding {
-    /// The key has nothing to take in this version, which is 0 if it has no value.
-    Nothing(i64),
-    /// There are items, but earlier waiters have a claim to all of them.
+    /// There is nothing for the waiter in this version, which is 0 for a key without a value. Readers of a stream add
+    /// the id of its last entry, because each of them may be waiting for another id.
+    Nothing { version: i64, last_entry: Id },
+    /// There are items, but earlier waiters come first.
     Claimed,
-    /// The attempt has failed. Its waiter will try again by itself.
-    Unknown,
 }
 
 #[derive(Default)]
@@ -93,6 +102,8 @@ struct Queue {
     woken: BTreeSet<u64>,
     /// The version in the request for a notice, if one is open.
     requested: Option<i64>,
+    /// The last entry that all sleeping readers of a stream have seen.
+    last_entry: Id,
 }
 
 impl Queue {
@@ -106,19 +117,19 @@ impl Queue {
         }
     }
 
-    /// Makes sure that the key is looked at again.
-    fn alert(&mut self, demand: &Demand) {
+    /// Makes sure that one waiter looks at the key again, and then asks for a new notice.
+    fn recheck(&mut self) {
         self.requested = None;
-        self.wake(if *demand == Demand::Entries {
-            usize::MAX
-        } else {
-            1
-        });
+        self.wake(1);
     }
 
-    fn remove(&mut self, ticket: u64) {
-        self.asleep.remove(&ticket);
-        self.woken.remove(&ticket);
+    fn len(&self) -> usize {
+        self.asleep.len() + self.woken.len()
+    }
+
+    /// Returns whether the waiter was in the queue.
+    fn remove(&mut self, ticket: u64) -> bool {
+        self.asleep.remove(&ticket).is_some() || self.woken.remove(&ticket)
     }
 }
 
@@ -130,6 +141,23 @@ struct Queues {
     /// The situation in which all requests were last made, and when that was.
     renewed: Option<(Situation, Instant)>,
     unable_since: Option<Instant>,
+}
+
+impl Queues {
+    /// Takes a waiter out of its queues. The next waiters look at the items that it may have left.
+    fn withdraw(&mut self, waiter: &Waiter) {
+        for name in &waiter.queues {
+            let Some(queue) = self.by_key.get_mut(name) else {
+                continue;
+            };
+            queue.remove(waiter.ticket);
+            if queue.len() == 0 {
+                self.by_key.remove(name);
+            } else if queue.requested.is_none() {
+                queue.recheck();
+            }
+        }
+    }
 }
 
 /// Shared between threads. No method blocks.
@@ -164,19 +192,34 @@ impl Waiters {
         self.queues.lock().by_client.len()
     }
 
-    /// Reports that the `nth` key of a waiter has enough items for `shares` waiters, and wakes that many. Returns true
-    /// if the waiter is one of them.
-    pub fn claim(&self, waiter: &Waiter, nth: usize, shares: usize) -> bool {
+    /// Reports that the `nth` key of a waiter has enough items for this many `takers`. Returns true if it is the
+    /// waiter's turn, and then also wakes the next takers.
+    ///
+    /// A waiter of the queue must let all earlier ones go first. A newcomer only has to leave them enough.
+    pub fn claim(&self, waiter: &Waiter, nth: usize, takers: usize) -> bool {
         let mut queues = self.queues.lock();
         let Some(queue) = queues.by_key.get_mut(&waiter.queues[nth]) else {
             return true;
         };
-        queue.remove(waiter.ticket);
+        let may_pass = if queue.remove(waiter.ticket) {
+            0
+        } else {
+            takers - 1
+        };
         let asleep = queue.asleep.range(..waiter.ticket).map(|(it, _)| it);
-        let earlier = queue.woken.range(..waiter.ticket).chain(asleep);
-        let has_share = earlier.take(shares).count() < shares;
-        queue.wake(shares - usize::from(has_share));
-        has_share
+        let mut earlier = queue.woken.range(..waiter.ticket).chain(asleep);
+        let is_next = queue.len() <= may_pass || earlier.nth(may_pass).is_none();
+        // Two waiters that must both hold back would otherwise keep waking each other.
+        queue.wake(if is_next { takers - 1 } else { 1 });
+        is_next
+    }
+
+    /// Wakes all other waiters of a waiter's `nth` key.
+    pub fn wake_others(&self, waiter: &Waiter, nth: usize) {
+        if let Some(queue) = self.queues.lock().by_key.get_mut(&waiter.queues[nth]) {
+            queue.remove(waiter.ticket);
+            queue.wake(usize::MAX);
+        }
     }
 
     /// Lets a waiter sleep after an attempt, which has one finding for each of its keys.
@@ -184,21 +227,23 @@ impl Waiters {
         let (mut queues, mut requests) = (self.queues.lock(), Vec::new());
         queues.by_client.insert(waiter.client_id, waiter.clone());
         // A change during the attempt is not lost with this signal, because the findings are then out of date.
-        let mut signal = waiter.signal.lock();
-        signal.take_if(|signal| matches!(signal, Signal::Attempt));
-        drop(signal);
-        for (name @ (key, demand), finding) in waiter.queues.iter().zip(findings) {
+        waiter.ignore_wake_up();
+        for (name, finding) in waiter.queues.iter().zip(findings) {
             let queue = queues.by_key.entry(name.clone()).or_default();
-            queue.woken.remove(&waiter.ticket);
+            queue.remove(waiter.ticket);
+            if let Finding::Nothing { last_entry, .. } = *finding
+                && mem::replace(&mut queue.last_entry, last_entry) != last_entry
+            {
+                queue.wake(usize::MAX);
+            }
             queue.asleep.insert(waiter.ticket, waiter.clone());
             match (*finding, queue.requested) {
-                (Finding::Nothing(version), None) => {
+                (Finding::Nothing { version, .. }, None) => {
                     queue.requested = Some(version);
-                    requests.push((key, version));
+                    requests.push((&name.0, version));
                 }
-                (Finding::Nothing(version), Some(requested)) if version == requested => (),
-                (Finding::Nothing(_) | Finding::Claimed, _) => queue.alert(demand),
-                (Finding::Unknown, _) => (),
+                (Finding::Nothing { version, .. }, Some(requested)) if version == requested => (),
+                _ => queue.recheck(),
             }
         }
         drop(queues);
@@ -207,28 +252,26 @@ impl Waiters {
         }
     }
 
-    /// Removes a waiter whose command has ended. The next waiters look at the items that it may have left.
+    /// Lets a waiter rest after a failed attempt. One unavailable key must not hold up the queues of its other keys.
+    pub fn suspend(&self, waiter: &Arc<Waiter>) {
+        let mut queues = self.queues.lock();
+        queues.by_client.insert(waiter.client_id, waiter.clone());
+        queues.withdraw(waiter);
+        waiter.ignore_wake_up();
+    }
+
+    /// Removes a waiter whose command has ended.
     pub fn remove(&self, waiter: &Waiter) {
         let mut queues = self.queues.lock();
         queues.by_client.remove(&waiter.client_id);
-        for name in &waiter.queues {
-            let Some(queue) = queues.by_key.get_mut(name) else {
-                continue;
-            };
-            queue.remove(waiter.ticket);
-            if queue.asleep.is_empty() && queue.woken.is_empty() {
-                queues.by_key.remove(name);
-            } else if queue.requested.is_none() {
-                queue.alert(&name.1);
-            }
-        }
+        queues.withdraw(waiter);
     }
 
     pub fn on_notice(&self, key: &[u8]) {
         let mut queues = self.queues.lock();
         let from_key = queues.by_key.range_mut((key.into(), Demand::Entries)..);
-        for ((_, demand), queue) in from_key.take_while(|((other, _), _)| **other == *key) {
-            queue.alert(demand);
+        for (_, queue) in from_key.take_while(|((other, _), _)| **other == *key) {
+            queue.recheck();
         }
     }
 
@@ -272,10 +315,10 @@ impl Waiters {
         }
         queues.renewed = Some((situation, now));
         let mut requests = Vec::new();
-        for ((key, demand), queue) in &mut queues.by_key {
+        for ((key, _), queue) in &mut queues.by_key {
             match queue.requested {
                 Some(version) if has_notices => requests.push((key.clone(), version)),
-                _ => queue.alert(demand),
+                _ => queue.recheck(),
             }
         }
         drop(queues);

@@ -132,6 +132,11 @@ impl Reply {
         matches!(self, Reply::Error(..))
     }
 
+    /// Returns true for the code of a command that has had no effect, because the cluster is unavailable.
+    pub fn is_try_again(&self) -> bool {
+        matches!(self, Reply::Error(text, _) if text.starts_with("TRYAGAIN "))
+    }
+
     /// Returns the bytes that this reply keeps in memory: stored values, computed strings and nested replies.
     pub fn stored_bytes(&self) -> usize {
         let nested = |item: &Reply| size_of::<Reply>() + item.stored_bytes();

@@ -1,7 +1,7 @@
 //! `Hints`: tells the watchers on this node that a key may have changed.
 //!
 //! A hint says nothing about the new state, and a watcher always reads the key to learn it. While nobody watches,
-//! a write pays for hints with the loads of a few atomics.
+//! a write pays for hints with a hash of its key and the loads of a few atomics.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;

@@ -17,8 +17,11 @@ pub(crate) const RENEWAL: Duration = Duration::from_secs(10);
 /// A request that has not been repeated for this long is dropped.
 const LIFETIME: Duration = RENEWAL.saturating_mul(3);
 
-/// Further requests are not kept. Their members learn of a write when they repeat them.
-const MAX_REQUESTS: usize = 1 << 20;
+/// The requests are divided by the hashes of their keys, so that most writes take no lock and few share one.
+const SHARDS: usize = 32;
+
+/// Further requests in a shard are not kept. Their members learn of a write when they repeat them.
+const MAX_REQUESTS: usize = 32 * 1024;
 
 /// Sends the notice for a key to the member with this generation. It must not block.
 type Sender = Box<dyn Fn(&[u8], i64) + Send + Sync>;
@@ -26,11 +29,15 @@ type Sender = Box<dyn Fn(&[u8], i64) + Send + Sync>;
 /// Shared between threads.
 #[derive(Default)]
 pub(crate) struct Notices {
+    shards: [Shard; SHARDS],
+    sender: OnceLock<Sender>,
+}
+
+#[derive(Default)]
+struct Shard {
     /// The lock is held only to add or remove requests.
     requests: Mutex<Requests>,
-    /// Spares the writes that lock while there are no requests.
     has_requests: AtomicBool,
-    sender: OnceLock<Sender>,
 }
 
 #[derive(Default)]
@@ -56,24 +63,27 @@ impl Notices {
 
     /// Records a request. The caller must read the table afterwards, or it could miss a write in between.
     pub fn request(&self, key: &[u8], generation: i64) {
-        let (mut requests, now) = (self.requests.lock(), Instant::now());
+        let ((hash, shard), now) = (self.shard_of(key), Instant::now());
+        let mut requests = shard.requests.lock();
         requests.prune(now);
         if requests.made_at.len() < MAX_REQUESTS {
-            requests.made_at.insert((xxh3_64(key), generation), now);
+            requests.made_at.insert((hash, generation), now);
         }
-        self.has_requests.store(true, SeqCst);
+        shard.has_requests.store(true, SeqCst);
     }
 
     /// Answers and removes the requests for `key`.
     pub fn on_changed(&self, key: &[u8]) {
-        if !self.has_requests.load(SeqCst) {
+        let (hash, shard) = self.shard_of(key);
+        if !shard.has_requests.load(SeqCst) {
             return;
         }
-        let (hash, mut requests) = (xxh3_64(key), self.requests.lock());
+        let mut requests = shard.requests.lock();
         requests.prune(Instant::now());
         let of_key = (hash, i64::MIN)..=(hash, i64::MAX);
         let due = Vec::from_iter(requests.made_at.extract_if(of_key, |_, _| true));
-        self.has_requests
+        shard
+            .has_requests
             .store(!requests.made_at.is_empty(), SeqCst);
         drop(requests);
         if let Some(send) = self.sender.get() {
@@ -81,5 +91,10 @@ impl Notices {
                 send(key, generation);
             }
         }
+    }
+
+    fn shard_of(&self, key: &[u8]) -> (u64, &Shard) {
+        let hash = xxh3_64(key);
+        (hash, &self.shards[hash as usize % SHARDS])
     }
 }

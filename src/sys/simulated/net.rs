@@ -193,6 +193,11 @@ pub fn reset_on_close(stream: &TcpStream) {
     }
 }
 
+/// A simulated connection delivers what it has accepted, even after it has been closed.
+pub fn has_bytes_in_flight(stream: &TcpStream) -> bool {
+    matches!(stream, Real(stream) if system::has_bytes_in_flight(stream))
+}
+
 pub fn has_hung_up(stream: &TcpStream) -> bool {
     match stream {
         Real(stream) => system::has_hung_up(stream),

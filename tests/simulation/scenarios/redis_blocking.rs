@@ -16,6 +16,9 @@ use crate::scene::{next_call, owners};
 /// A wake-up within this time does not come from the renewal of a request for a notice.
 const PROMPTLY: Duration = ms(1_500);
 
+/// A node renews its requests within this time after its first waiter has come, and then not for ten seconds.
+const FIRST_RENEWAL: Duration = ms(500);
+
 fn call(host: Host, command: &str) -> String {
     Resp::new(&connect(host)).call(command)
 }
@@ -117,6 +120,7 @@ fn a_waiter_that_takes_from_another_key_leaves_the_item_to_the_next() {
     simulate_seeds(4, |seed| {
         let _cluster = cluster_of(3, seed, "");
         let (both, only_second) = (block(1, "BLPOP a b 0"), block(1, "BLPOP b 0"));
+        sleep(FIRST_RENEWAL);
         Resp::new(&connect(2)).pipeline(&["MULTI", "RPUSH a x", "RPUSH b y", "EXEC"]);
         assert_eq!(reply_within(&both, PROMPTLY), "[\"a, \"x]");
         assert_eq!(reply_within(&only_second, PROMPTLY), "[\"b, \"y]");
@@ -175,8 +179,10 @@ fn an_item_is_put_back_if_its_client_leaves_during_the_pop() {
             let before = Resp::new(&connect(host))
                 .pipeline(&["DEL q", fill, read])
                 .remove(2);
+            call(host, "DEL q");
+            let stream = block(host, pop);
             cluster.spoil(&[primary], &[slow], Link::DelaysCalls("replicate", ms(700)));
-            let stream = send(host, pop);
+            call(primary, fill);
             sleep(ms(400));
             if seed >= 2 {
                 call(host, "CLIENT KILL TYPE normal");
@@ -237,8 +243,7 @@ fn a_waiter_is_woken_at_once_after_its_key_has_moved() {
             .unwrap();
         let [primary, _, _, host] = owners(&key);
         let stream = block(host, &format!("BLPOP {key} 0"));
-        // The waiter's node has just renewed its requests.
-        sleep(ms(400));
+        sleep(FIRST_RENEWAL);
         match seed / 2 {
             0 => cluster.kill(primary),
             1 => cluster.leave(primary),
@@ -270,6 +275,35 @@ fn a_waiter_outlasts_an_outage_of_its_key() {
         cluster.heal();
         call(primary, "RPUSH q x");
         assert_eq!(reply_within(&patient, ms(15_000)), "[\"q, \"x]");
+    });
+}
+
+#[test]
+fn a_waiter_for_an_unavailable_key_does_not_hold_up_the_waiters_of_its_other_keys() {
+    simulate(2, || {
+        let cluster = Cluster::of(3, &format!("{OPTIONS} --replicas 1"));
+        let [near, far] = [[1, 2], [2, 3]].map(|replicas| keys_at(replicas).next().unwrap());
+        let _both = block(1, &format!("BLPOP {far} {near} 0"));
+        let later = block(1, &format!("BLPOP {near} 0"));
+        cluster.spoil(&[1], &[2], Link::DelaysCalls("fetch_as_owner", ms(100_000)));
+        call(1, &format!("RPUSH {near} x"));
+        assert_eq!(reply_within(&later, ms(25_000)), format!("[\"{near}, \"x]"));
+    });
+}
+
+#[test]
+fn the_readers_of_a_stream_all_wake_for_a_new_entry_and_not_for_other_changes() {
+    simulate_seeds(2, |seed| {
+        let _cluster = cluster_of(3, seed, "");
+        call(2, "XGROUP CREATE s g 0 MKSTREAM");
+        let streams = ["9", "0", "0"].map(|id| block(1, &format!("XREAD BLOCK 0 STREAMS s {id}")));
+        call(2, "XGROUP CREATECONSUMER s g c");
+        sleep(FIRST_RENEWAL);
+        call(2, "XADD s 5 f v");
+        for stream in &streams[1..] {
+            assert!(reply_within(stream, PROMPTLY).contains("5-0"));
+        }
+        assert_eq!(waiters(1), 1);
     });
 }
 

@@ -33,6 +33,9 @@ impl StreamEditor<'_, '_> {
 
     /// Removes the first `count` entries. The stream must have that many.
     pub fn trim(&mut self, count: usize) -> Result<(), Damaged> {
+        if count == 0 {
+            return Ok(());
+        }
         let first = self.0.len() - self.read().len();
         self.0.remove_range(first..first + count)
     }

@@ -49,6 +49,11 @@ impl<'a> Stream<'a> {
         self.entries(ALL_IDS).next().unwrap_or_default().id
     }
 
+    /// Returns the id of the last entry, or 0 if there is none.
+    pub fn last_entry_id(self) -> Id {
+        self.entries(ALL_IDS).next_back().unwrap_or_default().id
+    }
+
     /// Yields the groups with their names. Shorter names come first.
     pub fn groups(self) -> impl Run<(&'a [u8], Group)> {
         self.with_prefix(&Builder::new(Section::Groups), |mut rest| {

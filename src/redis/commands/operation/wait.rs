@@ -4,16 +4,16 @@
 //! all that happens in a script or a transaction. Otherwise the connection [begins](Wait::begin) the wait, and runs the
 //! procedure again whenever its waiter is woken.
 
-use std::mem;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use super::Operation;
-use crate::base::closer::Closer;
+use crate::protocol::collections::stream::Id;
 use crate::protocol::placement::KeyBytes;
 use crate::redis::commands::key_state::KeyState;
 use crate::redis::state::client::Client;
+use crate::redis::state::clients::Entry;
 use crate::redis::state::service::Service;
 use crate::redis::state::waiters::{Demand, Finding, Waiter};
 use crate::redis::wire::reply::Reply;
@@ -27,16 +27,16 @@ pub(crate) struct Wait {
     pub demand: Demand,
     /// None if this call does not block, and `Duration::MAX` if it has no timeout.
     pub timeout: Option<Duration>,
-    /// None if a lost reply loses no item.
+    /// None if the command keeps what it takes in the store, or if its client does not need that (`NOACK`).
     pub undo: Option<Undo>,
     caller: OnceLock<Caller>,
 }
 
 struct Caller {
     service: Arc<Service>,
-    closer: Arc<Closer>,
+    connection: Arc<Entry>,
     waiter: Arc<Waiter>,
-    /// What the present attempt has found at each key.
+    /// What the last attempt has found at each key. One that replies with nil has looked at all of them.
     findings: Mutex<Vec<Finding>>,
     has_looked: AtomicBool,
 }
@@ -66,20 +66,34 @@ impl Wait {
 
     /// Records that the `nth` key has nothing to take.
     pub fn find_nothing(&self, nth: usize, state: &KeyState) {
+        self.find_nothing_until(nth, state, Id::ZERO);
+    }
+
+    /// Records that the `nth` key has nothing for a reader of streams, up to its last entry.
+    pub fn find_nothing_until(&self, nth: usize, state: &KeyState, last_entry: Id) {
         if let Some(caller) = self.caller.get() {
             let version = if state.exists() { state.version } else { 0 };
-            caller.findings.lock()[nth] = Finding::Nothing(version);
+            caller.findings.lock()[nth] = Finding::Nothing {
+                version,
+                last_entry,
+            };
         }
     }
 
-    /// Returns true if the command may take from its `nth` key, which has enough for `shares` such commands.
-    pub fn may_take(&self, nth: usize, shares: usize) -> bool {
+    /// Returns true if the command may take from its `nth` key, which has enough for this many `takers` like it.
+    pub fn may_take(&self, nth: usize, takers: usize) -> bool {
         let Some(caller) = self.caller.get() else {
             return true;
         };
         caller.findings.lock()[nth] = Finding::Claimed;
         // The read before this call may have taken seconds, so an earlier check would not do.
-        !self.has_client_left() && caller.service.waiters.claim(&caller.waiter, nth, shares)
+        !self.has_input_ended() && caller.service.waiters.claim(&caller.waiter, nth, takers)
+    }
+
+    /// Wakes all other waiters of the `nth` key, because the entries that this reader has found are there for all.
+    pub fn wake_others(&self, nth: usize) {
+        let caller = self.caller();
+        caller.service.waiters.wake_others(&caller.waiter, nth);
     }
 
     /// Makes the command wait on behalf of this client, until [`end`](Wait::end) is called.
@@ -87,33 +101,37 @@ impl Wait {
         let waiters = &client.service.waiters;
         let caller = self.caller.get_or_init(|| Caller {
             service: client.service.clone(),
-            closer: client.entry.closer.clone(),
+            connection: client.entry.clone(),
             waiter: waiters.create(client.id, &self.keys, &self.demand, client.waker()),
-            findings: Mutex::new(vec![Finding::Unknown; self.keys.len()]),
+            findings: Mutex::new(vec![Finding::Claimed; self.keys.len()]),
             has_looked: AtomicBool::new(false),
         });
         caller.waiter.clone()
     }
 
-    /// Returns true if the connection has ended, or can receive nothing further because the node is stopping.
-    pub fn has_client_left(&self) -> bool {
-        let closer = &self.caller().closer;
-        closer.is_requested() || has_hung_up(&closer.tcp)
+    /// Returns true if the client has left, or if the node is closing the connection.
+    pub fn has_input_ended(&self) -> bool {
+        let Entry {
+            closer,
+            has_all_input,
+            ..
+        } = &*self.caller().connection;
+        has_all_input.load(Relaxed) || closer.is_requested() || has_hung_up(&closer.tcp)
     }
 
-    /// Lets the waiter sleep after an attempt that has taken nothing. The findings count only if it has not `failed`.
-    pub fn sleep(&self, failed: bool) {
-        let (caller, unknown) = (self.caller(), vec![Finding::Unknown; self.keys.len()]);
-        let mut findings = mem::replace(&mut *caller.findings.lock(), unknown);
-        if failed {
-            findings.fill(Finding::Unknown);
-        } else {
-            caller.has_looked.store(true, Relaxed);
-        }
-        let service = &caller.service;
+    /// Lets the waiter sleep after an attempt that has replied with nil.
+    pub fn sleep(&self) {
+        let Caller {
+            service,
+            waiter,
+            findings,
+            has_looked,
+            ..
+        } = self.caller();
+        has_looked.store(true, Relaxed);
         service
             .waiters
-            .sleep(&service.store, &caller.waiter, &findings);
+            .sleep(&service.store, waiter, &findings.lock());
     }
 
     pub fn end(&self) {

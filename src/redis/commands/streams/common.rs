@@ -3,7 +3,7 @@
 use std::ops::RangeInclusive;
 
 use crate::protocol::collections::Kind;
-use crate::protocol::collections::stream::{Consumer, Entry, Group, Id, Stream, StreamEditor};
+use crate::protocol::collections::stream::{Entry, Group, Id, Stream, StreamEditor};
 use crate::redis::commands::meter::Meter;
 use crate::redis::commands::operation::{Operation, Parsed};
 use crate::redis::wire::reply::{Outcome, Reply, quoted};
@@ -15,7 +15,7 @@ pub(super) const NO_SUCH_KEY: Reply = Reply::error("ERR no such key");
 /// Finding and changing the records of one pending entry takes about as long as computing this many bytes.
 pub(super) const RECORD_WORK: usize = 256;
 
-/// Changes a stream. If it fails, its changes are undone.
+/// Changes a stream, and returns the reply.
 pub(super) trait Edit:
     Fn(&mut StreamEditor<'_, '_>, &mut Meter<'_>) -> Outcome + Send + Sync + 'static
 {
@@ -34,15 +34,16 @@ pub(super) fn query(
     })
 }
 
-/// Returns an operation that may create a stream, or add these words to it.
+/// Returns an operation that may create a stream, or add these words to it. If it fails, it must have changed nothing.
 pub(super) fn addition(words: &[&[u8]], edit: impl Edit) -> Parsed {
     Operation::addition(Kind::Stream, words, move |records, meter| {
         edit(&mut StreamEditor(records), meter)
     })
 }
 
-/// Returns an operation that removes or delivers entries, which must also work on a full stream.
-pub(super) fn removal(edit: impl Edit) -> Parsed {
+/// Returns an operation that removes or delivers entries, and so also works on a full stream. If it fails, its changes
+/// are undone.
+pub(super) fn consumption(edit: impl Edit) -> Parsed {
     Operation::removal(Kind::Stream, move |records, meter| {
         edit(&mut StreamEditor(records), meter)
     })
@@ -141,21 +142,26 @@ impl GroupName {
     }
 }
 
-/// Records that a consumer has asked for entries, and whether it has got any. Creates the consumer if it is new.
-pub(super) fn record_visit(
-    stream: &mut StreamEditor<'_, '_>,
-    (group, consumer): (&[u8], &[u8]),
-    now: i64,
-    is_active: bool,
-) -> Result<(), Reply> {
-    let before = stream.read().consumer(group, consumer).unwrap_or_default();
-    let visited = Consumer {
-        seen_at: now,
-        active_at: if is_active {
-            Some(now)
-        } else {
-            before.active_at
-        },
-    };
-    Ok(stream.set_consumer(group, consumer, visited)?)
+/// The date at which a consumer has asked for entries, and whether any have become pending for it.
+#[derive(Clone, Copy)]
+pub(super) enum Visit {
+    Idle(i64),
+    Active(i64),
+}
+
+impl Visit {
+    /// Updates the dates of a consumer, and creates it if it is new.
+    pub fn record(
+        self,
+        stream: &mut StreamEditor<'_, '_>,
+        group: &[u8],
+        name: &[u8],
+    ) -> Result<(), Reply> {
+        let mut consumer = stream.read().consumer(group, name).unwrap_or_default();
+        match self {
+            Visit::Idle(date) => consumer.seen_at = date,
+            Visit::Active(date) => (consumer.seen_at, consumer.active_at) = (date, Some(date)),
+        }
+        Ok(stream.set_consumer(group, name, consumer)?)
+    }
 }

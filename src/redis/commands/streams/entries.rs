@@ -1,10 +1,10 @@
 //! The commands that add, list and remove the entries of a stream.
 
 use super::common::{
-    INVALID_ID, NO_SUCH_KEY, addition, entry_reply, id_reply, parse_id, parse_ids, parse_range,
-    query, removal,
+    INVALID_ID, NO_SUCH_KEY, addition, consumption, entry_reply, id_reply, parse_id, parse_ids,
+    parse_range, query,
 };
-use crate::protocol::collections::stream::{ALL_IDS, Id, Stream, StreamEditor};
+use crate::protocol::collections::stream::{Id, Stream};
 use crate::redis::commands::collections::End::{self, Back, Front};
 use crate::redis::commands::collections::owned;
 use crate::redis::commands::definition::{Call, Command, reads, writes};
@@ -29,7 +29,7 @@ pub(in crate::redis::commands) const COMMANDS: &[Command] = &[
 /// With `~`, entries are removed in blocks of at most this many entries and about this many bytes, as in Redis. Most
 /// writes then need not change the beginning of the stream.
 const BLOCK_ENTRIES: usize = 100;
-const BLOCK_BYTES: usize = 4096;
+const BLOCK_BYTES: usize = 8192;
 
 /// The most entries that `~` removes at once, unless there is a `LIMIT`.
 const DEFAULT_LIMIT: usize = 100 * BLOCK_ENTRIES;
@@ -97,7 +97,7 @@ impl Options {
     }
 
     fn check(&self, call: &Call<'_>) -> Result<(), Reply> {
-        Err(Reply::error(match (self.threshold, self.limit) {
+        let error = match (self.threshold, self.limit) {
             (None, Some(1..)) => {
                 "ERR syntax error, LIMIT cannot be used without specifying a trimming strategy"
             }
@@ -108,42 +108,38 @@ impl Options {
                 "ERR syntax error, LIMIT cannot be used without the special ~ option"
             }
             _ => return Ok(()),
-        }))
+        };
+        Err(Reply::error(error))
     }
 
-    /// Returns the number of entries to remove.
-    fn excess(&self, stream: Stream<'_>) -> usize {
+    /// Returns the number of entries to remove once the entry `new`, if any, has been added. Pays for their removal.
+    fn excess(
+        &self,
+        stream: Stream<'_>,
+        new: Option<Id>,
+        meter: &mut Meter<'_>,
+    ) -> Result<usize, Reply> {
         let Some(threshold) = self.threshold else {
-            return 0;
+            return Ok(0);
         };
-        let length = stream.len();
-        let excess = match threshold {
-            Threshold::MaxLength(max) => length.saturating_sub(max),
-            Threshold::MinId(min) => length.saturating_sub(stream.entries(min..=Id::MAX).len()),
+        let length = stream.len() + usize::from(new.is_some());
+        let kept = match threshold {
+            Threshold::MaxLength(max) => max,
+            Threshold::MinId(min) => {
+                stream.entries(min..=Id::MAX).len() + usize::from(new >= Some(min))
+            }
         };
+        let mut excess = length.saturating_sub(kept);
         let limit = match self.limit.unwrap_or(DEFAULT_LIMIT) {
             0 => usize::MAX,
             limit => limit,
         };
-        if !self.is_approximate || excess == 0 || (excess == length && excess <= limit) {
-            return excess;
+        if self.is_approximate && (excess < length || excess > limit) {
+            let average = stream.0.encoded_len() / stream.0.len().max(1);
+            let block = (BLOCK_BYTES / average).clamp(1, BLOCK_ENTRIES);
+            excess = excess.min(limit) / block * block;
         }
-        let average = stream.0.encoded_len() / stream.0.len();
-        let block = (BLOCK_BYTES / average).clamp(1, BLOCK_ENTRIES);
-        excess.min(limit) / block * block
-    }
-
-    /// Trims a stream, and returns the number of removed entries.
-    fn trim(
-        &self,
-        stream: &mut StreamEditor<'_, '_>,
-        meter: &mut Meter<'_>,
-    ) -> Result<usize, Reply> {
-        let excess = self.excess(stream.read());
-        if excess > 0 {
-            meter.removal(stream.0, excess)?;
-            stream.trim(excess)?;
-        }
+        meter.removal(stream.0, excess)?;
         Ok(excess)
     }
 }
@@ -187,7 +183,8 @@ fn add(call: &Call<'_>) -> Parsed {
     let (options, rest) = Options::parse(call)?;
     let new_id = rest.first().map(|word| NewId::parse(word)).transpose()?;
     options.check(call)?;
-    let (Some(new_id), 3.., 1) = (new_id, rest.len(), rest.len() % 2) else {
+    let has_pairs = rest.len() >= 3 && rest.len() % 2 == 1;
+    let (Some(new_id), true) = (new_id, has_pairs) else {
         return Err(Reply::wrong_arity(call.name));
     };
     if matches!(new_id, NewId::Exactly(Id::ZERO)) {
@@ -201,8 +198,9 @@ fn add(call: &Call<'_>) -> Parsed {
             return Ok(Reply::Nil);
         }
         let id = new_id.after(stream.read().header().last_id, now)?;
+        let excess = options.excess(stream.read(), Some(id), meter)?;
         stream.append(id, &words)?;
-        options.trim(stream, meter)?;
+        stream.trim(excess)?;
         Ok(id_reply(id))
     })
 }
@@ -212,7 +210,11 @@ fn trim(call: &Call<'_>) -> Parsed {
         return Err(SYNTAX_ERROR);
     };
     options.check(call)?;
-    removal(move |stream, meter| options.trim(stream, meter).map(count))
+    consumption(move |stream, meter| {
+        let excess = options.excess(stream.read(), None, meter)?;
+        stream.trim(excess)?;
+        Ok(count(excess))
+    })
 }
 
 fn range(call: &Call<'_>, from: End) -> Parsed {
@@ -239,7 +241,7 @@ fn range(call: &Call<'_>, from: End) -> Parsed {
 fn delete(call: &Call<'_>) -> Parsed {
     // Redis checks the key before it checks the ids.
     let ids = parse_ids(call.rest);
-    removal(move |stream, _| {
+    consumption(move |stream, _| {
         let mut deleted = 0;
         if stream.read().exists() {
             for id in ids.as_ref().map_err(Reply::clone)? {
@@ -268,7 +270,7 @@ fn set_id(call: &Call<'_>) -> Parsed {
             return Err(too_small("the provided max_deleted_entry_id"));
         }
     }
-    removal(move |editor, _| {
+    consumption(move |editor, _| {
         let stream = editor.read();
         let mut header = stream.header();
         if !stream.exists() {
@@ -277,7 +279,7 @@ fn set_id(call: &Call<'_>) -> Parsed {
         if last_id < header.max_deleted_id {
             return Err(too_small("current max_deleted_entry_id"));
         }
-        if last_id < stream.entries(ALL_IDS).next_back().unwrap_or_default().id {
+        if last_id < stream.last_entry_id() {
             return Err(too_small("the target stream top item"));
         }
         if entries_added.is_some_and(|added| magnitude(added) < stream.len()) {

@@ -1,8 +1,6 @@
 //! `XGROUP`, which manages the consumer groups of a stream and their consumers.
 
-use super::common::{
-    GroupName, RECORD_WORK, addition, parse_bound, parse_id, record_visit, removal,
-};
+use super::common::{GroupName, RECORD_WORK, Visit, addition, consumption, parse_bound, parse_id};
 use crate::protocol::collections::stream::{ALL_IDS, Group, Header, Id, Stream};
 use crate::redis::commands::definition::Handler::{Connection, Key};
 use crate::redis::commands::definition::{Access, Call, Command, command};
@@ -107,15 +105,15 @@ impl Start {
 fn create(call: &Call<'_>) -> Parsed {
     let (name, start) = (call.rest[0].to_vec(), Start::parse(call, parse_id)?);
     addition(call.rest, move |stream, _| {
-        if !stream.read().exists() {
-            if !start.creates_stream {
-                return Err(NO_STREAM);
-            }
-            stream.set_header(Header::default())?;
+        if !stream.read().exists() && !start.creates_stream {
+            return Err(NO_STREAM);
         }
         let group = start.group(stream.read().header())?;
         if stream.read().group(&name).is_some() {
             return Err(Reply::error("BUSYGROUP Consumer Group name already exists"));
+        }
+        if !stream.read().exists() {
+            stream.set_header(Header::default())?;
         }
         stream.set_group(&name, group)?;
         Ok(OK)
@@ -127,7 +125,7 @@ fn set_id(call: &Call<'_>) -> Parsed {
         group_name(call),
         Start::parse(call, |id| parse_bound(id, 0))?,
     );
-    removal(move |stream, _| {
+    consumption(move |stream, _| {
         find_group(&name, stream.read())?;
         stream.set_group(&name.group, start.group(stream.read().header())?)?;
         Ok(OK)
@@ -136,7 +134,7 @@ fn set_id(call: &Call<'_>) -> Parsed {
 
 fn destroy(call: &Call<'_>) -> Parsed {
     let name = call.rest[0].to_vec();
-    removal(move |stream, meter| {
+    consumption(move |stream, meter| {
         if !stream.read().exists() {
             return Err(NO_STREAM);
         }
@@ -153,7 +151,7 @@ fn create_consumer(call: &Call<'_>) -> Parsed {
         find_group(&name, stream.read())?;
         let is_new = stream.read().consumer(&name.group, &consumer).is_none();
         if is_new {
-            record_visit(stream, (&name.group, &consumer), now, false)?;
+            Visit::Idle(now).record(stream, &name.group, &consumer)?;
         }
         Ok(flag(is_new))
     })
@@ -161,7 +159,7 @@ fn create_consumer(call: &Call<'_>) -> Parsed {
 
 fn delete_consumer(call: &Call<'_>) -> Parsed {
     let (name, consumer) = (group_name(call), call.rest[1].to_vec());
-    removal(move |stream, meter| {
+    consumption(move |stream, meter| {
         find_group(&name, stream.read())?;
         let pending = stream
             .read()

@@ -1,8 +1,8 @@
 //! The commands on the entries that a consumer group has delivered, and that have not been acknowledged yet.
 
 use super::common::{
-    GroupName, RECORD_WORK, by_name, entry_reply, id_reply, parse_id, parse_ids, parse_range,
-    query, record_visit, removal,
+    GroupName, RECORD_WORK, Visit, by_name, consumption, entry_reply, id_reply, parse_id,
+    parse_ids, parse_range, query,
 };
 use crate::protocol::collections::stream::{ALL_IDS, Delivery, Id, Stream, StreamEditor};
 use crate::protocol::updates::parse_number;
@@ -33,7 +33,7 @@ fn group_name(call: &Call<'_>) -> GroupName {
 fn acknowledge(call: &Call<'_>) -> Parsed {
     // Redis checks the group before it checks the ids.
     let (group, ids) = (call.rest[0].to_vec(), parse_ids(&call.rest[1..]));
-    removal(move |stream, _| {
+    consumption(move |stream, _| {
         let mut acknowledged = 0;
         if stream.read().group(&group).is_some() {
             for id in ids.as_ref().map_err(Reply::clone)? {
@@ -174,12 +174,12 @@ impl Claim {
     }
 
     fn finish(&self, stream: &mut StreamEditor<'_, '_>, taken: Vec<Reply>) -> Outcome {
-        record_visit(
-            stream,
-            (&self.group, &self.consumer),
-            self.now,
-            !taken.is_empty(),
-        )?;
+        let visit = if taken.is_empty() {
+            Visit::Idle(self.now)
+        } else {
+            Visit::Active(self.now)
+        };
+        visit.record(stream, &self.group, &self.consumer)?;
         Ok(Reply::Array(taken))
     }
 }
@@ -229,7 +229,7 @@ fn parse_claim(call: &Call<'_>) -> Result<(Claim, Vec<Id>, Id), Reply> {
 fn claim(call: &Call<'_>) -> Parsed {
     // Redis checks the group before it checks the other arguments.
     let (name, parsed) = (group_name(call), parse_claim(call));
-    removal(move |stream, meter| {
+    consumption(move |stream, meter| {
         let mut group = name.find(stream.read(), "")?;
         let (claim, ids, last_id) = parsed.as_ref().map_err(Reply::clone)?;
         if *last_id > group.last_delivered {
@@ -262,7 +262,7 @@ fn claim_next(call: &Call<'_>) -> Parsed {
             return Err(SYNTAX_ERROR);
         }
     }
-    removal(move |stream, meter| {
+    consumption(move |stream, meter| {
         name.find(stream.read(), "")?;
         let first_of = |stream: Stream<'_>, ids| Some(stream.pending(&name.group, ids).next()?.0);
         let (mut taken, mut deleted) = (Vec::new(), Vec::new());

@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::common::{
-    GroupName, RECORD_WORK, entry_reply, id_reply, parse_id, query, record_visit, removal,
+    GroupName, RECORD_WORK, Visit, consumption, entry_reply, id_reply, parse_id, query,
 };
 use super::progress::Progress;
 use crate::protocol::collections::Kind;
-use crate::protocol::collections::stream::{ALL_IDS, Delivery, Group, Id, Stream, StreamEditor};
+use crate::protocol::collections::stream::{Delivery, Group, Id, Stream, StreamEditor};
 use crate::redis::commands::blocking::timeout_in_millis;
 use crate::redis::commands::definition::{Access, Call, Command, KeyUse, Touch, blocks};
 use crate::redis::commands::key_state::KeyState;
@@ -150,8 +150,7 @@ impl Start {
             Start::After(id) => id,
             Start::End => stream.header().last_id,
             Start::LastEntry => {
-                let last = stream.entries(ALL_IDS).next_back();
-                let before = last.and_then(|entry| entry.id.previous());
+                let before = stream.last_entry_id().previous();
                 before.unwrap_or(stream.header().last_id)
             }
         }
@@ -165,6 +164,17 @@ struct Source {
     start: Result<Start, Reply>,
     /// What the start has meant in the first attempt. Later attempts must find the entries since then.
     after: Mutex<Id>,
+}
+
+impl Source {
+    /// Returns the id of the stream's last entry, or 0 if it has none. The first attempt also resolves the start.
+    fn last_entry(&self, stream: Stream<'_>, wait: &Wait) -> Result<Id, Reply> {
+        if !wait.is_repeated() {
+            let after = self.start.clone()?.resolve(stream);
+            *self.after.lock() = after;
+        }
+        Ok(stream.last_entry_id())
+    }
 }
 
 fn read(call: &Call<'_>) -> Parsed {
@@ -185,24 +195,24 @@ fn read(call: &Call<'_>) -> Parsed {
         let mut found = Vec::new();
         for (nth, (key, source)) in wait.keys.iter().zip(&sources).enumerate() {
             let state = keys.peek(key)?;
-            wait.find_nothing(nth, state);
-            if !wait.is_repeated() {
-                let resolve =
-                    |stream: Stream<'_>| Ok::<_, Reply>(source.start.clone()?.resolve(stream));
-                let after = inspect(state, resolve)??;
-                *source.after.lock() = after;
+            let last_entry = match inspect(state, |stream| source.last_entry(stream, &wait)) {
+                // As in Redis, a value of another type does not end a wait that has begun.
+                Err(error) if error == WRONG_TYPE && wait.is_repeated() => Id::ZERO,
+                found => found??,
+            };
+            let after = *source.after.lock();
+            if last_entry <= after {
+                wait.find_nothing_until(nth, state, last_entry);
+                continue;
             }
-            let ids = source.after.lock().successors();
+            if wait.is_repeated() {
+                wait.wake_others(nth);
+            }
             let list = query(move |stream, meter| {
-                let entries = stream.entries(ids.clone()).take(count);
+                let entries = stream.entries(after.successors()).take(count);
                 meter.collect(entries, entry_reply).map(Reply::Array)
             })?;
-            match keys.apply(key, &list) {
-                Ok(Reply::Array(entries)) if entries.is_empty() => (),
-                // As in Redis, a value of another type does not end a wait that has begun.
-                Err(error) if error == WRONG_TYPE => (),
-                entries => found.push((Reply::Bytes(source.name.clone()), entries?)),
-            }
+            found.push((Reply::Bytes(source.name.clone()), keys.apply(key, &list)?));
         }
         Ok(by_stream(found))
     })
@@ -240,26 +250,26 @@ fn read_as_group(call: &Call<'_>) -> Parsed {
     waiting_procedure(stored, Arc::clone(&wait), move |keys, _| {
         let mut found = Vec::new();
         for (nth, (key, source)) in wait.keys.iter().zip(&sources).enumerate() {
-            let (state, own) = (keys.peek(key)?, source.clone());
-            let (undelivered, now) = (
-                inspect(state, |stream| source.undelivered(stream))??,
-                state.now,
-            );
+            let (state, source) = (keys.peek(key)?, source.clone());
+            let undelivered = inspect(state, |stream| source.undelivered(stream))??;
             if undelivered == 0 {
                 wait.find_nothing(nth, state);
             }
+            let (name, now) = (Reply::Bytes(source.name.key.clone()), state.now);
             let operation = if let Some(after) = source.history.clone()? {
-                removal(move |stream, meter| own.redeliver(stream, meter, after, now))?
+                consumption(move |stream, meter| source.redeliver(stream, meter, after, now))?
             } else if undelivered > 0 && wait.may_take(nth, undelivered.div_ceil(source.count)) {
-                removal(move |stream, meter| own.deliver(stream, meter, now))?
+                consumption(move |stream, meter| source.deliver(stream, meter, now))?
             } else if wait.is_repeated() {
                 // A write would wake the group's waiters again.
                 continue;
             } else {
-                removal(move |stream, _| own.finish(stream, now, false, Reply::NilArray))?
+                consumption(move |stream, _| {
+                    source.finish(stream, Visit::Idle(now), Reply::NilArray)
+                })?
             };
             if let entries @ Reply::Array(_) = keys.apply(key, &operation)? {
-                found.push((Reply::Bytes(source.name.key.clone()), entries));
+                found.push((name, entries));
             }
         }
         Ok(by_stream(found))
@@ -306,17 +316,14 @@ impl GroupSource {
             entry_reply(meter, entry)
         })?;
         editor.set_group(&self.name.group, group)?;
+        let mut visit = Visit::Idle(now);
         if self.needs_acknowledgement {
             for id in ids {
-                self.record_delivery(editor, meter, id, (now, 1))?;
+                self.record_delivery(editor, meter, id, now, 1)?;
             }
+            visit = Visit::Active(now);
         }
-        self.finish(
-            editor,
-            now,
-            self.needs_acknowledgement,
-            Reply::Array(entries),
-        )
+        self.finish(editor, visit, Reply::Array(entries))
     }
 
     /// Delivers the consumer's pending entries again.
@@ -338,9 +345,9 @@ impl GroupSource {
             entry_reply(meter, entry)
         })?;
         for (id, count) in counts {
-            self.record_delivery(editor, meter, id, (now, count))?;
+            self.record_delivery(editor, meter, id, now, count)?;
         }
-        self.finish(editor, now, false, Reply::Array(entries))
+        self.finish(editor, Visit::Idle(now), Reply::Array(entries))
     }
 
     fn record_delivery(
@@ -348,7 +355,8 @@ impl GroupSource {
         stream: &mut StreamEditor<'_, '_>,
         meter: &mut Meter<'_>,
         id: Id,
-        (date, count): (i64, i64),
+        date: i64,
+        count: i64,
     ) -> Result<(), Reply> {
         let (group, consumer) = (&self.name.group, &self.consumer);
         meter.spend(RECORD_WORK + 2 * (group.len() + consumer.len()))?;
@@ -360,14 +368,8 @@ impl GroupSource {
         Ok(stream.set_delivery(group, id, delivery)?)
     }
 
-    fn finish(
-        &self,
-        stream: &mut StreamEditor<'_, '_>,
-        now: i64,
-        is_active: bool,
-        reply: Reply,
-    ) -> Outcome {
-        record_visit(stream, (&self.name.group, &self.consumer), now, is_active)?;
+    fn finish(&self, stream: &mut StreamEditor<'_, '_>, visit: Visit, reply: Reply) -> Outcome {
+        visit.record(stream, &self.name.group, &self.consumer)?;
         Ok(reply)
     }
 }

@@ -10,6 +10,7 @@ use std::time::Duration;
 use log::warn;
 
 use super::{Purpose, Session};
+use crate::base::budget::{Reservation, UNIT, Use};
 use crate::node::redis_errors::{QUEUE_WARNING, Refusal};
 use crate::redis::commands::definition::Command;
 use crate::redis::commands::operation::Operation;
@@ -31,6 +32,17 @@ const TOO_MANY_KEYS: Reply = Reply::refusal(
 /// The pause after an attempt that has failed without effect.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
+/// How often an item is put back, if that fails without effect. Each try goes on for up to ten seconds.
+const MAX_PUT_BACKS: usize = 3;
+
+/// The memory that a waiter takes for each key, apart from the copies of the key.
+const KEY_OVERHEAD: usize = 512;
+
+const NO_MEMORY: Reply = Reply::refusal(
+    Refusal::OutOfSpace,
+    "OOM the waiting clients have used up their memory; wait for fewer keys, or see --max-work-memory",
+);
+
 /// A blocking command that has no reply yet.
 pub(super) struct Blocked {
     name: &'static str,
@@ -40,6 +52,7 @@ pub(super) struct Blocked {
     deadline: Option<Instant>,
     /// The error of the last attempt, if that has failed, and the time for the next.
     failure: Option<(Reply, Instant)>,
+    _memory: Reservation,
 }
 
 impl Drop for Blocked {
@@ -56,7 +69,7 @@ impl Session {
     /// Returns true while closing the connection could lose an item.
     pub fn is_popping(&self) -> bool {
         let purpose = self.running.as_deref().map(|(_, purpose)| purpose);
-        matches!(purpose, Some(Purpose::Attempt | Purpose::PutBack)) && !self.is_suspended
+        matches!(purpose, Some(Purpose::Attempt | Purpose::PutBack(..))) && !self.is_suspended
     }
 
     /// Returns the time at which a blocked connection needs a slice even if nothing wakes it.
@@ -91,6 +104,9 @@ impl Session {
         if wait.keys.len() > MAX_KEYS {
             return Some(self.refuse(command.name, &TOO_MANY_KEYS));
         }
+        let Some(memory) = self.reserve_for_wait(arguments) else {
+            return Some(self.refuse(command.name, &NO_MEMORY));
+        };
         let task = (key, Task::Plain(Operation::Across(procedure)));
         self.blocked = Some(Box::new(Blocked {
             name: command.name,
@@ -99,9 +115,22 @@ impl Session {
             wait,
             deadline: Instant::now().checked_add(timeout),
             failure: None,
+            _memory: memory,
         }));
         self.start(vec![task], Purpose::Attempt);
         Some(Handled::Taken)
+    }
+
+    /// A wait can last for ever, so it must not hold memory for which a push may be waiting. It shares the subscribers'.
+    fn reserve_for_wait(&self, arguments: &[&[u8]]) -> Option<Reservation> {
+        let budget = &self.store().work_memory().subscribers;
+        let bytes = arguments
+            .iter()
+            .map(|word| 4 * word.len() + KEY_OVERHEAD)
+            .sum();
+        let mut memory = budget.open(Duration::ZERO);
+        let leaves_room = bytes < UNIT || budget.used() + bytes <= budget.claim() / 2;
+        (leaves_room && memory.try_cover(bytes, Use::Buffer)).then_some(memory)
     }
 
     /// Warns once if a queue is being used in a cluster that goes on serving on both sides of a partition.
@@ -117,40 +146,40 @@ impl Session {
         let Some(blocked) = &mut self.blocked else {
             return;
         };
-        let is_due = |time: Instant| Instant::now() >= time;
-        match blocked.waiter.take_signal() {
-            _ if blocked.wait.has_client_left() => self.disconnect_waiter(),
-            Some(Signal::Disconnect) => self.disconnect_waiter(),
-            Some(Signal::Unblock(reply)) => self.end_wait(&reply),
+        let (signal, now) = (blocked.waiter.take_signal(), Instant::now());
+        if blocked.wait.has_input_ended() || matches!(signal, Some(Signal::Disconnect)) {
+            return self.disconnect_waiter();
+        }
+        if let Some(Signal::Unblock(reply)) = signal {
+            return self.end_wait(&reply);
+        }
+        if blocked.deadline.is_some_and(|deadline| now >= deadline) {
             // Items may be waiting while the key is unavailable, so nil would be misleading.
-            _ if blocked.deadline.is_some_and(is_due) => match blocked.failure.take() {
-                Some((error, _)) => self.end_wait(&error),
-                None => self.end_wait(&Reply::NilArray),
-            },
-            None if !blocked.failure.as_ref().is_some_and(|(_, at)| is_due(*at)) => (),
-            Some(Signal::Attempt) | None => {
-                let task = blocked.task.clone();
-                self.start(vec![task], Purpose::Attempt);
-            }
+            let error = blocked.failure.take().map(|(error, _)| error);
+            return self.end_wait(&error.unwrap_or(Reply::NilArray));
+        }
+        if signal.is_some() || blocked.failure.as_ref().is_some_and(|(_, at)| now >= *at) {
+            let task = blocked.task.clone();
+            self.start(vec![task], Purpose::Attempt);
         }
     }
 
     pub(super) fn end_attempt(&mut self, reply: Reply) {
         let (blocked, service) = (self.blocked.as_mut(), &self.client.service);
         let blocked = blocked.expect("an attempt belongs to a blocked command");
-        blocked.failure = match &reply {
-            Reply::Nil | Reply::NilArray => None,
-            Reply::Error(text, _) if text.starts_with("TRYAGAIN") => {
-                // Workers reconnect by themselves, but many exit after an error reply.
-                if !service.store.serves_clients() {
-                    return self.disconnect_waiter();
-                }
-                Some((reply, Instant::now() + RETRY_PAUSE))
-            }
-            _ => return self.deliver(&reply),
-        };
+        if matches!(reply, Reply::Nil | Reply::NilArray) {
+            blocked.failure = None;
+            blocked.wait.sleep();
+        } else if !reply.is_try_again() {
+            return self.deliver(&reply);
+        } else if service.store.serves_clients() {
+            blocked.failure = Some((reply, Instant::now() + RETRY_PAUSE));
+            service.waiters.suspend(&blocked.waiter);
+        } else {
+            // Workers reconnect by themselves, but many exit after an error reply.
+            return self.disconnect_waiter();
+        }
         self.client.pin_if_possible();
-        blocked.wait.sleep(blocked.failure.is_some());
         // The connection may have got its signal or its last event during the attempt.
         self.review_wait();
     }
@@ -161,19 +190,28 @@ impl Session {
         let may_still_read =
             || self.client.service.server.is_stopping() && !self.client.entry.closer.is_requested();
         if let Some(undo) = &wait.undo
-            && wait.has_client_left()
+            && wait.has_input_ended()
             && !may_still_read()
-            && let Some((key, put_back)) = undo(reply)
+            && let Some((key, operation)) = undo(reply)
         {
-            return self.start(vec![(key, Task::Plain(put_back))], Purpose::PutBack);
+            return self.put_back((key, Task::Plain(operation)), 1);
         }
         self.end_wait(reply);
     }
 
-    pub(super) fn end_put_back(&mut self, reply: &Reply) {
+    fn put_back(&mut self, task: KeyTask, tries: usize) {
+        self.start(vec![task.clone()], Purpose::PutBack(task, tries));
+    }
+
+    pub(super) fn end_put_back(&mut self, task: KeyTask, tries: usize, reply: &Reply) {
+        if reply.is_try_again() && tries < MAX_PUT_BACKS {
+            return self.put_back(task, tries + 1);
+        }
         if let Reply::Error(error, _) = reply {
             let client = &self.client.profile;
-            warn!("{client} left while it popped an item, which could not be put back: {error}");
+            warn!(
+                "{client} left while it popped an item, which may not have been put back: {error}"
+            );
         }
         self.disconnect_waiter();
     }

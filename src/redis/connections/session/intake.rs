@@ -49,6 +49,7 @@ impl Session {
     pub fn work(&mut self, input: &mut Input, need: Need) {
         let (mut next, effort) = (Some(need), Effort::Unlimited);
         while let Some(need) = next {
+            let is_pop = self.is_popping() && matches!(need, Need::Update(_));
             match need {
                 Need::Store(call @ StoreCall::Publish(_)) => {
                     return self.accept(call.wait(self.store()), effort);
@@ -59,6 +60,10 @@ impl Session {
                 }
                 Need::Worker => (),
                 Need::Memory | Need::Login => return,
+            }
+            // The connection must first look whether its client is still there.
+            if is_pop {
+                return;
             }
             next = self.advance(input, effort);
         }
