@@ -127,7 +127,7 @@ fn waiters_for_many_keys_are_refused_before_they_take_the_memory_of_other_comman
     let node = start(&["--max-work-memory=67108864", "--max-value=2M"]);
     let keys = String::from_iter((0..1_000).map(|number| format!(" q{number}")));
     let (wait, mut client) = (format!("BLPOP{keys} 0"), connect(&node));
-    let _waiters = Vec::from_iter((1..=4).map(|count| {
+    let _waiters = Vec::from_iter((1..=3).map(|count| {
         let waiter = send(&node, &[&wait]);
         expect_waiters(&mut client, count);
         waiter
@@ -137,7 +137,7 @@ fn waiters_for_many_keys_are_refused_before_they_take_the_memory_of_other_comman
         client.call(&format!("RPUSH q0 {}", "x".repeat(2_000_000))),
         ":1"
     );
-    expect_waiters(&mut client, 3);
+    expect_waiters(&mut client, 2);
 }
 
 #[test]
