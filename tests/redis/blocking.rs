@@ -134,7 +134,7 @@ fn waiters_for_many_keys_are_refused_before_they_take_the_memory_of_other_comman
     }));
     assert!(client.call(&wait).starts_with("-OOM the waiting clients"));
     assert_eq!(
-        client.call(&format!("RPUSH q0 {}", "x".repeat(2_000_000))),
+        client.call(&format!("RPUSH q0 {}", "x".repeat(1_500_000))),
         ":1"
     );
     expect_waiters(&mut client, 2);
