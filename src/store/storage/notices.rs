@@ -81,13 +81,16 @@ impl Notices {
         let mut requests = shard.requests.lock();
         requests.prune(Instant::now());
         let of_key = (hash, i64::MIN)..=(hash, i64::MAX);
-        let due = Vec::from_iter(requests.made_at.extract_if(of_key, |_, _| true));
+        let due = Vec::from_iter(requests.made_at.range(of_key).map(|(request, _)| *request));
+        for request in &due {
+            requests.made_at.remove(request);
+        }
         shard
             .has_requests
             .store(!requests.made_at.is_empty(), SeqCst);
         drop(requests);
         if let Some(send) = self.sender.get() {
-            for ((_, generation), _) in due {
+            for (_, generation) in due {
                 send(key, generation);
             }
         }
