@@ -148,7 +148,7 @@ fn no_intent_is_restored_beside_a_node_of_the_previous_release() {
 
 #[test]
 fn a_join_completes_while_a_node_of_the_previous_release_is_refused() {
-    simulate(12, || {
+    simulate(48, || {
         kernel::set_outdated(3, true);
         let mut cluster = Cluster::of(3, OPTIONS);
         cluster.stop(3);
