@@ -145,7 +145,12 @@ class Lease:
         deadline = now() + RELEASE_TIMEOUT
         for lease in _running.copy():
             if lease._claim.lock_id == self._claim.lock_id and not lease.is_detached:
-                lease._stays_in(Stage.RELEASING, deadline)
+                lease._wait_while_releasing(deadline)
+
+    def _wait_while_releasing(self, until: float) -> None:
+        """Waits even if the lock has been abandoned, which ends its lease but does not delete its key."""
+        with self._guard:
+            self._changed.wait_for(lambda: self._stage is not Stage.RELEASING, max(until - now(), 0))
 
     def _renew(self, grant: Grant) -> Grant:
         """Renews the lock until it is released or lost, and returns the last grant."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import signal
 import socket
 import threading
@@ -16,6 +17,7 @@ from nodes import SOON, Case, eventually
 
 from thrifty_p2p import Store, Unavailable
 from thrifty_p2p.aio import AsyncStore
+from thrifty_p2p.claim import Claim
 from thrifty_p2p.gen.diststore.Store import Client
 
 PATIENCE = 0.1  # seconds; a call gives up before it would probe its node
@@ -162,3 +164,19 @@ class DeadlineTest(Case):
         with patch("thrifty_p2p.lease.RELEASE_TIMEOUT", SOON):
             for name in "ab":
                 self.assertTrue(store.lock(name, timeout=0).release())
+
+    def test_a_caller_who_cannot_wait_lets_the_release_of_an_abandoned_lock_finish(self) -> None:
+        store, delete = Store(self.node("--bootstrap", "--on-split", "stop")), Claim.delete
+
+        def delete_slowly(claim: Claim, version: int) -> bool:
+            time.sleep(0.5)
+            return delete(claim, version)
+
+        async def cancelled() -> None:
+            with store.lock("a", ttl=3600):
+                raise asyncio.CancelledError
+
+        with patch.object(Claim, "delete", delete_slowly), patch("thrifty_p2p.lease.RELEASE_TIMEOUT", SOON):
+            self.assertRaises(asyncio.CancelledError, asyncio.run, cancelled())
+            gc.collect()
+            self.assertTrue(store.lock("a", timeout=0).release())
