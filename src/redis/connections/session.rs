@@ -3,15 +3,15 @@
 //! Consecutive commands on keys are collected in a [`Pipeline`], and run as one batch. Any other command first waits
 //! for that batch. A `GET`, an `MGET` or a short read of a collection needs no batch if this node can answer at once.
 //!
-//! `intake` takes each request from the input, `dispatch` decides what becomes of it, and this file runs the batches.
+//! `intake` takes each request from the input, `dispatch` decides what becomes of it, and `batches` runs the batches.
 //! `blocked` runs a blocking command, for which all later requests wait.
 
+mod batches;
 mod blocked;
 mod dispatch;
 mod intake;
 
 use std::sync::Arc;
-use std::task::Poll;
 use std::time::Duration;
 use std::{iter, mem};
 
@@ -20,8 +20,8 @@ use crate::base::budget::{Shortage, UNIT};
 use crate::protocol::placement::KeyBytes;
 use crate::redis::execution::batch::Batch;
 use crate::redis::execution::exec::Exec;
-use crate::redis::execution::need::{Answer, Need, StoreCall};
-use crate::redis::execution::pipeline::{Handled, MAX_PIPELINE, Pipeline};
+use crate::redis::execution::need::Answer;
+use crate::redis::execution::pipeline::{Handled, Pipeline};
 use crate::redis::execution::task::KeyTask;
 use crate::redis::execution::transaction::Transaction;
 use crate::redis::execution::updater::Updater;
@@ -67,7 +67,7 @@ pub(crate) struct Session {
     max_message: usize,
     /// The memory of the commands in the pipeline, the transaction or the batch.
     command_bytes: usize,
-    /// True if the last need was [`Need::Memory`] or [`Need::Login`].
+    /// True if the last need was for memory or a login.
     is_suspended: bool,
 }
 
@@ -141,6 +141,10 @@ impl Session {
         self.command_bytes + self.transaction.watched_bytes() + self.output.memory()
     }
 
+    pub fn is_blocked(&self) -> bool {
+        self.blocked.is_some()
+    }
+
     /// Updates what `CLIENT LIST` shows about this connection.
     pub fn report(&self) {
         self.client.report(Backlog {
@@ -161,56 +165,6 @@ impl Session {
         let commands = iter::repeat_n(1, tasks.len());
         let batch = Batch::new(&self.client, tasks, commands);
         self.running = Some(Box::new((batch, purpose)));
-    }
-
-    fn run_commands(&mut self, input: &Input, effort: Effort) -> Option<Need> {
-        // A publication keeps the memory for its second copy, which the hub makes.
-        if !self.pipeline.publications.is_empty() {
-            self.began = Some(Instant::now());
-            return Some(Need::Store(StoreCall::Publish(mem::take(
-                &mut self.pipeline.publications,
-            ))));
-        }
-        if effort == Effort::Brief && self.pipeline.len() > MAX_PIPELINE {
-            return Some(Need::Worker);
-        }
-        self.settle();
-        if !self.pipeline.is_empty() {
-            let mut pipeline = mem::take(&mut self.pipeline);
-            let batch = pipeline.start(&self.client);
-            self.running = Some(Box::new((batch, Purpose::Pipeline(pipeline))));
-        }
-        let has_room = self.has_room(input);
-        let (batch, purpose) = self.running.as_deref_mut()?;
-        let count = match purpose {
-            Purpose::Pipeline(_) if !has_room => return None,
-            Purpose::Pipeline(pipeline) => pipeline.next_count(),
-            Purpose::Watch(keys) => keys.len(),
-            Purpose::Exec(_, count) => *count,
-            Purpose::Attempt | Purpose::PutBack(..) => 1,
-        };
-        self.began.get_or_insert_with(Instant::now);
-        let mut need = batch.advance(&self.updater, effort, count);
-        while matches!(need, Some(Need::Memory)) {
-            match batch.poll_memory() {
-                Poll::Ready(Ok(())) => (),
-                // The replies that are waiting may be all that is in the way.
-                Poll::Ready(Err(shortage)) if self.output.is_empty() => {
-                    batch.refuse(&self.client.service, shortage)
-                }
-                _ => break,
-            }
-            need = batch.advance(&self.updater, effort, count);
-        }
-        if need.is_none() {
-            if effort == Effort::Brief
-                && matches!(purpose, Purpose::Exec(exec, _) if exec.is_slow())
-            {
-                return Some(Need::Worker);
-            }
-            self.answer_batch(count);
-        }
-        need
     }
 
     /// Takes the answer to the last need.
@@ -295,42 +249,5 @@ impl Session {
             return false;
         }
         true
-    }
-
-    /// Answers the commands for which the batch has replies. The first of them has `count` tasks.
-    fn answer_batch(&mut self, count: usize) {
-        let (mut batch, purpose) = *self.running.take().expect("a batch is running");
-        let mut replies =
-            || Vec::from_iter(batch.take(count).expect("the batch has these replies"));
-        match purpose {
-            Purpose::Pipeline(mut pipeline) => {
-                let time = self.take_time();
-                pipeline.answer(&mut batch, &self.client, &mut self.output, time);
-                if !pipeline.is_empty() {
-                    self.running = Some(Box::new((batch, Purpose::Pipeline(pipeline))));
-                }
-            }
-            Purpose::Watch(keys) => {
-                self.began = None;
-                let reply = self.transaction.end_watch(keys, replies());
-                self.answer("watch", &reply);
-            }
-            Purpose::Exec(mut exec, _) => {
-                let reply = exec.end(replies(), &mut self.client);
-                let time = self.take_time();
-                exec.record_time(&self.client, time);
-                self.answer("exec", &reply);
-            }
-            Purpose::Attempt => {
-                self.began = None;
-                self.end_attempt(replies().swap_remove(0));
-            }
-            Purpose::PutBack(task, tries) => self.end_put_back(task, tries, &replies()[0]),
-        }
-        // The output takes over the replies first, so that nobody else gets their memory in between.
-        self.settle();
-        if let Some((batch, _)) = self.running.as_deref() {
-            batch.release();
-        }
     }
 }

@@ -62,10 +62,6 @@ impl Drop for Blocked {
 }
 
 impl Session {
-    pub fn is_blocked(&self) -> bool {
-        self.blocked.is_some()
-    }
-
     /// Returns true while closing the connection could lose an item.
     pub fn is_popping(&self) -> bool {
         let purpose = self.running.as_deref().map(|(_, purpose)| purpose);
