@@ -2,6 +2,7 @@
 //! it does.
 
 use thrifty_p2p::client::Transaction;
+use thrifty_p2p::diststore::TStoreSyncClient;
 
 use super::redis::resp::Resp;
 use super::redis::{OPTIONS, connect};
@@ -148,18 +149,26 @@ fn no_intent_is_restored_beside_a_node_of_the_previous_release() {
 
 #[test]
 fn a_join_completes_while_a_node_of_the_previous_release_is_refused() {
-    simulate(48, || {
+    simulate(6, || {
         kernel::set_outdated(3, true);
         let mut cluster = Cluster::of(3, OPTIONS);
         cluster.stop(3);
         assert!(kernel::eventually(ms(30_000), || call(1, "MSETNX a 1 b 1") == ":1"));
-        // Host 2 hears of host 4 only when the others have met host 3. Until then, the commit record cannot be deleted.
-        cluster.spoil(&[1, 4], &[2], Link::Rejects);
-        cluster.spoil(&[2], &[1, 4], Link::Rejects);
+        // Each of these has a commit record of its own, so that some record is likely to move to host 4.
+        together(12, |nth| call(1, &format!("MSETNX a{nth} 1 b{nth} 1")));
+        // Host 2 hears of host 4 only when the others have met host 3. Until then, that record cannot be deleted.
+        cluster.spoil(&[1, 3, 4], &[2], Link::Rejects);
+        cluster.spoil(&[2], &[1, 3, 4], Link::Rejects);
         cluster.start_with(4, &format!("-h {}", location(1)));
-        sleep(ms(20));
+        let topology = || crate::cluster::call(1, |node| node.topology()).unwrap();
+        let has_joined = || topology().members.unwrap().len() == 3;
+        assert!(kernel::eventually(ms(1_000), has_joined));
+        let level = topology().feature_level;
         cluster.resume(3);
-        sleep(ms(100));
+        // A node states the lower level in its gossip once it has had a status from host 3.
+        while next_call("rebalance_status") != (3, 4) {}
+        sleep(ms(20));
+        assert!(kernel::eventually(ms(1_000), || topology().feature_level < level));
         cluster.heal();
         cluster.settle();
         assert_eq!(both(3, "a", "b"), "1");
