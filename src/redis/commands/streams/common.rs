@@ -49,6 +49,13 @@ pub(super) fn consumption(edit: impl Edit) -> Parsed {
     })
 }
 
+pub(super) fn wrong_options(command: &str, subcommand: &[u8]) -> Reply {
+    let subcommand = quoted(subcommand);
+    Reply::failure(format!(
+        "unknown subcommand or wrong number of arguments for '{subcommand}'. Try {command} HELP."
+    ))
+}
+
 pub(super) fn parse_id(word: &[u8]) -> Result<Id, Reply> {
     Id::parse(word, 0).ok_or(INVALID_ID)
 }

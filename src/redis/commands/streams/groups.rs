@@ -1,13 +1,15 @@
 //! `XGROUP`, which manages the consumer groups of a stream and their consumers.
 
-use super::common::{GroupName, RECORD_WORK, Visit, addition, consumption, parse_bound, parse_id};
+use super::common::{
+    GroupName, RECORD_WORK, Visit, addition, consumption, parse_bound, parse_id, wrong_options,
+};
 use crate::protocol::collections::stream::{ALL_IDS, Group, Header, Id, Stream};
 use crate::redis::commands::definition::Handler::{Connection, Key};
 use crate::redis::commands::definition::{Access, Call, Command, command};
 use crate::redis::commands::operation::Parsed;
 use crate::redis::state::client::Client;
 use crate::redis::wire::arguments::{integer, is};
-use crate::redis::wire::reply::{OK, Outcome, Reply, count, flag, quoted};
+use crate::redis::wire::reply::{OK, Outcome, Reply, count, flag};
 
 const SYNTAX: &str = "CREATE|SETID|DESTROY|CREATECONSUMER|DELCONSUMER,key,group,[argument ...]";
 
@@ -84,12 +86,7 @@ impl Start {
                     };
                     rest
                 }
-                _ => {
-                    return Err(Reply::failure(format!(
-                        "unknown subcommand or wrong number of arguments for '{}'. Try XGROUP HELP.",
-                        quoted(call.arguments[0])
-                    )));
-                }
+                _ => return Err(wrong_options("XGROUP", call.arguments[0])),
             };
         }
     }

@@ -1,6 +1,8 @@
 //! `XINFO`, which describes a stream, its groups or their consumers.
 
-use super::common::{GroupName, NO_SUCH_KEY, RECORD_WORK, by_name, entry_reply, id_reply, query};
+use super::common::{
+    GroupName, NO_SUCH_KEY, RECORD_WORK, by_name, entry_reply, id_reply, query, wrong_options,
+};
 use super::progress::Progress;
 use crate::protocol::collections::stream::{ALL_IDS, Consumer, Delivery, Entry, Group, Id, Stream};
 use crate::redis::commands::definition::Handler::{Connection, Key};
@@ -9,7 +11,7 @@ use crate::redis::commands::meter::Meter;
 use crate::redis::commands::operation::Parsed;
 use crate::redis::state::client::Client;
 use crate::redis::wire::arguments::{integer, is, magnitude};
-use crate::redis::wire::reply::{Outcome, Reply, count, quoted};
+use crate::redis::wire::reply::{Outcome, Reply, count};
 
 #[rustfmt::skip]
 pub(in crate::redis::commands) const COMMANDS: &[Command] = &[
@@ -114,10 +116,7 @@ fn parse_full(call: &Call<'_>) -> Result<Option<usize>, Reply> {
                 given => magnitude(given),
             }))
         }
-        _ => Err(Reply::failure(format!(
-            "unknown subcommand or wrong number of arguments for '{}'. Try XINFO HELP.",
-            quoted(call.arguments[0])
-        ))),
+        _ => Err(wrong_options("XINFO", call.arguments[0])),
     }
 }
 

@@ -197,27 +197,29 @@ fn parse_claim(call: &Call<'_>) -> Result<(Claim, Vec<Id>, Id), Reply> {
     let ids = Vec::from_iter(call.rest[3..].iter().map_while(|word| Id::parse(word, 0)));
     let mut options = call.rest[3 + ids.len()..].iter();
     while let Some(option) = options.next() {
-        let name = option.to_ascii_lowercase();
-        match (name.as_slice(), options.as_slice().first()) {
-            (b"force", _) => claim.is_forced = true,
-            (b"justid", _) => claim.only_ids = true,
-            (b"idle", Some(time)) => {
+        if is(option, "force") {
+            claim.is_forced = true;
+            continue;
+        }
+        if is(option, "justid") {
+            claim.only_ids = true;
+            continue;
+        }
+        match options.next() {
+            Some(time) if is(option, "idle") => {
                 claim.date = call.now.saturating_sub(number(call, "IDLE option", time)?)
             }
-            (b"time", Some(date)) => claim.date = number(call, "TIME option", date)?,
-            (b"retrycount", Some(count)) => {
+            Some(date) if is(option, "time") => claim.date = number(call, "TIME option", date)?,
+            Some(count) if is(option, "retrycount") => {
                 claim.count = Some(number(call, "RETRYCOUNT option", count)?).filter(|it| *it >= 0)
             }
-            (b"lastid", Some(id)) => last_id = parse_id(id)?,
+            Some(id) if is(option, "lastid") => last_id = parse_id(id)?,
             _ => {
                 let option = quoted(option);
                 return Err(Reply::failure(format!(
                     "Unrecognized XCLAIM option '{option}'"
                 )));
             }
-        }
-        if !matches!(name.as_slice(), b"force" | b"justid") {
-            options.next();
         }
     }
     if !(0..=call.now).contains(&claim.date) {
