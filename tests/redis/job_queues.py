@@ -31,7 +31,7 @@ LONG_READS = f"?socket_timeout={2 * PATIENCE}"
 
 
 def job(name):
-    """Records a run. The first run of `flaky` fails, and that of a job called `stuck…` never ends."""
+    """Records a run. In its first run, `flaky` fails, and a job called `stuck…` never ends."""
     is_first = name not in runs()
     with open("runs", "a") as file:
         file.write(f"{name} {time.time()}\n")

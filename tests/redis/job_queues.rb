@@ -16,7 +16,7 @@ DELAY = 20
 def records = File.readlines("runs").map(&:split)
 def runs = records.map(&:first).tally
 
-# Records a run. The first run of `flaky` fails, and that of `stuck` never ends.
+# Records a run. In its first run, `flaky` fails, and `stuck` never ends.
 class Job
   include Sidekiq::Job
 

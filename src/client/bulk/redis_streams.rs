@@ -12,7 +12,7 @@ fn text(value: impl ToString) -> Vec<u8> {
 
 /// Passes each command to `write`, with the words before its key and the words after it.
 pub(super) fn write_stream(stream: Stream<'_>, mut write: impl FnMut(&str, &[&[u8]])) {
-    // Only an entry that exists can be made pending, and only an entry creates a stream. Stand-ins do for both.
+    // Only an entry that exists can be made pending, so each deleted one gets a stand-in for the time being.
     let mut stand_ins = BTreeSet::new();
     for (group, _) in stream.groups() {
         let pending = stream.pending(group, ALL_IDS).map(|(id, _)| id);
@@ -31,6 +31,7 @@ pub(super) fn write_stream(stream: Stream<'_>, mut write: impl FnMut(&str, &[&[u
     }
     missing.for_each(|id| write("XADD", &[&text(id), b"", b""]));
     if stream.len() + stand_ins.len() == 0 {
+        // This creates an empty stream, because the entry is trimmed at once.
         write("XADD", &[b"MAXLEN", b"0", b"0-1", b"", b""]);
     }
     // A server may limit the count of a group to the number of entries that were ever added.

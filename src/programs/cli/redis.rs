@@ -105,7 +105,8 @@ pub(crate) struct RedisOptions {
     /// Pipeline order
     ///
     /// The kinds of command are reads, writes, deletions, additions to a collection other than a hash, and each script.
-    /// The commands of one key always keep their order. Use `ordered` if a write must not overtake an earlier write of another key.
+    /// The commands of one key always keep their order. Use `ordered` if a write must not overtake an earlier write of
+    /// another key.
     #[arg(
         long,
         value_name = "MODE",

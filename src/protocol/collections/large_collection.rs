@@ -1,7 +1,7 @@
 //! `LargeCollection`: a collection in the records of a [large value](crate::protocol::large).
 //!
-//! A list or a stream has one record for each item. Any other collection of N items has N records of an index, and then N
-//! records of items. An item begins with its *key*, by which the items are ordered.
+//! A list or a stream has one record for each item. Any other collection of N items has N records of an index, and
+//! then N records of items. An item begins with its *key*, by which the items are ordered.
 //!
 //! | kind | the key | the rest of the item |
 //! |---|---|---|

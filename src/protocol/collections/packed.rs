@@ -7,7 +7,7 @@
 //! | one byte | W, which is 1, 2 or 3 in encoding 1, and 4 in encoding 2 |
 //! | a number | the count of the items, at least 1 |
 //! | the ends | for each item, where it ends in the data; in a hash, first where its name ends |
-//! | the index | except in a list or a stream: the positions of the items, ordered by [`hash_of`] their names and then by name |
+//! | the index | the items' positions, ordered by [`hash_of`] their names and then by name; not in lists and streams |
 //! | the data | the name and the value of each item |
 //!
 //! A sorted set is ordered by score and then by name. A hash and a set keep the order of insertion, as small ones do

@@ -283,8 +283,8 @@ impl Waiters {
             .is_some()
     }
 
-    /// Repeats the requests that a replica may lack, and disconnects all waiters once this node has been unable to serve
-    /// for as long as a command keeps trying. Call it several times a second.
+    /// Repeats the requests that a replica may lack, and disconnects all waiters once this node has been unable to
+    /// serve for as long as a command keeps trying. Call it several times a second.
     pub fn review(&self, store: &Store) {
         if self.count() == 0 {
             self.queues.lock().unable_since = None;

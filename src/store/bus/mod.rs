@@ -117,8 +117,9 @@ impl Bus {
         Some(answers)
     }
 
-    /// Asks for a `NOTICE` once the version of `key` is not `version`, which is 0 for a key without a value. The request
-    /// goes to the replica that serves the key's reads, so a read after the notice finds the change. Never blocks.
+    /// Asks for a `NOTICE` once the version of `key` is not `version`, which is 0 for a key without a value. The
+    /// request goes to the replica that serves the key's reads, so a read after the notice finds the change. Never
+    /// blocks.
     ///
     /// Either message can be lost. Ask again after each change of the [situation](super::cluster::situation).
     pub fn request_notice(&self, key: &[u8], version: i64) {

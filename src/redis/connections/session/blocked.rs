@@ -117,7 +117,8 @@ impl Session {
         Some(Handled::Taken)
     }
 
-    /// A wait can last for ever, so it must not hold memory for which a push may be waiting. It shares the subscribers'.
+    /// A wait can last for ever, so it must not hold memory for which a push may be waiting. It therefore uses the
+    /// subscribers' budget.
     fn reserve_for_wait(&self, arguments: &[&[u8]]) -> Option<Reservation> {
         let budget = &self.store().work_memory().subscribers;
         let bytes = arguments

@@ -35,7 +35,7 @@ pub(super) struct Field {
     pub padding: usize,
 }
 
-/// The sizes and the default byte order are those of x86-64 on every machine, so that all nodes agree.
+/// Every machine uses the sizes and the default byte order of x86-64, so that all nodes agree.
 pub(super) struct Format<'a> {
     call: &'a Call<'a>,
     rest: &'a [u8],
