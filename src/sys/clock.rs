@@ -40,6 +40,10 @@ mod boot {
 
     use nix::time::ClockId;
 
+    /// How long before the machine's boot the clock begins. A write that is retried after a power cut can be older
+    /// than the boot, and would run twice if it seemed younger than it is.
+    const HEAD_START: Duration = Duration::from_secs(3600);
+
     /// A point in time on a monotonic clock that keeps running while the machine is suspended. It is used like
     /// the standard library's `Instant`, which can be converted to it with `into()`.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -53,7 +57,8 @@ mod boot {
                 return Instant(kernel.uptime());
             }
             let now = ClockId::CLOCK_BOOTTIME.now();
-            Instant(now.expect("Linux has this clock since 2.6.39").into())
+            let uptime: Duration = now.expect("Linux has this clock since 2.6.39").into();
+            Instant(HEAD_START + uptime)
         }
 
         /// Returns the time since this instant, or zero if the instant is in the future.
@@ -76,7 +81,7 @@ mod boot {
             self.0.checked_add(time).map(Instant)
         }
 
-        /// Returns this instant minus `time`, or `None` if that is before the machine booted.
+        /// Returns this instant minus `time`, or `None` if that is over an hour before the machine booted.
         pub fn checked_sub(&self, time: Duration) -> Option<Instant> {
             self.0.checked_sub(time).map(Instant)
         }
@@ -111,5 +116,17 @@ mod boot {
             let left = other.saturating_duration_since(other_now);
             Instant(now.0.saturating_sub(age) + left)
         }
+    }
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_instant_can_lie_before_the_boot() {
+        let uptime = Duration::from(nix::time::ClockId::CLOCK_BOOTTIME.now().unwrap());
+        let age = uptime + Duration::from_secs(60);
+        assert!(Instant::now().checked_sub(age).unwrap().elapsed() >= age);
     }
 }
