@@ -24,8 +24,6 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::AtomicI64;
-use std::sync::atomic::Ordering::Relaxed;
 
 use log::debug;
 
@@ -45,6 +43,7 @@ use crate::store::rebalance::Routing;
 use crate::store::replica_reads::Lookup;
 use crate::store::replicated_write::Sum;
 use crate::store::storage::Storage;
+use crate::sys::{Instant, Mutex};
 
 /// The longest time that a call can take to reach this node, in milliseconds. After a longer delay, the
 /// caller would have stopped waiting for the reply.
@@ -70,9 +69,9 @@ pub(crate) struct Deduplicator {
     /// The results that this node or another node read from its disk at startup. They wait here until it is
     /// known whether their writes took effect.
     pub recovered_writes: ResultCache,
-    /// The time, on the store's clock, at which the cluster was restored from disk, or -1 if it was not. The
-    /// results of writes that started before that time may be lost.
-    pub(super) restored_at: AtomicI64,
+    /// When the cluster was restored from disk, which may be before this process started. The results of writes
+    /// that started before that time may be lost. The lock is held only briefly.
+    pub(super) restored_at: Mutex<Option<Instant>>,
 }
 
 impl Deduplicator {
@@ -90,7 +89,7 @@ impl Deduplicator {
             recent: ResultCache::default(),
             sums: Sums::default(),
             recovered_writes: ResultCache::default(),
-            restored_at: AtomicI64::new(-1),
+            restored_at: Mutex::default(),
         })
     }
 
@@ -188,8 +187,7 @@ impl Deduplicator {
             None => {
                 // No running node knows the write. If it started before the cluster was restored from disk,
                 // an earlier attempt may have taken effect, and the restart may have lost its result.
-                let restored_at = self.restored_at.load(Relaxed);
-                let predates_restore = self.started_ms(request) as i64 <= restored_at;
+                let predates_restore = Some(request.started) <= *self.restored_at.lock();
                 if request.is_retry && predates_restore {
                     Some(WriteReply::Pending)
                 } else {

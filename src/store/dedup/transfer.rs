@@ -14,7 +14,7 @@
 //! executed, and their clients are told that the outcome is unknown.
 
 use std::collections::HashSet;
-use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use log::debug;
 
@@ -26,6 +26,7 @@ use crate::protocol::request::{WriteId, WriteOutcome};
 use crate::protocol::types::ATTEMPT_LIFETIME_MS;
 use crate::store::rebalance::Pull;
 use crate::store::replicated_write::Sum;
+use crate::sys::Instant;
 
 impl Deduplicator {
     /// Copies the results of recent writes from `source`. The caller has already copied its keys from there.
@@ -63,13 +64,11 @@ impl Deduplicator {
 
     /// Caches the results on one page, and the time of the last restore.
     fn learn_page(&self, page: wire::RecentWrites, now: u64) {
-        // A node that joins just after a restore must also know that earlier results may be lost. If this
-        // node already has a time for the restore, it keeps that time, which is more accurate.
-        if let Some(ago) = page.restored_for
-            && ago >= 0
-        {
-            let at = (now as i64 - ago).max(0);
-            let _ = self.restored_at.compare_exchange(-1, at, Relaxed, Relaxed);
+        // A node that joins just after a restore must also know that earlier results may be lost.
+        if let Some(Ok(ago)) = page.restored_for.map(u64::try_from) {
+            let ago = Duration::from_millis(ago.min(ATTEMPT_LIFETIME_MS));
+            let at = Instant::now().checked_sub(ago);
+            self.note_restore(at.unwrap_or(self.view.started));
         }
         for write in page.writes.unwrap_or_default() {
             let number = write.number;
@@ -172,15 +171,23 @@ impl Deduplicator {
 
     /// Records that the cluster is being restored from disk, so the results of earlier writes may be lost.
     pub fn on_restore(&self) {
-        // Time 0 on the store's clock is the start of this store. It can serve as the time of the restore,
-        // because the old processes, which wrote the data, exited before the new processes started.
-        self.restored_at.fetch_max(0, Relaxed);
+        // The old processes, which wrote the data, exited before the new processes started.
+        self.note_restore(self.view.started);
+    }
+
+    /// Keeps the later of two restores. A time since the start of this store is final, because each node that
+    /// passes it on makes it a little later.
+    fn note_restore(&self, at: Instant) {
+        let mut known = self.restored_at.lock();
+        if *known < Some(self.view.started) {
+            *known = known.max(Some(at));
+        }
     }
 
     /// Returns the number of milliseconds since the cluster was restored from disk, or None if it was not.
     fn ms_since_restore(&self) -> Option<u64> {
-        let at = u64::try_from(self.restored_at.load(Relaxed)).ok()?;
-        Some(self.view.clock_ms().saturating_sub(at))
+        let at = (*self.restored_at.lock())?;
+        Some(at.elapsed().as_millis() as u64)
     }
 
     /// Checks the results that were recovered from disk. Moves a result into the result cache if its write

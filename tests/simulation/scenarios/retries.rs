@@ -1,15 +1,18 @@
 //! Tests the deduplication of write attempts that arrive late, or are retried after the cluster has changed.
 
-use thrifty_p2p::diststore::TStoreSyncClient;
+use std::time::Duration;
+
+use thrifty_p2p::diststore::{TStoreSyncClient, Write};
 use thrifty_p2p::parallel::parallel_map;
 
+use super::updates::process;
 use crate::attempts::{attempt, write};
 use crate::cluster::{Cluster, call, client, stats};
 use crate::judge::Judge;
 use crate::kernel::Link::{DelaysCalls, Drops, Rejects};
-use crate::kernel::{self, Health, Host, ProcessId, eventually, ms, sleep, up_to};
+use crate::kernel::{self, Health, Host, ProcessId, eventually, ms, now, sleep, up_to};
 use crate::run::{simulate, simulate_seeds};
-use crate::scene::{CLIENT, NO_PULLS, NO_REPLICATION, Scene, next_call};
+use crate::scene::{CLIENT, NO_PULLS, NO_REPLICATION, Scene, next_call, owners};
 
 /// The first of `nodes` gets a write whose reply is lost. The client, which is returned, stands still.
 fn lose_reply<T: 'static>(
@@ -128,6 +131,48 @@ fn a_write_is_not_run_again_after_a_power_cut() {
         assert!(scene.read(1).is_some() && scene.put(1));
         scene.black_out();
         repeat(scene, writer);
+    });
+}
+
+#[test]
+fn a_node_that_restarts_soon_after_a_power_cut_runs_only_the_retries_that_began_after_it() {
+    simulate_seeds(4, |seed| {
+        let mode = ["continue", "stop"][seed as usize % 2];
+        let (mut scene, [primary, ..]) = Scene::of::<3>(&format!("--data --on-split {mode}"));
+        let before_the_cut = now();
+        sleep(ms(500));
+        scene.black_out();
+        sleep(ms(1_000));
+        let after_the_cut = now();
+        sleep(ms(500));
+        scene.kill(primary);
+        let restart = now();
+        scene.start(primary);
+        scene.settle();
+
+        let key = (0..)
+            .map(|nth| format!("retried{nth}"))
+            .find(|key| owners::<3>(key)[0] == primary)
+            .unwrap();
+        let generation = process(primary, primary).generation.unwrap();
+        let retry = |number, began: Duration| {
+            let write = Write {
+                is_retry: Some(true),
+                started: Some(-((restart - began).as_millis() as i64)),
+                ..write(number, &key, Some(b"retried"), None)
+            };
+            let reply = call(primary, |node| {
+                node.write_as_primary(vec![write], generation)
+            });
+            reply.unwrap().results.unwrap()[0].version
+        };
+        const PENDING: Option<i64> = Some(-2);
+        assert_eq!(retry(1, before_the_cut), PENDING);
+        assert!(
+            retry(2, after_the_cut) > Some(0),
+            "the later write has not run"
+        );
+        scene.finish();
     });
 }
 
