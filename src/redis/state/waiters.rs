@@ -196,21 +196,22 @@ impl Waiters {
     /// waiter's turn, and then also wakes the next takers.
     ///
     /// A waiter of the queue must let all earlier ones go first. A newcomer only has to leave them enough.
-    pub fn claim(&self, waiter: &Waiter, nth: usize, takers: usize) -> bool {
+    pub fn claim(&self, waiter: &Arc<Waiter>, nth: usize, takers: usize) -> bool {
         let mut queues = self.queues.lock();
         let Some(queue) = queues.by_key.get_mut(&waiter.queues[nth]) else {
             return true;
         };
-        let may_pass = if queue.remove(waiter.ticket) {
-            0
-        } else {
-            takers - 1
-        };
+        let was_queued = queue.remove(waiter.ticket);
+        let may_pass = if was_queued { 0 } else { takers - 1 };
         let asleep = queue.asleep.range(..waiter.ticket).map(|(it, _)| it);
         let mut earlier = queue.woken.range(..waiter.ticket).chain(asleep);
         let is_next = queue.len() <= may_pass || earlier.nth(may_pass).is_none();
         // Two waiters that must both hold back would otherwise keep waking each other.
         queue.wake(if is_next { takers - 1 } else { 1 });
+        // Its attempt may last a while longer, and later waiters must not pass it meanwhile.
+        if was_queued && !is_next {
+            queue.asleep.insert(waiter.ticket, waiter.clone());
+        }
         is_next
     }
 

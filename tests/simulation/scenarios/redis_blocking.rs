@@ -116,6 +116,20 @@ fn the_longest_waiters_get_the_items_of_a_push_and_the_others_go_on_waiting() {
 }
 
 #[test]
+fn waiters_that_wake_together_get_the_items_in_their_order() {
+    simulate_seeds(4, |seed| {
+        let _cluster = cluster_of(3, seed, "");
+        let streams = [(); 40].map(|()| block(1, "BLPOP q 0"));
+        for some in streams.chunks(5) {
+            call(2, "RPUSH q 0 1 2 3 4");
+            for (nth, stream) in some.iter().enumerate() {
+                assert_eq!(reply_within(stream, PROMPTLY), format!("[\"q, \"{nth}]"));
+            }
+        }
+    });
+}
+
+#[test]
 fn a_waiter_that_takes_from_another_key_leaves_the_item_to_the_next() {
     simulate_seeds(4, |seed| {
         let _cluster = cluster_of(3, seed, "");
