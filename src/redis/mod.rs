@@ -147,8 +147,8 @@ impl RedisServer {
 
     /// Serves `store` to Redis clients while `run_node` runs its node, and returns the result of `run_node`.
     ///
-    /// The port closes as soon as the node begins to leave. The store is still running then, so the commands in
-    /// progress get their real results instead of an unknown outcome.
+    /// The port closes as soon as the node begins to leave. The store runs until the port has drained, so the
+    /// commands in progress get their real results instead of an unknown outcome.
     ///
     /// These are the port's threads, and the queues between them. Answers come back through the same queues. A
     /// watchdog disconnects the clients that must reconnect, and stops the acceptor. A Sentinel has a thread for its

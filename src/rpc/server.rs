@@ -192,6 +192,11 @@ impl ServerHandle {
         self.state.stop_reading();
     }
 
+    /// Waits until a server that is being stopped has no connections, for at most [`ServerLimits::drain_timeout`].
+    pub(crate) fn wait_for_connections(&self) {
+        self.state.wait_for_connections();
+    }
+
     pub(crate) fn is_stopping(&self) -> bool {
         self.state.stopping.is_requested()
     }

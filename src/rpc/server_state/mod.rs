@@ -386,12 +386,17 @@ impl ServerState {
         }
     }
 
-    /// Waits for up to the drain timeout until all connections have finished, and then closes the rest.
+    /// Waits for up to the drain timeout until all connections have finished.
+    pub fn wait_for_connections(&self) {
+        let (closed, timeout) = (&self.closed, self.limits.drain_timeout);
+        closed.wait_while_for(&mut self.open.lock(), |open| !open.is_empty(), timeout);
+    }
+
+    /// Lets the connections finish for up to the drain timeout, and then closes the rest.
     pub fn drain(&self) {
         self.stop_reading();
-        let mut open = self.open.lock();
-        let (closed, timeout) = (&self.closed, self.limits.drain_timeout);
-        closed.wait_while_for(&mut open, |open| !open.is_empty(), timeout);
+        self.wait_for_connections();
+        let open = self.open.lock();
         for closer in open.connections() {
             let _ = closer.tcp.shutdown(Direction::Both);
         }

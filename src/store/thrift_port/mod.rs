@@ -225,6 +225,10 @@ impl LocatorHandler for StoreHandler {
             &self.members,
             &self.source,
         );
+        // The commands in progress need the store for their results. Without its result, a pop loses its item.
+        if let Some(port) = self.view.node.endpoint().redis_server.get() {
+            port.wait_for_connections();
+        }
     }
 
     fn stopped(&self) {

@@ -344,6 +344,28 @@ fn a_node_that_stops_delivers_what_it_is_popping_and_pops_nothing_further() {
 }
 
 #[test]
+fn a_node_that_has_handed_over_its_keys_still_finishes_its_pop() {
+    simulate_seeds(2, |seed| {
+        let cluster = cluster_of(4, seed, "");
+        let [primary, _, _, host] = owners("q");
+        call(host, "RPUSH q x");
+        // The first attempt of the write times out long after the handoff, and the second one succeeds.
+        cluster.spoil(
+            &[host],
+            &[primary],
+            Link::DelaysCalls("write_as_primary", ms(4_000)),
+        );
+        let popping = send(host, "BLPOP q 0");
+        next_call("write_as_primary");
+        cluster.interrupt(host);
+        sleep(ms(2_000));
+        cluster.heal();
+        assert_eq!(reply_within(&popping, ms(15_000)), "[\"q, \"x]");
+        assert_eq!(cluster.wait_for_end(host), 0);
+    });
+}
+
+#[test]
 fn a_node_that_cannot_serve_lets_its_waiters_go_and_the_others_keep_theirs() {
     simulate(2, || {
         let cluster = cluster_of(3, 1, "");
