@@ -383,7 +383,7 @@ pub fn anonymous_kilobytes(node: &NodeProcess) -> u64 {
     memory_kilobytes(node, "RssAnon")
 }
 
-/// The largest resident memory that the node ever had.
+/// The largest resident memory that the node ever had. Linux counts it inexactly, so it can fall a little.
 pub fn peak_kilobytes(node: &NodeProcess) -> u64 {
     memory_kilobytes(node, "VmHWM")
 }

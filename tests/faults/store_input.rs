@@ -481,7 +481,7 @@ fn strings_that_exceed_the_message_size_together_close_their_connection() {
     );
     assert!(sent < STRINGS as usize, "all of it was accepted");
     target.node().wait_for("the message is too large");
-    let grown = peak_kilobytes(target.node()) - before;
+    let grown = peak_kilobytes(target.node()).saturating_sub(before);
     eprintln!("{sent} strings sent, {grown} kB more were resident");
     assert!(grown < 40 * 1024, "{grown} kB more were resident");
     target.check_join();

@@ -46,7 +46,7 @@ fn assert_within<'a>(
     let growth = Vec::from_iter(
         before
             .iter()
-            .map(|(node, before)| (peak_kilobytes(node) - before) / 1024),
+            .map(|(node, before)| peak_kilobytes(node).saturating_sub(*before) / 1024),
     );
     println!("the peaks have grown by {growth:?} MiB");
     assert!(growth.iter().all(|growth| *growth <= mebibytes));
