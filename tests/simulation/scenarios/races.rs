@@ -3,7 +3,7 @@
 use thrifty_p2p::diststore::{Phase, TStoreSyncClient};
 
 use crate::attempts::write;
-use crate::cluster::{call, client, stats};
+use crate::cluster::{call, client, location, stats};
 use crate::judge::Judge;
 use crate::kernel::Link::{Delays, DelaysCalls, Drops, Rejects};
 use crate::kernel::{self, Trap, any, below, eventually, ms, sleep, up_to};
@@ -85,32 +85,39 @@ fn a_tombstone_of_a_long_split_stays_until_the_store_knows_who_has_returned() {
 
 #[test]
 fn a_joiner_waits_for_a_primary_of_a_placement_that_it_has_never_had() {
-    simulate_seeds(6, |seed| {
+    simulate_seeds(12, |seed| {
         let (mut scene, [joins, dies, before, slow]) = Scene::before_join("");
         scene.delete(dies);
         scene.write_neighbor(dies);
-        // It learns of the death and the join at once, and gives its list of placements to the joiner.
+        // It learns of the death and the next change at once, and gives its list of placements to the joiner.
         let trap = Trap::set(slow, "", "::Rebalance");
         scene.kill(dies);
         scene.begin(&[before], Judge::delete);
         while next_call("replicate").0 != before {}
         let rounds = Trap::set(before, "stalled writes", PENDING);
         rounds.catch();
-        if seed % 2 == 0 {
-            scene.interrupt(before);
-        }
         scene.spoil(
             &[joins, before],
             &[joins, before],
             DelaysCalls("rebalance_status", ms(400)),
         );
-        scene.start(joins);
+        let leaves = seed % 2 == 0;
+        if leaves {
+            scene.interrupt(before);
+        } else {
+            scene.start(joins);
+        }
         sleep(ms(200));
         drop(trap);
+        if leaves {
+            sleep(ms(50));
+            scene.start_with(joins, &format!("-h {}", location(slow)));
+            sleep(ms(100));
+        }
         scene.begin(&[joins], Judge::put);
         sleep(ms(2_000));
         drop(rounds);
-        assert!(seed % 2 == 1 || scene.wait_for_end(before) == 0);
+        assert!(!leaves || scene.wait_for_end(before) == 0);
         scene.finish();
     });
 }

@@ -129,7 +129,7 @@ fn a_dead_coordinator_holds_its_keys_no_longer_than_a_failover() {
 
 #[test]
 fn no_key_has_its_old_value_once_another_has_shown_the_new_one() {
-    simulate(2, || {
+    simulate(12, || {
         let (cluster, one, other) = with_two_keys("");
         let _stream = begin_locking(&cluster, &one, &other, ms(2));
         cluster.spoil(&[1], &[3], Link::DelaysCalls("update_as_primary", ms(35)));
