@@ -148,6 +148,15 @@ impl Queue {
         Ok(())
     }
 
+    /// Waits for the rounds that a node is running on this queue. The script queues behind them, and wakes nobody.
+    fn wait_for_rounds(&self, host: Host) {
+        let key = &self.key;
+        _ = call(
+            host,
+            &format!("EVAL redis.call('EXISTS',unpack(KEYS)) 2 {key} {key}:low"),
+        );
+    }
+
     /// Returns the jobs that wait, and those that the queue has recorded as taken.
     fn contents(&self, host: Host) -> Option<[Vec<usize>; 2]> {
         let read = |command: String| {
@@ -271,8 +280,13 @@ impl Queues {
             };
             let first = oldest();
             let moves_on = || first.is_none() || oldest() != first || !has_waiter();
+            if eventually(ms(2_000), moves_on) {
+                continue;
+            }
+            // An attempt that has lost a reply in a fault goes on until its timeout. Its waiter is not asleep.
+            hosts.iter().for_each(|host| queue.wait_for_rounds(*host));
             assert!(
-                eventually(ms(3_000), moves_on),
+                eventually(ms(1_000), moves_on),
                 "a waiter sleeps beside job {first:?} in {}",
                 queue.key
             );
