@@ -112,7 +112,7 @@ def expect_item(waiter: Connection) -> None:
 
 
 def wake_up(servers: list[Server], seconds: float) -> list[str]:
-    """Times the way from a push at the first server to a waiter at the last, and divides it by a `SET`."""
+    """Returns how long an item takes from the first server to a waiter at the last, also in `SET`s."""
     pusher, waiter = Connection(servers[0].port), Connection(servers[-1].port)
     wakes: list[float] = []
     sets: list[float] = []

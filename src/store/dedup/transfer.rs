@@ -175,8 +175,8 @@ impl Deduplicator {
         self.note_restore(self.view.started);
     }
 
-    /// Keeps the later of two restores. A time since the start of this store is final, because each node that
-    /// passes it on makes it a little later.
+    /// Keeps the later of two restores, unless the known restore is from the lifetime of this store. That time is
+    /// then more accurate than a peer's report, which the network delays.
     fn note_restore(&self, at: Instant) {
         let mut known = self.restored_at.lock();
         if *known < Some(self.view.started) {
