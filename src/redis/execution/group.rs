@@ -23,7 +23,7 @@ use crate::base::collector::Slot;
 use crate::base::refusal::{RefusalKind, StoreError};
 use crate::protocol::placement::KeyBytes;
 use crate::protocol::request::WriteRequest;
-use crate::redis::commands::operation::{Effect, OnExpiry, Operation};
+use crate::redis::commands::operation::{OnExpiry, Operation};
 use crate::redis::pubsub::announcement::Announcement;
 use crate::redis::state::service::Service;
 use crate::redis::wire::reply::Reply;
@@ -321,10 +321,9 @@ impl Group {
                 return self.report(vec![Progress::Refused]);
             }
         }
-        // The writes to a collection fail together, because a round for each of them would take quadratic time.
-        if tasks > 1 && !is_fault && (!round.has_collection || !self.only_writes(&round.progress)) {
-            self.single_rounds = tasks;
-            return;
+        // The additions to a collection fail together, because a round for each of them would take quadratic time.
+        if tasks > 1 && !is_fault && (!round.has_collection || !self.only_adds(&round.progress)) {
+            return self.separate(round.progress.len());
         }
         let error = Reply::from(error);
         let failed = round.progress.into_iter().map(|progress| match progress {
@@ -335,6 +334,21 @@ impl Group {
             unanswered => unanswered,
         });
         self.report(failed.collect());
+    }
+
+    /// Gives each of the first `count` jobs a round of its own. A job with several tasks goes back to its connection to
+    /// be divided, because this group may end before the rest of those tasks return to it.
+    fn separate(&mut self, count: usize) {
+        let refused = Vec::from_iter(self.jobs.drain(..count));
+        self.single_rounds = 0;
+        for waiting in refused.into_iter().rev() {
+            if waiting.job.tasks.len() > 1 {
+                waiting.progress.fill(Some(Progress::Refused));
+            } else {
+                self.jobs.push_front(waiting);
+                self.single_rounds += 1;
+            }
+        }
     }
 
     /// Ends all jobs with an error. None of their tasks has taken effect.
@@ -349,11 +363,11 @@ impl Group {
         self.jobs.iter().map(|waiting| &waiting.job)
     }
 
-    /// Returns true if all answered tasks are plain writes, so that none of them reads or makes room.
-    fn only_writes(&self, progress: &[Progress]) -> bool {
+    /// Returns true if all answered tasks add items. Any other task, such as a pop, might succeed by itself.
+    fn only_adds(&self, progress: &[Progress]) -> bool {
         let jobs = self.jobs().zip(progress);
         let mut tasks = jobs.flat_map(|(job, progress)| &job.tasks[..replies_of(progress).len()]);
-        tasks.all(|(_, task)| task.operation().map(Operation::effect) == Some(Effect::Write))
+        tasks.all(|(_, task)| matches!(task.operation(), Some(Operation::Addition(..))))
     }
 
     fn is_watched(&self) -> bool {

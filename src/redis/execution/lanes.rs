@@ -19,6 +19,8 @@ pub(super) struct Lane {
     pub max_direct: usize,
     /// The most tasks in the next job. If each round answers only a few, offering all would take quadratic time.
     pub max_job: usize,
+    /// True once the store has refused a job. Later jobs then begin small, because they may well be refused too.
+    pub was_refused: bool,
     /// What has [overtaken](super::task::Job::overtaken) the next task, once the lane has been held back.
     pub overtaken: Option<Vec<KeyBytes>>,
 }
@@ -30,6 +32,7 @@ impl Lane {
             done: 0,
             max_direct: usize::MAX,
             max_job: usize::MAX,
+            was_refused: false,
             overtaken: None,
         }
     }

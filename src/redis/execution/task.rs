@@ -212,6 +212,6 @@ pub(crate) enum Progress {
     TooEarly,
     /// Its first task lacks memory.
     NeedsMemory(Shortfall),
-    /// The store has refused to write its keys together, but may accept them in smaller parts.
+    /// The store has refused to write its tasks or its keys together, but may accept them in smaller parts.
     Refused,
 }

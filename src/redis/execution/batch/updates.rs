@@ -16,7 +16,7 @@ use crate::redis::state::service::Service;
 use crate::redis::wire::reply::Reply;
 use crate::redis::workers::Effort;
 
-/// A job may always have this many tasks.
+/// A job may always have this many tasks, unless an earlier job of its lane was refused.
 const MIN_JOB: usize = 1024;
 
 impl Batch {
@@ -124,7 +124,8 @@ impl Batch {
     pub(super) fn finish_update(&mut self, service: &Service, mut lane: Lane, progress: Progress) {
         match progress {
             Progress::Answered(replies) => {
-                (lane.max_job, lane.overtaken) = (MIN_JOB.max(2 * replies.len()), None);
+                let least = if lane.was_refused { 1 } else { MIN_JOB };
+                (lane.max_job, lane.overtaken) = (least.max(2 * replies.len()), None);
                 for reply in replies {
                     self.answer_command(&mut lane, reply);
                 }
@@ -152,7 +153,7 @@ impl Batch {
     /// Replaces the rest of a lane that cannot run together by smaller stages.
     pub(super) fn take_apart(&mut self, service: &Service, mut lane: Lane) {
         if !self.is_together {
-            lane.max_job = 1;
+            (lane.max_job, lane.was_refused) = (1, true);
             return self.keep_unfinished(lane);
         }
         let rest = lane.next()..self.stage.end;
