@@ -110,13 +110,13 @@ impl Shortages {
     pub fn check(
         &self,
         key: Key<'_>,
-        needs_memory: bool,
+        needs_memory: impl Fn() -> bool,
         routing: &Routing,
     ) -> Result<(), StoreError> {
         for (node, shortage) in self.0.iter() {
             let reason = match shortage {
                 Shortage::Disk(reason) => reason,
-                Shortage::Memory(reason) if needs_memory => reason,
+                Shortage::Memory(reason) if needs_memory() => reason,
                 Shortage::Memory(_) | Shortage::Brief => continue,
             };
             if routing.is_owner(node, key) {

@@ -8,6 +8,9 @@
 //! Background threads free memory, and a fast writer can outrun them. While one of them can evict or promises
 //! [`Relief`], the node refuses nothing. It accepts the writes that take it over the limit, and then says that it is
 //! *making room*. The primaries hold further writes back until it is below the limit again.
+//!
+//! Delivering a stream's entry to a consumer group takes memory until the entry is acknowledged. A backlog that has
+//! filled the node could thus never be consumed, so such writes may use a *reserve* above the limit.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
@@ -33,6 +36,9 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Eviction keeps the memory limit divided by this number free, so that writes seldom have to wait.
 const HEADROOM_DIVISOR: usize = 16;
+
+/// The reserve for deliveries is the memory limit divided by this number.
+const RESERVE_DIVISOR: usize = 32;
 
 /// No write waits for the expiry of less than the memory divided by this number.
 pub(crate) const TRICKLE_DIVISOR: usize = 50;
@@ -184,6 +190,18 @@ impl MemoryBudget {
         usage.values += new.values.saturating_sub(old.values);
         usage.tombstones = usage.tombstones.max(tombstones);
         Ok(())
+    }
+
+    /// Works like [`admit`](MemoryBudget::admit) for a delivery that it has refused. Returns false if the delivery does
+    /// not fit into the reserve either.
+    pub fn admit_to_reserve(&self, usage: &mut Usage, old: Usage, new: Usage) -> bool {
+        let (limit, used) = (self.present_limit(), self.counted(*usage));
+        let growth = new.values.saturating_sub(old.values);
+        if (used + growth).saturating_sub(limit) > limit / RESERVE_DIVISOR {
+            return false;
+        }
+        usage.values += growth;
+        true
     }
 
     /// Returns the refusal that writes receive if the memory is full, or else `None`.

@@ -5,6 +5,7 @@
 
 mod awaited_keys;
 mod catalog;
+mod deliveries;
 pub(super) mod hints;
 pub(super) mod key_locks;
 pub(super) mod key_log;
@@ -268,11 +269,7 @@ impl Storage {
                 self.disk().check_room(Need::Deletion)?;
                 continue;
             }
-            let value = match Intent::of(Some(entry)) {
-                Some(intent) => intent.new_value(),
-                None => entry.value.as_deref(),
-            };
-            if let Err(refusal) = self.check_room_for_value(used, key, value, entry.attachment()) {
+            if let Err(refusal) = self.check_room_for_value(used, key, entry) {
                 // The release of an intent needs no more room than the intent has.
                 if Intent::of(self.table.read(key).as_ref()).is_none() {
                     return Err(refusal);
@@ -288,9 +285,9 @@ impl Storage {
         &self,
         used: &mut Usage,
         key: Key<'_>,
-        value: Option<&[u8]>,
-        attachment: Option<&Attachment>,
+        entry: &Entry,
     ) -> Result<(), StoreError> {
+        let value = written_value(entry);
         let length = value.map_or(0, <[u8]>::len);
         self.disk()
             .check_room(value.map_or(Need::Deletion, |_| Need::Value))?;
@@ -312,15 +309,33 @@ impl Storage {
             self.limits.check_sizes(key.bytes.len(), length)?;
         }
         if let Some(container) = self.memory.container() {
-            let written = length + attachment.map_or(0, Attachment::patch_len);
+            let written = length + entry.attachment().map_or(0, Attachment::patch_len);
             container.check_value(written, self.memory.counted(*used), stored_size)?;
         }
         // The check costs a lookup in the table, which is wasted if there is no memory limit.
         if self.memory.limit().is_some() {
             let (old, new) = (self.table.usage_of(key), Usage::of_value(key, value));
-            self.memory.admit(used, old, new)?;
+            if let Err(refusal) = self.memory.admit(used, old, new) {
+                if !self.is_delivery(key, entry) {
+                    return Err(refusal);
+                }
+                if !self.memory.admit_to_reserve(used, old, new) {
+                    return Err(RefusalKind::OutOfSpace.because(format!(
+                        "{}; a stream's consumer can instead acknowledge entries, or ask for a smaller COUNT",
+                        refusal.reason()
+                    )));
+                }
+            }
         }
         Ok(())
+    }
+
+    /// Returns true if `entry` [delivers](deliveries) the entries of the stream that this node holds in `key`.
+    pub fn is_delivery(&self, key: Key<'_>, entry: &Entry) -> bool {
+        let (Some(stored), Some(value)) = (self.table.read(key), written_value(entry)) else {
+            return false;
+        };
+        deliveries::is_delivery(&stored, value, entry.attachment())
     }
 
     /// Fails if the memory is full and receipts have used up their allowance. The primaries accept every receipt, so
@@ -355,6 +370,14 @@ impl Storage {
             }
         }
         self.disk().check_room(Need::Page(bytes)).is_ok()
+    }
+}
+
+/// Returns the value that an entry writes. An intent counts as its new value.
+fn written_value(entry: &Entry) -> Option<&[u8]> {
+    match Intent::of(Some(entry)) {
+        Some(intent) => intent.new_value(),
+        None => entry.value.as_deref(),
     }
 }
 

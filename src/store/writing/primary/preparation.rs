@@ -265,7 +265,10 @@ impl Primary {
             return Err(RefusalKind::Unavailable.because(GAP_IS_FULL));
         }
         if demand != Demand::Nothing {
-            let needs_memory = demand == Demand::DiskAndMemory;
+            // A full replica still has its reserve for deliveries.
+            let is_delivery = |(key, entry)| self.storage.is_delivery(key, entry);
+            let needs_memory =
+                || demand == Demand::DiskAndMemory && !writes.entries().all(is_delivery);
             batch
                 .shortages
                 .check(writes.key(), needs_memory, &batch.routing)?;
