@@ -20,6 +20,7 @@ mod forwarded_ports;
 mod founders;
 mod founding;
 mod full_disks;
+mod full_queues;
 mod gaps;
 mod half_alive;
 mod identity;
