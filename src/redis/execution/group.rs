@@ -106,7 +106,7 @@ pub(crate) struct Group {
     /// How long the last write took to compute.
     pub computing_time: Duration,
     tentative: Option<Tentative>,
-    /// This many rounds take only one task. A refused write does not say which of its tasks is to blame.
+    /// This many rounds take only one job. A refused write does not say which of its jobs is to blame.
     single_rounds: usize,
     /// True once a task has wanted a key that it had not named.
     has_strayed: bool,
@@ -305,11 +305,11 @@ impl Group {
     }
 
     fn on_refused(&mut self, round: Tentative, error: StoreError) {
-        let (tasks, is_fault) = (
-            round.progress.iter().flat_map(replies_of).count(),
-            is_cluster_fault(&error),
-        );
-        if round.is_on_several_keys && !is_fault {
+        let is_fault = is_cluster_fault(&error);
+        // The additions to a collection fail together, because a round for each of them would take quadratic time.
+        let fails_together =
+            !round.is_on_several_keys && round.has_collection && self.only_adds(&round.progress);
+        if !is_fault && !fails_together {
             // Even a job that was interrupted may have added the keys for which the round is refused.
             if self.jobs.len() > 1 && self.single_rounds == 0 {
                 self.single_rounds = round.progress.len().max(1);
@@ -321,10 +321,6 @@ impl Group {
                 return self.report(vec![Progress::Refused]);
             }
         }
-        // The additions to a collection fail together, because a round for each of them would take quadratic time.
-        if tasks > 1 && !is_fault && (!round.has_collection || !self.only_adds(&round.progress)) {
-            return self.separate(round.progress.len());
-        }
         let error = Reply::from(error);
         let failed = round.progress.into_iter().map(|progress| match progress {
             Progress::Answered(replies) if is_fault => {
@@ -334,21 +330,6 @@ impl Group {
             unanswered => unanswered,
         });
         self.report(failed.collect());
-    }
-
-    /// Gives each of the first `count` jobs a round of its own. A job with several tasks goes back to its connection to
-    /// be divided, because this group may end before the rest of those tasks return to it.
-    fn separate(&mut self, count: usize) {
-        let refused = Vec::from_iter(self.jobs.drain(..count));
-        self.single_rounds = 0;
-        for waiting in refused.into_iter().rev() {
-            if waiting.job.tasks.len() > 1 {
-                waiting.progress.fill(Some(Progress::Refused));
-            } else {
-                self.jobs.push_front(waiting);
-                self.single_rounds += 1;
-            }
-        }
     }
 
     /// Ends all jobs with an error. None of their tasks has taken effect.
@@ -363,7 +344,7 @@ impl Group {
         self.jobs.iter().map(|waiting| &waiting.job)
     }
 
-    /// Returns true if all answered tasks add items. Any other task, such as a pop, might succeed by itself.
+    /// Returns true if all answered tasks add items. A pop or an `EXPIRE` must not fail with those.
     fn only_adds(&self, progress: &[Progress]) -> bool {
         let jobs = self.jobs().zip(progress);
         let mut tasks = jobs.flat_map(|(job, progress)| &job.tasks[..replies_of(progress).len()]);
@@ -446,7 +427,7 @@ impl Group {
             let is_full = evaluation.workspace.tally.computed_bytes > BYTES_PER_ROUND
                 || (evaluation.workspace.len() > KEYS_PER_ROUND
                     && !are_adjacent(&job.tasks, replies.len()))
-                || self.single_rounds > 0;
+                || (self.single_rounds > 0 && replies.is_empty());
             if !is_first && (is_full || (may_pause && evaluation.script_time > ROUND_TIME)) {
                 break;
             }
