@@ -3704,6 +3704,8 @@ pub struct NodeStats {
   pub size_warnings: Option<Vec<String>>,
   /// A sentence if clients have used this node as a job queue, and the cluster runs with `--on-split continue`.
   pub queue_warnings: Option<Vec<String>>,
+  /// False if the node is so far above its memory limit that it refuses even to deliver the entries of streams.
+  pub has_reserve: Option<bool>,
 }
 
 impl NodeStats {
@@ -3751,6 +3753,7 @@ impl NodeStats {
       denials: None,
       size_warnings: None,
       queue_warnings: None,
+      has_reserve: None,
     }
   }
 }
@@ -3800,6 +3803,7 @@ impl TSerializable for NodeStats {
     let mut f_52: Option<Vec<String>> = None;
     let mut f_53: Option<Vec<String>> = None;
     let mut f_54: Option<Vec<String>> = None;
+    let mut f_55: Option<bool> = None;
     loop {
       let field_ident = i_prot.read_field_begin()?;
       if field_ident.field_type == TType::Stop {
@@ -4042,6 +4046,10 @@ impl TSerializable for NodeStats {
           i_prot.read_list_end()?;
           f_54 = Some(val);
         },
+        55 => {
+          let val = i_prot.read_bool()?;
+          f_55 = Some(val);
+        },
         _ => {
           i_prot.skip(field_ident.field_type)?;
         },
@@ -4092,6 +4100,7 @@ impl TSerializable for NodeStats {
       denials: f_52,
       size_warnings: f_53,
       queue_warnings: f_54,
+      has_reserve: f_55,
     };
     Ok(ret)
   }
@@ -4353,6 +4362,11 @@ impl TSerializable for NodeStats {
       o_prot.write_list_end()?;
       o_prot.write_field_end()?
     }
+    if let Some(fld_var) = self.has_reserve {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 55))?;
+      o_prot.write_bool(fld_var)?;
+      o_prot.write_field_end()?
+    }
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
   }
@@ -4403,6 +4417,7 @@ impl Default for NodeStats {
       denials: Some(Vec::new()),
       size_warnings: Some(Vec::new()),
       queue_warnings: Some(Vec::new()),
+      has_reserve: Some(false),
     }
   }
 }

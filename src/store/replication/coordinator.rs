@@ -203,7 +203,7 @@ impl Coordinator {
                         // a rollback has reached them.
                         let is_rolling_back = writes.give_up(error.clone(), &routing);
                         self.full_replicas
-                            .on_rejected(replica, &error, is_rolling_back);
+                            .on_rejected(replica, writes, &error, is_rolling_back);
                         may_retry_soon &= is_rolling_back;
                     }
                     // The write stays unacknowledged, and is sent again after the two nodes have exchanged their

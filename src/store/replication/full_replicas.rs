@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 
+use super::key_writes::KeyWrites;
 use crate::base::refusal::{RefusalKind, StoreError};
 use crate::diststore::{ReplicateResult, TStoreSyncClient};
 use crate::protocol::placement::{Key, ProcessId};
@@ -21,8 +22,8 @@ use crate::store::rebalance::Routing;
 enum Shortage {
     /// Every value needs room on the disk.
     Disk(String),
-    /// Only a value that is new or longer than before needs memory.
-    Memory(String),
+    /// Only a value that is new or longer than before needs memory. A delivery can still use the replica's reserve.
+    Memory { reason: String, has_reserve: bool },
     /// The replica is above its memory limit, but is making room.
     Brief,
 }
@@ -32,14 +33,27 @@ enum Shortage {
 pub(crate) struct FullReplicas(ArcSwap<BTreeMap<ProcessId, Shortage>>);
 
 impl FullReplicas {
-    /// Records that a replica has rejected a write with `error`. A lack of memory matters only if the write
+    /// Records that a replica has rejected `writes` with `error`. A lack of memory matters only if the writes
     /// could not be rolled back. Otherwise the replica can judge each write by itself.
-    pub fn on_rejected(&self, replica: &ProcessId, error: &StoreError, is_rolling_back: bool) {
+    pub fn on_rejected(
+        &self,
+        replica: &ProcessId,
+        writes: &KeyWrites,
+        error: &StoreError,
+        is_rolling_back: bool,
+    ) {
         let reason = error.reason().to_owned();
         if error.is_disk_full() {
             self.set(replica, Some(Shortage::Disk(reason)));
         } else if error.kind() == RefusalKind::OutOfSpace && !is_rolling_back {
-            self.set(replica, Some(Shortage::Memory(reason)));
+            let has_reserve = !writes.is_delivery();
+            self.set(
+                replica,
+                Some(Shortage::Memory {
+                    reason,
+                    has_reserve,
+                }),
+            );
         }
     }
 
@@ -75,7 +89,12 @@ impl FullReplicas {
             let shortage = stats.ok().and_then(|stats| {
                 let disk = stats.full_disk.map(Shortage::Disk);
                 let brief = (stats.is_making_room == Some(true)).then_some(Shortage::Brief);
-                disk.or(stats.full_memory.map(Shortage::Memory)).or(brief)
+                let has_reserve = stats.has_reserve == Some(true);
+                let memory = stats.full_memory.map(|reason| Shortage::Memory {
+                    reason,
+                    has_reserve,
+                });
+                disk.or(memory).or(brief)
             });
             self.set(node, shortage);
         }
@@ -109,17 +128,20 @@ impl Shortages {
     /// Fails with `OutOfSpace` if another replica is known to have no room for the values of `writes`.
     pub fn check(
         &self,
-        key: Key<'_>,
-        needs_memory: impl Fn() -> bool,
+        writes: &KeyWrites,
+        needs_memory: bool,
         routing: &Routing,
     ) -> Result<(), StoreError> {
         for (node, shortage) in self.0.iter() {
             let reason = match shortage {
                 Shortage::Disk(reason) => reason,
-                Shortage::Memory(reason) if needs_memory() => reason,
-                Shortage::Memory(_) | Shortage::Brief => continue,
+                Shortage::Memory { has_reserve, .. } if *has_reserve && writes.is_delivery() => {
+                    continue;
+                }
+                Shortage::Memory { reason, .. } if needs_memory => reason,
+                Shortage::Memory { .. } | Shortage::Brief => continue,
             };
-            if routing.is_owner(node, key) {
+            if routing.is_owner(node, writes.key()) {
                 return Err(RefusalKind::OutOfSpace.because(format!("{}: {reason}", node.location)));
             }
         }

@@ -54,6 +54,7 @@ use crate::protocol::request::{WriteId, WriteOutcome};
 use crate::protocol::versions::{Entry, Value, rollback_of};
 use crate::store::rebalance::{Routing, WriteTicket};
 use crate::store::replicated_write::{PendingWrite, Sum};
+use crate::store::storage::deliveries::is_delivery;
 use crate::store::storage::pending_writes::PendingEntry;
 
 /// The reason for refusing a conditional write that raced with a write by another node.
@@ -266,6 +267,18 @@ impl KeyWrites {
         let size = |entry: &Entry| entry.value.as_ref().map(Value::size);
         let previous = before.as_ref().and_then(size);
         self.entries().any(|(_, entry)| size(entry) > previous)
+    }
+
+    /// Returns true if these new writes only [deliver](crate::store::storage::deliveries) the entries of a stream.
+    pub(crate) fn is_delivery(&self) -> bool {
+        let State::Writing {
+            before: Some(before),
+            ..
+        } = &self.state
+        else {
+            return false;
+        };
+        self.entries().all(|(_, entry)| is_delivery(before, entry))
     }
 
     /// Returns the key that is being written.

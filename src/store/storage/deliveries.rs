@@ -3,15 +3,19 @@
 //!
 //! A replica gets values and not commands, so it compares the value with the one that it has stored.
 
+use super::written_value;
 use crate::protocol::collections::stream::Stream;
 use crate::protocol::collections::{Collection, Kind};
 use crate::protocol::large::{Attachment, Link};
 use crate::protocol::versions::Entry;
 
-/// Returns true if `stored` is a stream, and `value` is that stream without any new entries.
+/// Returns true if `stored` holds a stream, and `written` holds that stream without any new entries.
 ///
-/// A large value whose content has not been attached yet passes too. It is checked again once it has its content.
-pub(super) fn is_delivery(stored: &Entry, value: &[u8], attachment: Option<&Attachment>) -> bool {
+/// A large value also passes while its content is missing. The replica repeats the check with the content.
+pub(crate) fn is_delivery(stored: &Entry, written: &Entry) -> bool {
+    let (Some(value), attachment) = (written_value(written), written.attachment()) else {
+        return false;
+    };
     let stream = stored.value.as_deref();
     let Some(before) = stream.and_then(|it| entries_added(it, stored.attachment())) else {
         return false;

@@ -192,16 +192,20 @@ impl MemoryBudget {
         Ok(())
     }
 
-    /// Works like [`admit`](MemoryBudget::admit) for a delivery that it has refused. Returns false if the delivery does
-    /// not fit into the reserve either.
+    /// Admits a delivery that [`admit`](MemoryBudget::admit) has refused, and adds its growth to `usage`. Returns false
+    /// if the delivery does not fit into the reserve either.
     pub fn admit_to_reserve(&self, usage: &mut Usage, old: Usage, new: Usage) -> bool {
-        let (limit, used) = (self.present_limit(), self.counted(*usage));
         let growth = new.values.saturating_sub(old.values);
-        if (used + growth).saturating_sub(limit) > limit / RESERVE_DIVISOR {
+        if !self.has_reserve_for(growth, *usage) {
             return false;
         }
         usage.values += growth;
         true
+    }
+
+    pub fn has_reserve_for(&self, growth: usize, usage: Usage) -> bool {
+        let limit = self.present_limit();
+        (self.counted(usage) + growth).saturating_sub(limit) <= limit / RESERVE_DIVISOR
     }
 
     /// Returns the refusal that writes receive if the memory is full, or else `None`.

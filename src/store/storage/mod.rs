@@ -5,7 +5,7 @@
 
 mod awaited_keys;
 mod catalog;
-mod deliveries;
+pub(super) mod deliveries;
 pub(super) mod hints;
 pub(super) mod key_locks;
 pub(super) mod key_log;
@@ -23,6 +23,7 @@ use log::warn;
 
 use self::awaited_keys::AwaitedKeys;
 use self::catalog::Catalog;
+use self::deliveries::is_delivery;
 use self::hints::Hints;
 use self::key_locks::KeyLocks;
 use self::memory::MemoryBudget;
@@ -316,7 +317,8 @@ impl Storage {
         if self.memory.limit().is_some() {
             let (old, new) = (self.table.usage_of(key), Usage::of_value(key, value));
             if let Err(refusal) = self.memory.admit(used, old, new) {
-                if !self.is_delivery(key, entry) {
+                let stored = self.table.read(key);
+                if !stored.is_some_and(|stored| is_delivery(&stored, entry)) {
                     return Err(refusal);
                 }
                 if !self.memory.admit_to_reserve(used, old, new) {
@@ -328,14 +330,6 @@ impl Storage {
             }
         }
         Ok(())
-    }
-
-    /// Returns true if `entry` [delivers](deliveries) the entries of the stream that this node holds in `key`.
-    pub fn is_delivery(&self, key: Key<'_>, entry: &Entry) -> bool {
-        let (Some(stored), Some(value)) = (self.table.read(key), written_value(entry)) else {
-            return false;
-        };
-        deliveries::is_delivery(&stored, value, entry.attachment())
     }
 
     /// Fails if the memory is full and receipts have used up their allowance. The primaries accept every receipt, so
@@ -350,6 +344,11 @@ impl Storage {
     /// Returns the refusal that writes receive if the memory is full, or else `None`.
     pub fn full_memory(&self) -> Option<StoreError> {
         self.memory.full(self.table.usage())
+    }
+
+    /// Returns true unless the reserve for deliveries is used up.
+    pub fn has_reserve(&self) -> bool {
+        self.memory.has_reserve_for(1, self.table.usage())
     }
 
     /// Returns true if this node is above its memory limit, but not for long.

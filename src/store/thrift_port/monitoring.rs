@@ -195,6 +195,7 @@ pub(super) fn node_stats(store: &Store, count_primary: bool) -> wire::NodeStats 
         stops_on_split: routing.replicas().map(|_| routing.stops_on_split()),
         full_disk: store.storage.disk().full().map(String::from),
         full_memory: store.storage.full_memory().map(String::from),
+        has_reserve: Some(store.storage.has_reserve()),
         is_making_room: Some(store.storage.is_making_room()),
         evicted_keys: store.evictor.evicted().map(|count| count as i64),
         keeps_tombstones_for: store.clearance.holdup(),

@@ -607,6 +607,8 @@ struct NodeStats {
     53: optional list<string> size_warnings,
     /** A sentence if clients have used this node as a job queue, and the cluster runs with `--on-split continue`. */
     54: optional list<string> queue_warnings,
+    /** False if the node is so far above its memory limit that it refuses even to deliver the entries of streams. */
+    55: optional bool has_reserve,
 }
 
 /** What one node holds for a key. */

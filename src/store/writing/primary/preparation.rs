@@ -265,13 +265,10 @@ impl Primary {
             return Err(RefusalKind::Unavailable.because(GAP_IS_FULL));
         }
         if demand != Demand::Nothing {
-            // A full replica still has its reserve for deliveries.
-            let is_delivery = |(key, entry)| self.storage.is_delivery(key, entry);
-            let needs_memory =
-                || demand == Demand::DiskAndMemory && !writes.entries().all(is_delivery);
+            let needs_memory = demand == Demand::DiskAndMemory;
             batch
                 .shortages
-                .check(writes.key(), needs_memory, &batch.routing)?;
+                .check(writes, needs_memory, &batch.routing)?;
         }
         self.storage
             .check_room(&mut batch.used_bytes, writes.entries())

@@ -1087,6 +1087,7 @@ class NodeStats(TBase):
      - denials: A sentence for each kind of request or login that the node has denied within the last hour.
      - size_warnings: A sentence for each of the largest collections that are near their limit and have this node as primary.
      - queue_warnings: A sentence if clients have used this node as a job queue, and the cluster runs with `--on-split continue`.
+     - has_reserve: False if the node is so far above its memory limit that it refuses even to deliver the entries of streams.
 
     """
 
@@ -1133,10 +1134,11 @@ class NodeStats(TBase):
         'denials',
         'size_warnings',
         'queue_warnings',
+        'has_reserve',
     )
 
 
-    def __init__(self, keys=None, primary_keys=None, bytes=None, replicas=None, phase=None, serving=None, keys_received=None, placement_id=None, server=None, silent=None, silent_for=None, superseded=None, cut_links=None, is_stopped=None, stops_on_split=None, program=None, missing=None, full_disk=None, out_of_service=None, fault=None, stalled_by=None, certificate_expires_at=None, tls_warnings=None, full_memory=None, node_id=None, node_age=None, outdated=None, side_keys=None, lacks_keys=None, evicted_keys=None, is_making_room=None, keeps_tombstones_for=None, users_digest=None, access_warnings=None, redis_refusals=None, redis=None, history=None, waiting=None, cluster_size=None, denials=None, size_warnings=None, queue_warnings=None,):
+    def __init__(self, keys=None, primary_keys=None, bytes=None, replicas=None, phase=None, serving=None, keys_received=None, placement_id=None, server=None, silent=None, silent_for=None, superseded=None, cut_links=None, is_stopped=None, stops_on_split=None, program=None, missing=None, full_disk=None, out_of_service=None, fault=None, stalled_by=None, certificate_expires_at=None, tls_warnings=None, full_memory=None, node_id=None, node_age=None, outdated=None, side_keys=None, lacks_keys=None, evicted_keys=None, is_making_room=None, keeps_tombstones_for=None, users_digest=None, access_warnings=None, redis_refusals=None, redis=None, history=None, waiting=None, cluster_size=None, denials=None, size_warnings=None, queue_warnings=None, has_reserve=None,):
         self.keys = keys
         self.primary_keys = primary_keys
         self.bytes = bytes
@@ -1179,6 +1181,7 @@ class NodeStats(TBase):
         self.denials = denials
         self.size_warnings = size_warnings
         self.queue_warnings = queue_warnings
+        self.has_reserve = has_reserve
 
 
 class HeldCopy(TBase):
@@ -2587,6 +2590,7 @@ NodeStats.thrift_spec = (
     (52, TType.LIST, 'denials', (TType.STRING, 'UTF8', False), None, ),  # 52
     (53, TType.LIST, 'size_warnings', (TType.STRING, 'UTF8', False), None, ),  # 53
     (54, TType.LIST, 'queue_warnings', (TType.STRING, 'UTF8', False), None, ),  # 54
+    (55, TType.BOOL, 'has_reserve', None, None, ),  # 55
 )
 all_structs.append(HeldCopy)
 HeldCopy.thrift_spec = (
