@@ -7,7 +7,7 @@ use thrift::protocol::{
     TInputProtocol, TMessageType, TOutputProtocol,
 };
 use thrift::server::handle_process_result;
-use thrift::{ApplicationError, ApplicationErrorKind};
+use thrift::{ApplicationError, ApplicationErrorKind, TConfiguration};
 
 use crate::rpc::tls::errors::{TlsFailure, UNEXPECTED as UNEXPECTED_TLS};
 
@@ -86,12 +86,15 @@ pub fn answer(bytes: &[u8]) -> Option<Vec<u8>> {
         }
         REDIS => return Some(format!("-ERR {name}\r\n").into_bytes()),
         FRAMED => put_exception(
-            &mut TBinaryInputProtocol::new(&bytes[4..], true),
+            &mut TBinaryInputProtocol::with_config(&bytes[4..], true, header_limits()),
             name,
             &mut TBinaryOutputProtocol::new(&mut reply, true),
         ),
         COMPACT_FRAMED | COMPACT_BUFFERED => put_exception(
-            &mut TCompactInputProtocol::new(&bytes[if name == COMPACT_FRAMED { 4 } else { 0 }..]),
+            &mut TCompactInputProtocol::with_config(
+                &bytes[if name == COMPACT_FRAMED { 4 } else { 0 }..],
+                header_limits(),
+            ),
             name,
             &mut TCompactOutputProtocol::new(&mut reply),
         ),
@@ -104,6 +107,14 @@ pub fn answer(bytes: &[u8]) -> Option<Vec<u8>> {
     Some(reply)
 }
 
+/// Limits the name of the method, because the Thrift crate allocates a string's declared length before it reads any.
+fn header_limits() -> TConfiguration {
+    TConfiguration::builder()
+        .max_string_size(Some(MAX_METHOD_NAME))
+        .build()
+        .expect("the limits are consistent")
+}
+
 /// Reads the header of a call and writes the exception that answers it.
 fn put_exception(
     input: &mut dyn TInputProtocol,
@@ -111,7 +122,7 @@ fn put_exception(
     output: &mut dyn TOutputProtocol,
 ) -> thrift::Result<()> {
     let call = input.read_message_begin()?;
-    if call.message_type == TMessageType::OneWay || call.name.len() > MAX_METHOD_NAME {
+    if call.message_type == TMessageType::OneWay {
         return Err("this call cannot be answered".into());
     }
     let error = ApplicationError::new(ApplicationErrorKind::InvalidProtocol, text);
@@ -145,6 +156,20 @@ mod tests {
         ];
         for (bytes, expected) in cases {
             assert_eq!(name(bytes), expected, "{bytes:?}");
+        }
+    }
+
+    #[test]
+    fn a_call_whose_name_is_too_long_gets_no_answer() {
+        for (length, is_answered) in [(MAX_METHOD_NAME, true), (MAX_METHOD_NAME + 1, false)] {
+            let call = TMessageIdentifier::new("n".repeat(length), TMessageType::Call, 7);
+            let (mut binary, mut compact) = (vec![0, 0, 1, 0], Vec::new());
+            let mut output = TBinaryOutputProtocol::new(&mut binary, true);
+            output.write_message_begin(&call).unwrap();
+            let mut output = TCompactOutputProtocol::new(&mut compact);
+            output.write_message_begin(&call).unwrap();
+            assert_eq!(answer(&binary).is_some(), is_answered);
+            assert_eq!(answer(&compact).is_some(), is_answered);
         }
     }
 
