@@ -208,7 +208,7 @@ impl Budget {
             let fits = self.admits(ledger, charge(old), charge(old + more), purpose);
             fits.then_some(old + more)
         };
-        let Ok(old) = account.bytes.fetch_update(Relaxed, Relaxed, add) else {
+        let Ok(old) = account.bytes.try_update(Relaxed, Relaxed, add) else {
             return false;
         };
         self.record(ledger, old, old + more);
@@ -374,7 +374,7 @@ impl Reservation {
             let new = old - self.bytes + bytes;
             (charge(new) == charge(old)).then_some(new)
         };
-        let resized = self.account.bytes.fetch_update(Relaxed, Relaxed, resize);
+        let resized = self.account.bytes.try_update(Relaxed, Relaxed, resize);
         if resized.is_ok() {
             self.bytes = bytes;
         }

@@ -22,8 +22,7 @@ use crate::membership::config::ISOLATED_AFTER;
 use crate::membership::{Config, Event, EventKind, Membership, Now, RejectReason, Tags};
 use crate::node::endpoint::Endpoint;
 use crate::sys::{
-    ArcSwap, Instant, Mutex, UnfairCondvar, UnfairGuard, UnfairMutex, random_bits,
-    thread::JoinHandle, unix_time,
+    ArcSwap, Condvar, Instant, Mutex, MutexGuard, random_bits, thread::JoinHandle, unix_time,
 };
 
 /// The state of one node.
@@ -35,11 +34,11 @@ pub(super) struct Shared {
     pub time_offset: AtomicI64,
     pub date_skew: AtomicI64,
     /// Guards the membership and the state derived from it. Never held during a call or while logging.
-    pub state: UnfairMutex<State>,
+    pub state: Mutex<State>,
     /// Notified when the driver may have to wake earlier, and when the view has changed.
-    pub changed: UnfairCondvar,
+    pub changed: Condvar,
     /// Notified when there is an event for the event thread, and when the node stops.
-    pub event_added: UnfairCondvar,
+    pub event_added: Condvar,
     /// Replaced by the driver.
     view: ArcSwap<View>,
     /// The start time of the latest call that another member answered, in milliseconds since the node
@@ -182,7 +181,7 @@ impl Shared {
             time_offset: AtomicI64::new(clock.time),
             date_skew: AtomicI64::new(clock.skew()),
             generation: AtomicI64::new(membership.generation()),
-            state: UnfairMutex::new(State {
+            state: Mutex::new(State {
                 membership,
                 clock,
                 doubts_time: false,
@@ -204,8 +203,8 @@ impl Shared {
                 published: 0,
                 stopped: false,
             }),
-            changed: UnfairCondvar::default(),
-            event_added: UnfairCondvar::default(),
+            changed: Condvar::default(),
+            event_added: Condvar::default(),
             view: ArcSwap::from_pointee(view),
             contact_at: AtomicU64::new(0),
             isolations: AtomicU64::new(0),
@@ -244,7 +243,7 @@ impl Shared {
     /// Publishes the changes of the collected events. The view is replaced first, and then the events
     /// are passed on. Only the driver calls this, so rings are computed one at a time even though the
     /// lock is released during the computation. Returns the reacquired lock.
-    pub fn publish<'a>(&'a self, mut state: UnfairGuard<'a, State>) -> UnfairGuard<'a, State> {
+    pub fn publish<'a>(&'a self, mut state: MutexGuard<'a, State>) -> MutexGuard<'a, State> {
         while state.membership.take_quiet_change() || !state.new_events.is_empty() {
             let (events, collected) = (mem::take(&mut state.new_events), state.collected);
             let live = state.membership.live();

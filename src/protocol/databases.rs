@@ -49,7 +49,7 @@ impl Database {
     /// Returns the stored form of a key, or of a prefix of keys. Returns None if it would lie in another database.
     pub fn stored(self, key: &[u8]) -> Option<KeyBytes> {
         if self.0 == 0 {
-            return (!key.starts_with(MARKER)).then(|| KeyBytes::from_slice(key));
+            return (!key.starts_with(MARKER)).then(|| KeyBytes::from(key));
         }
         Some(
             [MARKER, NAMES[self.number()].as_bytes(), key]

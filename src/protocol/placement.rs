@@ -27,7 +27,7 @@ pub struct Key<'a> {
 }
 
 /// A copy of a key's bytes. Most keys are short enough to need no allocation.
-pub(crate) type KeyBytes = SmallVec<[u8; 32]>;
+pub(crate) type KeyBytes = SmallVec<u8, 32>;
 
 impl<'a> Key<'a> {
     /// Creates a key from its bytes and computes its point on the ring.

@@ -198,7 +198,7 @@ impl WriteRequest {
         time: Duration,
     ) -> WriteRequest {
         WriteRequest {
-            key: KeyBytes::from_slice(key.bytes),
+            key: KeyBytes::from(key.bytes),
             point: key.point,
             lifetime: value.as_ref().and_then(Lifetime::of_value),
             value,

@@ -403,7 +403,7 @@ impl Record {
         let (number, mut keys) = (i64::from_le_bytes(take(&mut value)?), Vec::new());
         while !value.is_empty() {
             let length = u32::from_le_bytes(take(&mut value)?);
-            keys.push(KeyBytes::from_slice(value.split_off(..length as usize)?));
+            keys.push(KeyBytes::from(value.split_off(..length as usize)?));
         }
         Some(Record { number, keys })
     }
@@ -485,7 +485,7 @@ mod tests {
     fn a_record_is_read_as_it_was_written() {
         let record = Record {
             number: 3,
-            keys: vec![KeyBytes::new(), KeyBytes::from_slice(b"key")],
+            keys: vec![KeyBytes::new(), KeyBytes::from(b"key")],
         };
         let stored = record.encode();
         let keys = record.keys.iter().map(|key| &key[..]);

@@ -21,8 +21,6 @@ mod shares;
 #[cfg(feature = "testing")]
 #[doc(hidden)]
 pub mod simulated;
-#[cfg(any(test, not(feature = "testing")))]
-mod unfair;
 mod usage;
 mod wait;
 
@@ -44,10 +42,8 @@ pub(crate) use usage::{anonymous_memory, machine_memory, resident_memory, system
 pub(crate) use wait::wait_while;
 
 #[cfg(feature = "testing")]
-pub(crate) use parking_lot::MutexGuard as UnfairGuard;
-#[cfg(feature = "testing")]
 pub(crate) use simulated::{
-    locks::{ArcSwap, Condvar, Condvar as UnfairCondvar, Mutex, Mutex as UnfairMutex},
+    locks::{ArcSwap, Condvar, Mutex},
     mpsc,
     net::{
         TcpListener, TcpStream, has_bytes_in_flight, has_hung_up, keep_alive, listen, receive_now,
@@ -67,5 +63,4 @@ pub(crate) use {
     poll::Poller,
     std::net::{TcpListener, TcpStream},
     std::{process, sync::mpsc, thread},
-    unfair::{UnfairCondvar, UnfairGuard, UnfairMutex},
 };

@@ -104,7 +104,7 @@ impl Share {
     /// Returns a permit for one more thread, unless the share is used up. Never blocks.
     pub fn take(&'static self) -> Option<ThreadPermit> {
         let add_one = |used| (used < self.limit()).then_some(used + 1);
-        self.used.fetch_update(Relaxed, Relaxed, add_one).ok()?;
+        self.used.try_update(Relaxed, Relaxed, add_one).ok()?;
         Some(ThreadPermit(self))
     }
 }

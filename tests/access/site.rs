@@ -11,6 +11,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 use thrifty_p2p::rpc::dialer::Dialer;
+use thrifty_p2p::rpc::tls::provider;
 use thrifty_p2p::status::store::StoreStatus;
 
 use crate::common::authority::Role;
@@ -144,7 +145,10 @@ impl Site {
         };
         let mut roots = RootCertStore::empty();
         roots.add(certificate("ca")).unwrap();
-        let config = ClientConfig::builder().with_root_certificates(roots);
+        let config = ClientConfig::builder_with_provider(provider())
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_root_certificates(roots);
         let config = match name.map(|name| self.issued(name)) {
             Some(name) => {
                 let key =

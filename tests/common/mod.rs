@@ -119,6 +119,7 @@ pub fn command_path(name: &str) -> &'static str {
 pub fn example(name: &str) -> PathBuf {
     let mut build = Command::new(env!("CARGO"));
     build.args(["build", "--quiet", "--example", name]);
+    build.arg("--message-format=json-render-diagnostics");
     for (variable, _) in std::env::vars_os() {
         // Cargo sets these for a test. Build scripts that read them would run again, and
         // their dependents would be rebuilt.
@@ -127,11 +128,14 @@ pub fn example(name: &str) -> PathBuf {
             build.env_remove(&variable);
         }
     }
-    let status = build.status().unwrap();
-    assert!(status.success(), "cannot build the example {name}");
-    let test = std::env::current_exe().unwrap();
-    let target = test.ancestors().nth(2).unwrap();
-    target.join("examples").join(name)
+    let built = build.stderr(Stdio::inherit()).output().unwrap();
+    assert!(built.status.success(), "cannot build the example {name}");
+    serde_json::Deserializer::from_slice(&built.stdout)
+        .into_iter::<serde_json::Value>()
+        .map(Result::unwrap)
+        .filter(|message| message["target"]["name"] == name)
+        .find_map(|message| message["executable"].as_str().map(PathBuf::from))
+        .expect("Cargo names the program that it has built")
 }
 
 /// A node as a child process. It is killed when dropped; its stderr is printed if the test

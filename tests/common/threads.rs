@@ -11,14 +11,16 @@ use std::thread::available_parallelism;
 const VARIABLE: &str = "RUST_TEST_THREADS";
 const THREADS: usize = 6;
 
-#[ctor::ctor]
-fn run_more_tests_at_a_time() {
-    let is_small = available_parallelism().is_ok_and(|cores| cores.get() < THREADS);
-    if let (true, None, Ok(program)) = (is_small, env::var_os(VARIABLE), env::current_exe()) {
-        // If that fails, the tests just take longer.
-        let _ = Command::new(program)
-            .args(env::args_os().skip(1))
-            .env(VARIABLE, THREADS.to_string())
-            .exec();
+ctor::declarative::ctor! {
+    #[ctor(unsafe)]
+    fn run_more_tests_at_a_time() {
+        let is_small = available_parallelism().is_ok_and(|cores| cores.get() < THREADS);
+        if let (true, None, Ok(program)) = (is_small, env::var_os(VARIABLE), env::current_exe()) {
+            // If that fails, the tests just take longer.
+            let _ = Command::new(program)
+                .args(env::args_os().skip(1))
+                .env(VARIABLE, THREADS.to_string())
+                .exec();
+        }
     }
 }

@@ -12,7 +12,6 @@ use crate::common::authority::Role;
 use crate::common::certificates::{Certificates, DAY, start_bootstrap, with};
 use crate::common::raw::{message, reply_to};
 use crate::common::{NodeProcess, SOON, ended, eventually, run};
-use rustls::crypto::ring;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, RootCertStore};
@@ -27,6 +26,7 @@ use thrifty_p2p::handler::{BaseHandler, serve_base};
 use thrifty_p2p::locator::{BaseSyncClient, BaseSyncProcessor, TBaseSyncClient};
 use thrifty_p2p::rpc::dialer::{Timeouts, call};
 use thrifty_p2p::rpc::pool::Pool;
+use thrifty_p2p::rpc::tls::provider;
 
 /// Waits until the node logs that it has closed a connection for this reason, and checks that the
 /// line names the peer.
@@ -126,7 +126,7 @@ fn a_peer_without_a_certificate_gets_no_reply_even_to_a_ping() {
         let mut roots = RootCertStore::empty();
         let authority = CertificateDer::from_pem_file(certificates.path("ca.pem"));
         roots.add(authority.unwrap()).unwrap();
-        ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+        ClientConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()
             .unwrap()
             .with_root_certificates(roots)

@@ -8,7 +8,6 @@
 //! jemalloc and mimalloc need no such step, and are faster through the caches that they give each thread. But a node
 //! has a thread for each Thrift connection, and those caches multiply the memory of an idle connection.
 
-use std::convert::Infallible;
 use std::ffi::OsStr;
 use std::io::{self, Write};
 use std::os::unix::ffi::OsStrExt;
@@ -53,7 +52,7 @@ fn restore_process_name() {
     }
 }
 
-fn execute_again(arenas: usize) -> io::Result<Infallible> {
+fn execute_again(arenas: usize) -> io::Result<!> {
     // If a loader has started the program, the executable is that loader, and only the kernel has its arguments.
     let line = fs::read("/proc/self/cmdline")?;
     let words = line

@@ -20,11 +20,13 @@ static NO_STDIN: AtomicBool = AtomicBool::new(false);
 static NO_STDOUT: AtomicBool = AtomicBool::new(false);
 static NO_STDERR: AtomicBool = AtomicBool::new(false);
 
-#[ctor::ctor]
-fn look() {
-    NO_STDIN.store(is_closed(&io::stdin()), Relaxed);
-    NO_STDOUT.store(is_closed(&io::stdout()), Relaxed);
-    NO_STDERR.store(is_closed(&io::stderr()), Relaxed);
+ctor::declarative::ctor! {
+    #[ctor(unsafe)]
+    fn look() {
+        NO_STDIN.store(is_closed(&io::stdin()), Relaxed);
+        NO_STDOUT.store(is_closed(&io::stdout()), Relaxed);
+        NO_STDERR.store(is_closed(&io::stderr()), Relaxed);
+    }
 }
 
 /// Lets a program that this process executes find those streams closed that were closed at the start.

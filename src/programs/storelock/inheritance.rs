@@ -1,6 +1,5 @@
 //! `Inheritance`: gives a command the signal settings and streams with which this process was started.
 
-use std::convert::Infallible;
 use std::ffi::OsString;
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -12,13 +11,15 @@ use crate::programs::cli;
 
 static WAS_SIGPIPE_IGNORED: AtomicBool = AtomicBool::new(false);
 
-/// Runs before the standard library starts to ignore SIGPIPE.
-#[ctor::ctor]
-fn look() {
-    WAS_SIGPIPE_IGNORED.store(
-        cli::own_signals("SigIgn:").contains(Signal::SIGPIPE),
-        Relaxed,
-    );
+ctor::declarative::ctor! {
+    /// Runs before the standard library starts to ignore SIGPIPE.
+    #[ctor(unsafe)]
+    fn look() {
+        WAS_SIGPIPE_IGNORED.store(
+            cli::own_signals("SigIgn:").contains(Signal::SIGPIPE),
+            Relaxed,
+        );
+    }
 }
 
 pub struct Inheritance {
@@ -56,7 +57,7 @@ impl Inheritance {
 
 /// Avoids the standard library's `exec`, which would always give SIGPIPE its default action.
 #[cfg(target_os = "linux")]
-fn replace_process(words: &[OsString], variable: &str, token: i64) -> io::Result<Infallible> {
+fn replace_process(words: &[OsString], variable: &str, token: i64) -> io::Result<!> {
     use std::ffi::CString;
     use std::os::unix::ffi::OsStrExt;
 
@@ -72,11 +73,11 @@ fn replace_process(words: &[OsString], variable: &str, token: i64) -> io::Result
     }
     let words = words.iter().map(|word| CString::new(word.as_bytes()));
     let words: Vec<CString> = words.collect::<Result<_, _>>()?;
-    Ok(nix::unistd::execvpe(&words[0], &words, &variables)?)
+    nix::unistd::execvpe(&words[0], &words, &variables).map_err(io::Error::from)
 }
 
 #[cfg(not(target_os = "linux"))]
-fn replace_process(words: &[OsString], variable: &str, token: i64) -> io::Result<Infallible> {
+fn replace_process(words: &[OsString], variable: &str, token: i64) -> io::Result<!> {
     use std::os::unix::process::CommandExt;
 
     let mut command = std::process::Command::new(&words[0]);

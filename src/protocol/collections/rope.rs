@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 /// A chunk is split once it has twice this many elements. The tests use short chunks, so that they have many.
 const CHUNK: usize = if cfg!(test) { 2 } else { 512 };
@@ -12,7 +12,7 @@ const CHUNK: usize = if cfg!(test) { 2 } else { 512 };
 #[derive(Debug, Clone)]
 pub(super) struct Rope<T> {
     /// There is at least one chunk, and only a sole chunk can be empty.
-    chunks: SmallVec<[Arc<Vec<T>>; 1]>,
+    chunks: SmallVec<Arc<Vec<T>>, 1>,
     /// The positions at which the second and all later chunks begin.
     starts: Vec<u32>,
 }
@@ -23,7 +23,7 @@ impl<T: Copy> Rope<T> {
             .step_by(CHUNK)
             .collect();
         let chunks = if elements.len() <= CHUNK {
-            smallvec![Arc::new(elements)]
+            SmallVec::from([Arc::new(elements)])
         } else {
             elements
                 .chunks(CHUNK)

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use super::content::Content;
 use super::link::Link;
@@ -12,7 +12,7 @@ use crate::base::location::Location;
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Attachment {
     /// The contents of the links, as far as this process has them. In a table, none is missing and all are whole.
-    pub contents: SmallVec<[Arc<Content>; 2]>,
+    pub contents: SmallVec<Arc<Content>, 2>,
     /// The patch that leads to the value's last link. Only a value that is being written has one.
     pub patch: Option<Arc<Patch>>,
     /// Keeps the base of the patch in memory, for the replicas that lack it and for a rollback.
@@ -24,7 +24,7 @@ pub(crate) struct Attachment {
 impl Attachment {
     pub fn of(content: Arc<Content>) -> Attachment {
         Attachment {
-            contents: smallvec![content],
+            contents: SmallVec::from([content]),
             ..Attachment::default()
         }
     }

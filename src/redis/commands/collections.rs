@@ -98,11 +98,8 @@ pub(super) fn between(first: i64, last: i64, length: usize) -> Range<usize> {
 }
 
 /// Copies arguments for an operation. Most are short enough to need no allocation.
-pub(super) fn owned(words: &[&[u8]]) -> Vec<SmallVec<[u8; 24]>> {
-    words
-        .iter()
-        .map(|word| SmallVec::from_slice(word))
-        .collect()
+pub(super) fn owned(words: &[&[u8]]) -> Vec<SmallVec<u8, 24>> {
+    words.iter().map(|word| SmallVec::from(*word)).collect()
 }
 
 /// Returns the name of an item, with its value or its score.

@@ -531,7 +531,7 @@ impl Command {
                     let words = Vec::from_iter(words.iter().map(Vec::as_slice));
                     keys.survey(database, &|survey| run(survey, &words))
                 });
-                (KeyBytes::from_slice(NO_KEY), operation?)
+                (KeyBytes::from(NO_KEY), operation?)
             }
             Handler::Keys(each) if !arguments.len().is_multiple_of(each.step) => {
                 return Err(Reply::wrong_arity(name));

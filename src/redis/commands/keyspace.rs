@@ -141,7 +141,7 @@ fn of_type(survey: &Survey<'_>, keys: &[Vec<u8>], wanted: &str) -> Result<Vec<Ve
         reserve_page(survey, usize::MAX)?,
         Vec::new(),
     );
-    let keys = Vec::from_iter(keys.iter().map(|key| KeyBytes::from_slice(key)));
+    let keys = Vec::from_iter(keys.iter().map(|key| KeyBytes::from(&key[..])));
     let mut reads = VecDeque::from_iter(keys.chunks(TYPED_KEYS));
     while let Some(keys) = reads.pop_front() {
         let is_alone = keys.len() == 1;

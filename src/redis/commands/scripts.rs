@@ -68,7 +68,7 @@ impl Eval {
         let (service, keys) = (&client.service, declared_keys(arguments)?);
         let key = match keys.first() {
             Some(first) => stored_key(database, first)?,
-            None => KeyBytes::from_slice(NO_KEY),
+            None => KeyBytes::from(NO_KEY),
         };
         // A script may declare a name that is no valid key, as long as it does not use it.
         let other_keys = keys

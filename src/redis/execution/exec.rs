@@ -93,7 +93,7 @@ impl Exec {
             } else if let Handler::Publish(kind) = queued.command.handler {
                 publication(&client.service, kind, &arguments).map(|message| {
                     messages.push(message.clone());
-                    tasks.push((KeyBytes::from_slice(NO_KEY), Task::Publish(message.clone())));
+                    tasks.push((KeyBytes::from(NO_KEY), Task::Publish(message.clone())));
                     Plan::Publisher(Task::Publish(message))
                 })
             } else {

@@ -12,7 +12,7 @@ use crate::protocol::placement::KeyBytes;
 /// The tasks of one key in one stage, or all tasks of a stage that runs together.
 pub(super) struct Lane {
     /// The positions of the tasks in the batch.
-    pub indexes: SmallVec<[usize; 2]>,
+    pub indexes: SmallVec<usize, 2>,
     /// How many of them have their reply.
     pub done: usize,
     /// The most operations that one direct write may perform.
@@ -26,7 +26,7 @@ pub(super) struct Lane {
 }
 
 impl Lane {
-    pub fn new(indexes: SmallVec<[usize; 2]>) -> Lane {
+    pub fn new(indexes: SmallVec<usize, 2>) -> Lane {
         Lane {
             indexes,
             done: 0,

@@ -30,7 +30,7 @@ impl Stage {
     }
 }
 
-pub(super) type Stages = SmallVec<[Stage; 2]>;
+pub(super) type Stages = SmallVec<Stage, 2>;
 
 /// The tasks of a batch, and the commands that they belong to.
 pub(super) struct Commands {
@@ -81,7 +81,7 @@ impl Commands {
         let publishers = self.tasks.iter().filter(|(_, task)| task.has_published());
         let rounds = publishers.count().max(1);
         if apart.iter().filter(is_costly).count() > rounds && can_transact(&self.tasks) {
-            return Stages::from_slice(&[Stage::Together(self.tasks.len())]);
+            return Stages::from([Stage::Together(self.tasks.len())]);
         }
         apart
     }

@@ -206,7 +206,7 @@ impl<'w, 'a> ScriptHost<'w, 'a> {
     }
 
     fn apply(&mut self, command: &Command, arguments: &[&[u8]]) -> Result<Reply, Failure> {
-        let mut operations: SmallVec<[_; 1]> = SmallVec::new();
+        let mut operations: SmallVec<_, 1> = SmallVec::new();
         let count = command.plan(
             arguments,
             self.database,
@@ -224,7 +224,7 @@ impl<'w, 'a> ScriptHost<'w, 'a> {
                 .expect(operations.iter().map(|(key, _)| key.clone()));
         }
         let mut operator = Operator::new(self.service, self.workspace, self.allowance);
-        let mut replies: SmallVec<[Reply; 1]> = SmallVec::new();
+        let mut replies: SmallVec<Reply, 1> = SmallVec::new();
         for (key, operation) in operations {
             replies.push(operator.run(&key, &operation)?);
         }

@@ -107,7 +107,7 @@ pub(super) struct Tally {
 struct Savepoint {
     tally: Tally,
     /// The positions of the slots that have changed since, with their earlier states and values of `saved_at`.
-    states: SmallVec<[(usize, KeyState, usize); 1]>,
+    states: SmallVec<(usize, KeyState, usize), 1>,
 }
 
 /// What a round asks of the store.
@@ -130,10 +130,10 @@ pub(super) struct Workspace<'a> {
     /// The position of the key that was used last.
     last_used: Option<usize>,
     source: Source<'a>,
-    slots: SmallVec<[Slot; 1]>,
+    slots: SmallVec<Slot, 1>,
     /// The positions of the slots, once there are more than a few.
     index: Option<HashMap<KeyBytes, usize, RandomState>>,
-    savepoints: SmallVec<[Savepoint; 1]>,
+    savepoints: SmallVec<Savepoint, 1>,
     /// The positions of the slots whose values are at other nodes.
     remote: Vec<usize>,
     /// The number of the job that is running.

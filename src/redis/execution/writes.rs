@@ -79,9 +79,9 @@ impl Direct {
         &self,
         tasks: impl DoubleEndedIterator<Item = &'a Task>,
         result: Result<Executed, StoreError>,
-    ) -> SmallVec<[Reply; 1]> {
+    ) -> SmallVec<Reply, 1> {
         if self.count == 1 {
-            return SmallVec::from_buf([self.acknowledgement.reply(result)]);
+            return SmallVec::from([self.acknowledgement.reply(result)]);
         }
         let (mut replies, mut reply) = (SmallVec::new(), self.acknowledgement.reply(result));
         for task in tasks.rev() {

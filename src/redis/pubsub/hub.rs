@@ -40,7 +40,7 @@ pub(crate) struct Hub {
 /// The subscribers of one name.
 struct Audience {
     /// Sorted by the ids of their clients.
-    inboxes: SmallVec<[Arc<Inbox>; 1]>,
+    inboxes: SmallVec<Arc<Inbox>, 1>,
     list: u64,
     last: Weak<Element>,
 }

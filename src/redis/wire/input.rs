@@ -105,7 +105,7 @@ impl Input {
         &self.buffer[self.start..][word.unwrap_or_default()]
     }
 
-    pub fn words(&self) -> SmallVec<[&[u8]; FEW_ARGUMENTS]> {
+    pub fn words(&self) -> SmallVec<&[u8], FEW_ARGUMENTS> {
         let (request, words) = (&self.buffer[self.start..], self.parser.arguments());
         words.iter().map(|word| &request[word.clone()]).collect()
     }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{Resumption, WebPkiServerVerifier};
-use rustls::crypto::{CryptoProvider, ring};
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
@@ -22,6 +22,7 @@ use crate::base::watched_file::unusable;
 use crate::rpc::tls::errors::{SUPPORTED_KEYS, certificate_problem};
 use crate::rpc::tls::expiry::Lifetime;
 use crate::rpc::tls::files::{Files, certificates, private_key};
+use crate::rpc::tls::provider;
 use crate::rpc::tls::x509::{X509, first_to_end};
 
 /// A certificate with its matching key, and the trusted CAs. It never changes; renewal replaces it as a whole.
@@ -61,7 +62,7 @@ impl Credentials {
         let chain = certificates(&files.certificate)?;
         let key = private_key(&files.key)?;
         let authorities = certificates(&files.authority)?;
-        let provider = Arc::new(ring::default_provider());
+        let provider = provider();
         let Verifiers {
             callers: verifier,
             lenient,

@@ -10,5 +10,19 @@ pub mod identity;
 pub(crate) mod stream;
 mod x509;
 
+use std::sync::Arc;
+
+use rustls::crypto::CryptoProvider;
+
 pub(crate) use files::{certificates, private_key};
 pub(crate) use homemade::Homemade;
+
+/// Returns the cryptography of every TLS connection.
+#[expect(
+    deprecated,
+    reason = "ring has no post-quantum key exchange, but AWS-LC would add a large C library to every build"
+)]
+#[doc(hidden)]
+pub fn provider() -> Arc<CryptoProvider> {
+    Arc::new(rustls::crypto::ring::default_provider())
+}

@@ -191,7 +191,7 @@ impl Fetcher {
         route: (u64, ProcessId),
         on_answer: impl FnOnce(Answer) + Send + 'static,
     ) -> ForwardedRead {
-        let (fetcher, point, bytes) = (self.clone(), key.point, KeyBytes::from_slice(key.bytes));
+        let (fetcher, point, bytes) = (self.clone(), key.point, KeyBytes::from(key.bytes));
         let returns = self.view.routing().returns;
         self.lookup.prepare_read(key.bytes, route, move |answer| {
             let key = Key {

@@ -34,7 +34,7 @@ use crate::store::rebalance::{ReadRoute, Reason, Rebalance, Routing, WriteTicket
 use crate::store::storage::Storage;
 use crate::store::storage::memory::Relief;
 use crate::store::table::BRIEF_LIFE;
-use crate::sys::{ArcSwap, Instant, Mutex, UnfairCondvar, UnfairGuard, UnfairMutex};
+use crate::sys::{ArcSwap, Condvar, Instant, Mutex, MutexGuard};
 
 /// The pause between two attempts of a call. A change to the rebalance ends the pause early.
 const RETRY: Duration = Duration::from_millis(10);
@@ -59,7 +59,7 @@ pub(crate) struct View {
     /// The data directory, if there is one. The lock is held while the lineage is saved.
     pub(super) lineage_directory: Mutex<Option<PathBuf>>,
     /// Guards the state machine. A read or a write takes this lock only while members change or fail.
-    rebalance: UnfairMutex<Rebalance>,
+    rebalance: Mutex<Rebalance>,
     /// The latest membership revision that has been applied to the rebalance.
     rebalanced_revision: AtomicU64,
     routing: ArcSwap<Routing>,
@@ -91,7 +91,7 @@ impl View {
             storage: storage.clone(),
             lineage_directory: Mutex::default(),
             routing: ArcSwap::from_pointee(state.routing()),
-            rebalance: UnfairMutex::new(state),
+            rebalance: Mutex::new(state),
             rebalanced_revision: AtomicU64::new(revision),
             changes: ChangeSignal::default(),
             stopped,
@@ -405,7 +405,7 @@ impl View {
 
 /// Holds the rebalance lock. If the rebalance has changed, dropping the guard publishes a new snapshot.
 pub(crate) struct RebalanceGuard<'a> {
-    guard: UnfairGuard<'a, Rebalance>,
+    guard: MutexGuard<'a, Rebalance>,
     /// The rebalance's change count when the last snapshot was published.
     before: u64,
     view: &'a View,
@@ -467,8 +467,8 @@ impl Drop for RebalanceGuard<'_> {
 /// Counts the changes to the rebalance, and wakes the threads that are waiting for one.
 #[derive(Default)]
 struct ChangeSignal {
-    count: UnfairMutex<u64>,
-    changed: UnfairCondvar,
+    count: Mutex<u64>,
+    changed: Condvar,
 }
 
 impl ChangeSignal {

@@ -33,7 +33,7 @@ use crate::protocol::placement::ProcessId;
 use crate::protocol::types::{Client, PEER_TIMEOUTS};
 use crate::rpc::pool::Pool;
 use crate::store::rebalance::waits_for;
-use crate::sys::{Instant, UnfairCondvar, UnfairMutex, random_bits, thread};
+use crate::sys::{Condvar, Instant, Mutex, random_bits, thread};
 
 /// The time between two ticks.
 const TICK: Duration = Duration::from_millis(50);
@@ -78,9 +78,9 @@ pub struct Consensus {
     stopped: Shutdown,
     calls: Pool<Client>,
     /// Guards the core and its file.
-    state: UnfairMutex<State>,
+    state: Mutex<State>,
     /// Wakes the caller threads when this node's report or the set of resting targets changes.
-    changed: UnfairCondvar,
+    changed: Condvar,
     /// The published lease status. It is replaced only while `state` is locked.
     agreement: Arc<Agreement>,
 }
@@ -117,8 +117,8 @@ impl Consensus {
             node,
             host,
             stopped,
-            state: UnfairMutex::default(),
-            changed: UnfairCondvar::default(),
+            state: Mutex::default(),
+            changed: Condvar::default(),
             agreement,
         })
     }

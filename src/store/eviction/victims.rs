@@ -51,7 +51,7 @@ impl Sample {
     /// Adds a value. `idle` is the time since its last use at this node.
     pub fn add(&mut self, row: &Row<'_>, idle: Duration) {
         let candidate = Candidate {
-            key: KeyBytes::from_slice(row.key().bytes),
+            key: KeyBytes::from(row.key().bytes),
             point: row.key().point,
             version: row.version,
             idle,

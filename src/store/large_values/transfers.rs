@@ -145,7 +145,7 @@ impl Transfers {
             }
             states.insert(id, State::Running { is_long });
             drop(states);
-            let (transfers, key) = (self.clone(), KeyBytes::from_slice(key.bytes));
+            let (transfers, key) = (self.clone(), KeyBytes::from(key.bytes));
             let transfer = move || transfers.end(id, work(&transfers, &key));
             if thread::Builder::new()
                 .name("large value".into())

@@ -115,7 +115,7 @@ impl PartitionLosses {
         };
         // Recording may have begun too late, when this node restarted. The time 0 would switch it off.
         let earlier = |known| (known == 0 || since < known).then_some(since.max(1));
-        let _ = self.since.fetch_update(Relaxed, Relaxed, earlier);
+        let _ = self.since.try_update(Relaxed, Relaxed, earlier);
         self.has_diverged.store(true, Relaxed);
         // A writer may have restarted, and only its node is sure to see the value that it has lost.
         let mut members = self.members.lock();
@@ -134,7 +134,7 @@ impl PartitionLosses {
     pub(crate) fn on_committed(&self, version: i64) {
         let written = written_at(version);
         let earlier = |since| (since > written).then_some(written);
-        let _ = self.since.fetch_update(Relaxed, Relaxed, earlier);
+        let _ = self.since.try_update(Relaxed, Relaxed, earlier);
     }
 
     /// Saves the writer ids and addresses of the members, unless a partition is already in progress.

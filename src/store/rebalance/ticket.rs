@@ -53,7 +53,7 @@ impl Drain {
 pub struct WriteTicket {
     pub(super) batch: Arc<CountedBatch>,
     /// The other replicas that have acknowledged the write.
-    pub(super) acked_by: SmallVec<[ProcessId; 2]>,
+    pub(super) acked_by: SmallVec<ProcessId, 2>,
 }
 
 /// Writes that have started together. They are counted until the last of their tickets is dropped.

@@ -17,7 +17,7 @@ use crate::store::storage::key_locks::{KeyGuard, LockTable};
 use crate::sys::Instant;
 
 /// The positions of one key's requests in a batch. There is nearly always just one.
-pub(crate) type Indexes = SmallVec<[usize; 2]>;
+pub(crate) type Indexes = SmallVec<usize, 2>;
 
 /// The writes of one key that this node is coordinating. Dropping an execution unlocks the key.
 pub(crate) struct Execution {

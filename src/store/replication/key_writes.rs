@@ -46,7 +46,7 @@
 
 use std::sync::Arc;
 
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use crate::base::refusal::{RefusalKind, StoreError};
 use crate::protocol::placement::{Key, KeyBytes, ProcessId};
@@ -62,7 +62,7 @@ const OVERTAKEN: &str = "the write was rolled back because another node wrote th
                          during a rebalance; read the key and try again";
 
 /// The writes of one key. There is nearly always just one.
-pub(crate) type Writes = SmallVec<[PendingWrite; 1]>;
+pub(crate) type Writes = SmallVec<PendingWrite, 1>;
 
 /// One or more writes of the same key, which are replicated together and are committed or rolled back
 /// together.
@@ -137,7 +137,7 @@ impl KeyWrites {
             "each write must have a larger version than the entry that it replaces"
         );
         KeyWrites {
-            key: KeyBytes::from_slice(key.bytes),
+            key: KeyBytes::from(key.bytes),
             point: key.point,
             ticket,
             writes,
@@ -169,7 +169,7 @@ impl KeyWrites {
             key: pending.key,
             point: pending.point,
             ticket,
-            writes: smallvec![write],
+            writes: SmallVec::from([write]),
             state: State::Replaying {
                 kept_by: Vec::new(),
                 is_superseded: false,
@@ -190,7 +190,7 @@ impl KeyWrites {
         sums: Vec<Sum>,
     ) -> KeyWrites {
         let pending = PendingEntry {
-            key: KeyBytes::from_slice(key.bytes),
+            key: KeyBytes::from(key.bytes),
             point: key.point,
             version: entry.version,
             replaces: None,

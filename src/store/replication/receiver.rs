@@ -418,7 +418,7 @@ impl ReplicaReceiver {
                 call.pending.keep_replaced(write.sequence, base);
             }
             let entry = PendingEntry {
-                key: KeyBytes::from_slice(key.bytes),
+                key: KeyBytes::from(key.bytes),
                 point: key.point,
                 version,
                 replaces: write.replaces,

@@ -122,7 +122,7 @@ impl LockTable<'_> {
         self.locked.last_number += 1;
         let number = self.locked.last_number;
         let lock = Lock {
-            key: KeyBytes::from_slice(key.bytes),
+            key: KeyBytes::from(key.bytes),
             hash,
             number,
             version: 0,

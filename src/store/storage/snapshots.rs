@@ -192,7 +192,7 @@ impl Snapshots {
         };
         let before = before.unwrap_or_default();
         let size = key.bytes.len() + before.value_len() + OVERHEAD;
-        let place = (key.point, KeyBytes::from_slice(key.bytes));
+        let place = (key.point, KeyBytes::from(key.bytes));
         for snapshot in self.state.lock().snapshots.values_mut() {
             let Some(kept) = snapshot
                 .kept

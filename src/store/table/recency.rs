@@ -56,7 +56,7 @@ impl Table {
         first: &[u8],
         mut visit: impl FnMut(&Row<'_>, Duration) -> bool,
     ) -> Option<KeyBytes> {
-        let mut next = KeyBytes::from_slice(first);
+        let mut next = KeyBytes::from(first);
         loop {
             let (stripe, now, first) = (self.stripe(stripe), self.stamp(), next);
             let mut rows = stripe.by_key_from(&first).fuse();

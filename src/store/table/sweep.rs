@@ -62,7 +62,7 @@ impl Table {
                 if !keep(row.key(), tombstone) {
                     self.count_change(None, Some(&row));
                     dropped += usize::from(!row.is_tombstone);
-                    let (point, bytes) = (row.point, &KeyBytes::from_slice(row.key().bytes));
+                    let (point, bytes) = (row.point, &KeyBytes::from(row.key().bytes));
                     rows.remove(Key { point, bytes });
                 }
             }

@@ -165,7 +165,7 @@ impl FastCalls {
             self.store.fetcher.clone(),
             self.store.work_memory.requests.clone(),
         );
-        let (owned_key, deadline) = (KeyBytes::from_slice(key.bytes), call_deadline());
+        let (owned_key, deadline) = (KeyBytes::from(key.bytes), call_deadline());
         let read = self.store.fetcher.prepare_fetch(key, route, move |answer| {
             if let Some(entry) = answer.filter(is_flat) {
                 let mut memory = budget.open(Duration::ZERO);

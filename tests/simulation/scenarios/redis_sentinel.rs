@@ -5,6 +5,7 @@ use std::io::Write;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, Stream};
+use thrifty_p2p::rpc::tls::provider;
 use thrifty_p2p::sys::simulated::net::TcpStream;
 
 use super::denials::Site;
@@ -339,7 +340,10 @@ fn an_isolated_sentinel_closes_a_tls_connection_without_waiting_for_its_command(
         let key = PrivateKeyDer::from_pem_file(site.path("0")).unwrap();
         let mut roots = RootCertStore::empty();
         roots.add(certificate("ca")).unwrap();
-        let config = ClientConfig::builder().with_root_certificates(roots);
+        let config = ClientConfig::builder_with_provider(provider())
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_root_certificates(roots);
         let config = config.with_client_auth_cert(vec![certificate("0")], key);
         let tls = ClientConnection::new(config.unwrap().into(), "n1".try_into().unwrap());
         let (mut tls, mut tcp) = (tls.unwrap(), &connect(1));

@@ -14,7 +14,7 @@ use rustls::{CertificateError, ClientConfig, ClientConnection, InconsistentKeys,
 use super::url::Url;
 use crate::base::error::Error;
 use crate::base::watched_file::WatchedFile;
-use crate::rpc::tls::{Homemade, certificates, private_key};
+use crate::rpc::tls::{Homemade, certificates, private_key, provider};
 
 #[derive(Args, Default, PartialEq)]
 pub(super) struct SourceTls {
@@ -48,7 +48,7 @@ impl SourceTls {
             }
             return Ok(None);
         }
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = provider();
         let trusted = match &self.source_ca {
             Some(path) => certificates(&WatchedFile::read(path)?)?,
             None => rustls_native_certs::load_native_certs().certs,

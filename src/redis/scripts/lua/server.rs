@@ -143,7 +143,7 @@ fn with_words<T>(call: &Call<'_>, task: impl FnOnce(&[&[u8]]) -> T) -> Result<T>
         String(BorrowedBytes),
         Number(String),
     }
-    let mut held = SmallVec::<[Word; 8]>::new();
+    let mut held = SmallVec::<Word, 8>::new();
     for argument in &call.arguments {
         if let Value::String(string) = argument {
             held.push(Word::String(string.as_bytes()));
@@ -152,7 +152,7 @@ fn with_words<T>(call: &Call<'_>, task: impl FnOnce(&[&[u8]]) -> T) -> Result<T>
             held.push(Word::Number(double_text(number + 0.0)));
         }
     }
-    let words = SmallVec::<[&[u8]; 8]>::from_iter(held.iter().map(|word| match word {
+    let words = SmallVec::<&[u8], 8>::from_iter(held.iter().map(|word| match word {
         Word::String(bytes) => bytes,
         Word::Number(text) => text.as_bytes(),
     }));

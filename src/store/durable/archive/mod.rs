@@ -25,7 +25,7 @@ use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, Weak};
 use std::{io, mem};
 
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use self::segment::{Address, Ledger, Part, Segment};
 use self::snapshot::Snapshot;
@@ -47,7 +47,7 @@ const MAX_SEGMENTS: usize = 16;
 
 /// The segments that hold one version of a content, oldest first. The first has a whole snapshot.
 #[derive(Clone)]
-struct Place(SmallVec<[Arc<Segment>; 2]>);
+struct Place(SmallVec<Arc<Segment>, 2>);
 
 impl Place {
     fn last(&self) -> &Arc<Segment> {
@@ -73,7 +73,7 @@ impl Place {
 /// The row that names the segments of one key.
 struct Directory {
     number: u64,
-    places: SmallVec<[(ContentId, Place); 1]>,
+    places: SmallVec<(ContentId, Place), 1>,
 }
 
 impl Directory {
@@ -239,7 +239,7 @@ impl Archive {
         segment.has_snapshot.store(true, SeqCst);
         self.state
             .lock()
-            .remember(content, Place(smallvec![segment]));
+            .remember(content, Place(SmallVec::from([segment])));
         true
     }
 
@@ -377,7 +377,7 @@ impl State {
             let segment = self.new_segment(ledger);
             added.extend(Snapshot::new(content, &segment));
             segment.has_snapshot.store(true, SeqCst);
-            Place(smallvec![segment])
+            Place(SmallVec::from([segment]))
         });
         self.remember(content, place.clone());
         place

@@ -317,7 +317,7 @@ fn prepare_unmet(
         sums,
     );
     Execution {
-        indexes: Indexes::from_slice(&[index]),
+        indexes: Indexes::from([index]),
         lock: Some(locked.lock),
         ..Execution::of(writes)
     }
