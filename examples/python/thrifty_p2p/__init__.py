@@ -9,21 +9,22 @@
 membership. `Node` makes this process a member of a cluster, so that it takes its share of some work.
 `thrifty_p2p.aio.AsyncStore` wraps a `Store` for asyncio.
 
-The modules, from the bottom up, are errors, address, keys, ring, rendezvous, share, cancellation, parallel,
-tls, connection, background, pool, liveness and peers. The clients (network, router, transactions,
-watches, claim, local_queue, lease, delivery, locks, status, store, awaiting, aio) and the node (server,
-peer_variable, service) build on them. `gen` holds the Thrift interfaces and their stubs.
+The modules whose names start with an underscore are private. From the bottom up, the modules are _errors,
+address, _keys, _ring, _rendezvous, _share, _cancellation, _parallel, _tls, _connection, _background, _pool,
+_liveness and _peers. The clients (_network, _router, _transactions, _updates, _watches, _claim, _local_queue,
+_lease, _delivery, _locks, _status, _store, _awaiting, aio) and the node (_server, _peer_variable, service)
+build on them. `gen` holds the Thrift interfaces and their stubs.
 """
 
-from .errors import Conflict, Error, LockBusy, LockLost, RefusalKind, Refused, Unavailable
-from .locks import Lock
-from .network import Event, Network
-from .rendezvous import Rendezvous
-from .ring import Ring
+from ._errors import Conflict, Error, LockBusy, LockLost, RefusalKind, Refused, Unavailable
+from ._locks import Lock
+from ._network import Event, Network
+from ._rendezvous import Rendezvous
+from ._ring import Ring
+from ._status import NodeStatus, Status
+from ._store import Change, Entry, ListedKey, Page, Store
+from ._tls import Tls
 from .service import Node
-from .status import NodeStatus, Status
-from .store import Change, Entry, ListedKey, Page, Store
-from .tls import Tls
 
 __all__ = [
     "Change",

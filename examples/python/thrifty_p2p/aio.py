@@ -8,14 +8,14 @@ from datetime import timedelta
 from functools import partial
 from typing import Any, Generic, TypeVar, overload
 
-from .awaiting import Steps, listing, long_call, short_call
-from .connection import now
-from .keys import K, Key, Value, several
-from .lease import MAX_SLEEP
-from .locks import DEFAULT_TTL, BaseLock, is_cancellation
-from .status import Status
-from .store import MAX_PAGE, Change, Entry, Page, Store, V
-from .watches import deadline_after
+from ._awaiting import Steps, listing, long_call, short_call
+from ._connection import now
+from ._keys import K, Key, Value, several
+from ._lease import MAX_SLEEP
+from ._locks import DEFAULT_TTL, BaseLock, is_cancellation
+from ._status import Status
+from ._store import MAX_PAGE, Change, Entry, Page, Store, V
+from ._watches import deadline_after
 
 __all__ = ["AsyncLock", "AsyncStore"]
 

@@ -26,6 +26,18 @@ from ipaddress import ip_address
 from pathlib import Path
 from typing import Any, TypeVar
 
+from ._connection import FAILURES as FAILURES
+from ._connection import CallFailed, Connection
+from ._errors import Error, Unavailable
+from ._keys import K, Key, several
+from ._parallel import at_each
+from ._peer_variable import PeerVariable
+from ._peers import PROBED, pause
+from ._rendezvous import Rendezvous
+from ._ring import Ring
+from ._server import STOP_CHECK, Server, log
+from ._share import Share, follow
+from ._tls import VARIABLES
 from .address import (
     FIRST_PORT,
     all_peers,
@@ -39,20 +51,8 @@ from .address import (
     resolve,
     split,
 )
-from .connection import FAILURES as FAILURES
-from .connection import CallFailed, Connection
-from .errors import Error, Unavailable
 from .gen.locator import Locator
 from .gen.locator.ttypes import Location
-from .keys import K, Key, several
-from .parallel import at_each
-from .peer_variable import PeerVariable
-from .peers import PROBED, pause
-from .rendezvous import Rendezvous
-from .ring import Ring
-from .server import STOP_CHECK, Server, log
-from .share import Share, follow
-from .tls import VARIABLES
 
 PORTS = range(FIRST_PORT, FIRST_PORT + 40)  # the ports to try if no port is given
 TIMEOUT = 1.0  # the timeout for a call to another node, in seconds

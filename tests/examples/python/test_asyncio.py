@@ -189,7 +189,7 @@ class AsyncTest(Case, unittest.IsolatedAsyncioTestCase):
             store = AsyncStore(Store(peer, tls=tls))
             await store.put("k", "v")
             self.nodes[peer].send_signal(signal.SIGSTOP)
-            with patch("thrifty_p2p.router.WAIT_MARGIN", 10 * SOON):
+            with patch("thrifty_p2p._router.WAIT_MARGIN", 10 * SOON):
                 await self.times_out(store.wait_for_change("missing", 0))
                 eventually("the thread ends", lambda: threads("wait") == 0)
             self.nodes[peer].send_signal(signal.SIGCONT)

@@ -16,8 +16,8 @@ from unittest.mock import patch
 from nodes import SOON, Case, eventually
 
 from thrifty_p2p import Store, Unavailable
+from thrifty_p2p._claim import Claim
 from thrifty_p2p.aio import AsyncStore
-from thrifty_p2p.claim import Claim
 from thrifty_p2p.gen.diststore.Store import Client
 
 PATIENCE = 0.1  # seconds; a call gives up before it would probe its node
@@ -84,7 +84,7 @@ class DeadlineTest(Case):
             return CONNECT(*arguments)
 
         node = self.node("--bootstrap")
-        with patch("socket.create_connection", connect), patch("thrifty_p2p.peers.QUESTION_TIMEOUT", 0.4):
+        with patch("socket.create_connection", connect), patch("thrifty_p2p._peers.QUESTION_TIMEOUT", 0.4):
             self.assertIn(node, Store(node, node.replace("127.0.0.1", "localhost")).members())
 
     def test_the_ring_is_fetched_although_no_caller_waits_for_long_enough(self) -> None:
@@ -101,7 +101,7 @@ class DeadlineTest(Case):
 
     def test_a_node_does_not_count_as_failed_because_a_caller_gives_up(self) -> None:
         store = Store(self.node("--bootstrap"))
-        with patch.object(Client, "send_fetch"), patch("thrifty_p2p.peers.QUESTION_TIMEOUT", SOON):
+        with patch.object(Client, "send_fetch"), patch("thrifty_p2p._peers.QUESTION_TIMEOUT", SOON):
             for reads in READERS:
                 self.assertFalse(reads(store, "k"))
                 self.assertEqual(store._peers._failed_at, {}, reads.__name__)
@@ -157,11 +157,11 @@ class DeadlineTest(Case):
                     self.nodes[peer].send_signal(signal.SIGSTOP)
                     raise asyncio.CancelledError
 
-        with patch("thrifty_p2p.lease.log") as log:
+        with patch("thrifty_p2p._lease.log") as log:
             self.assertRaises(asyncio.CancelledError, asyncio.run, cancelled())
             log.warning.assert_not_called()  # a release that has run out of time would warn
         self.nodes[peer].send_signal(signal.SIGCONT)
-        with patch("thrifty_p2p.lease.RELEASE_TIMEOUT", SOON):
+        with patch("thrifty_p2p._lease.RELEASE_TIMEOUT", SOON):
             for name in "ab":
                 self.assertTrue(store.lock(name, timeout=0).release())
 
@@ -176,7 +176,7 @@ class DeadlineTest(Case):
             with store.lock("a", ttl=3600):
                 raise asyncio.CancelledError
 
-        with patch.object(Claim, "delete", delete_slowly), patch("thrifty_p2p.lease.RELEASE_TIMEOUT", SOON):
+        with patch.object(Claim, "delete", delete_slowly), patch("thrifty_p2p._lease.RELEASE_TIMEOUT", SOON):
             self.assertRaises(asyncio.CancelledError, asyncio.run, cancelled())
             gc.collect()
             self.assertTrue(store.lock("a", timeout=0).release())

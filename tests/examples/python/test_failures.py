@@ -16,7 +16,7 @@ from unittest.mock import Mock, patch
 from nodes import IS_LONG, SOON, Case, eventually
 
 from thrifty_p2p import Conflict, RefusalKind, Refused, Store, Unavailable
-from thrifty_p2p.connection import Connection, Stream
+from thrifty_p2p._connection import Connection, Stream
 from thrifty_p2p.gen.diststore import ttypes
 from thrifty_p2p.gen.diststore.Store import Client
 from thrifty_p2p.gen.diststore.ttypes import NodeStats
@@ -91,7 +91,7 @@ class FailureTest(Case):
         store = Store(node)
         store["a"] = "apple"
         self.kill(node)
-        with patch("thrifty_p2p.peers.pause", side_effect=AssertionError("it waits")):
+        with patch("thrifty_p2p._peers.pause", side_effect=AssertionError("it waits")):
             self.assertRaisesRegex(Unavailable, f"^nothing listens at {node}$", Store, node)
         self.assertRaisesRegex(Unavailable, f"^nothing listens at {node}$", store.get, "a")
         self.node("--bootstrap", at=node)
@@ -154,7 +154,7 @@ class FailureTest(Case):
         # Only the probes can end an attempt at the hanging node before the whole call times out. The large
         # value fills the socket, so that its client is still sending when it has to leave.
         with (
-            patch.multiple("thrifty_p2p.router", ATTEMPT_TIMEOUT=SOON, DETECTION=SOON),
+            patch.multiple("thrifty_p2p._router", ATTEMPT_TIMEOUT=SOON, DETECTION=SOON),
             ThreadPoolExecutor() as pool,
         ):
             read = pool.submit(stores[0].get, "a")
@@ -174,7 +174,7 @@ class FailureTest(Case):
                 timers.append(threading.Timer(0.7, send, (client, key)))
                 timers[-1].start()
 
-            probe = patch("thrifty_p2p.peers.Peers._serves", return_value=serves)
+            probe = patch("thrifty_p2p._peers.Peers._serves", return_value=serves)
             with probe as probed, patch.object(Client, "send_fetch", send_late):
                 self.assertEqual(store["a"], b"apple")
             probed.assert_called()

@@ -66,7 +66,7 @@ class LinkTest(Case):
         port, pairs = self.forward(names[0]), {f"key{number:02}": "value" for number in range(30)}
         for peer, hidden in ((port, names), (names[0], names[1:])):
             attempts = self.redirect(dict.fromkeys(hidden))
-            with patch("thrifty_p2p.peers.FAILURE_PAUSE", 0.0):
+            with patch("thrifty_p2p._peers.FAILURE_PAUSE", 0.0):
                 store = Store(peer, text=True)
                 for key, value in pairs.items():
                     store[key] = value
@@ -77,7 +77,7 @@ class LinkTest(Case):
         node = self.node("--bootstrap")
         port = self.forward(node)
         self.redirect({node: None})
-        with patch.multiple("thrifty_p2p.peers", RELAY_TIME=3600, RELAY_RENEWAL=3600):
+        with patch.multiple("thrifty_p2p._peers", RELAY_TIME=3600, RELAY_RENEWAL=3600):
             store = Store(port)
             store["a"] = "apple"
             until = store._peers._relay_until

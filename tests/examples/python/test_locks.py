@@ -17,7 +17,7 @@ from unittest.mock import patch
 from nodes import IS_LONG, SOON, Case, eventually, examples_of
 
 from thrifty_p2p import LockBusy, LockLost, Store, Unavailable
-from thrifty_p2p.router import Router
+from thrifty_p2p._router import Router
 
 
 class LockTest(Case):

@@ -134,7 +134,7 @@ class StoreTest(Case):
     def test_a_store_is_found_among_the_nodes_of_this_host(self) -> None:
         names = [self.node("--bootstrap", command=command) for command in ("location", "storeserver")]
         ports = [int(name.split(":")[1]) for name in names]
-        with patch("thrifty_p2p.peers.PROBED", ports), patch("thrifty_p2p.peers.PROBE_TIMEOUT", SOON):
+        with patch("thrifty_p2p._peers.PROBED", ports), patch("thrifty_p2p._peers.PROBE_TIMEOUT", SOON):
             self.assertEqual(Store().owner("a"), names[1])
         self.assertRaisesRegex(Unavailable, "is a locator.Locator, not a diststore.Store", Store, names[0])
 

@@ -13,7 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 from nodes import SOON, Case, eventually
 
 from thrifty_p2p import RefusalKind, Refused, Store, Tls, Unavailable
-from thrifty_p2p.connection import FAILURES, CallFailed, Connection
+from thrifty_p2p._connection import FAILURES, CallFailed, Connection
 
 EXTENSIONS = {
     "ca": "basicConstraints = critical, CA:true",

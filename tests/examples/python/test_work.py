@@ -13,8 +13,8 @@ from unittest.mock import patch
 from nodes import GUIDE, IS_LONG, ROOT, SOON, Case, eventually, examples_of
 
 from thrifty_p2p import Network, Node, Rendezvous, Ring, Store, Unavailable
-from thrifty_p2p.rendezvous import _distance, _hash, _mix
-from thrifty_p2p.share import Share, follow
+from thrifty_p2p._rendezvous import _distance, _hash, _mix
+from thrifty_p2p._share import Share, follow
 
 KEYS = [f"file {number}" for number in range(1000 if IS_LONG else 200)]
 
@@ -58,7 +58,7 @@ class WorkTest(Case):
     def test_a_key_that_is_lost_for_a_moment_at_its_turn_comes_later(self) -> None:
         whole, none = Share(Ring(["a:1"]), {"a:1"}), Share(Ring(["b:1"]), {"a:1"})
         shares = iter([whole, whole, none, whole, whole])
-        with patch("thrifty_p2p.share.MAX_AGE", -1):
+        with patch("thrifty_p2p._share.MAX_AGE", -1):
             self.assertEqual(list(follow(["x", "y", "z"], lambda: next(shares))), ["x", "z", "y"])
 
     def test_a_client_follows_the_share_of_a_node(self) -> None:

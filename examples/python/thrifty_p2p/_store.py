@@ -12,19 +12,19 @@ from functools import partial
 from itertools import chain
 from typing import Generic, Literal, TypeVar, cast, overload
 
-from . import delivery, status, transactions, updates, watches
-from .claim import Claim
-from .connection import MAX_VALUE, now
-from .errors import Conflict, Error, LockLost
+from . import _delivery, _status, _transactions, _updates, _watches
+from ._claim import Claim
+from ._connection import MAX_VALUE, now
+from ._errors import Conflict, Error, LockLost
+from ._keys import K, Key, Value, as_bytes, several
+from ._lease import Lease
+from ._locks import DEFAULT_TTL, BaseLock, Lock
+from ._network import MAX_TIMEOUT, Network
+from ._peers import QUESTION_TIMEOUT, STORE
+from ._router import Router, at_serving_node, size_of
+from ._status import Status
+from ._tls import Tls
 from .gen.diststore.ttypes import Comparison, ReadResult, Update, UpdateKind, Write, WriteResult
-from .keys import K, Key, Value, as_bytes, several
-from .lease import Lease
-from .locks import DEFAULT_TTL, BaseLock, Lock
-from .network import MAX_TIMEOUT, Network
-from .peers import QUESTION_TIMEOUT, STORE
-from .router import Router, at_serving_node, size_of
-from .status import Status
-from .tls import Tls
 
 MAX_KEY = 65_531
 MAX_PAGE = 65_536  # the maximum number of keys in a page
@@ -163,7 +163,7 @@ class Store(Network, Generic[V]):
         seconds have passed without a change. During a failover, the call can take longer than `timeout`.
         """
         _check_version("version", version)
-        found = watches.wait_for_change(self._router, _key(key), version, watches.deadline_after(timeout))
+        found = _watches.wait_for_change(self._router, _key(key), version, _watches.deadline_after(timeout))
         return self._entry(key, found)
 
     def watch(self, key: Key, *, timeout: float | None = None) -> Iterator[Entry[V]]:
@@ -213,7 +213,7 @@ class Store(Network, Generic[V]):
         if not -(2**63) <= by < 2**63:
             raise ValueError(f"by must be between -2**63 and 2**63 - 1, not {by}")
         update = Update(UpdateKind.INCREMENT, Write(_key(key), ttl=_millis(ttl)), by)
-        return int(updates.execute(self._router, update, self._deadline()).number)
+        return int(_updates.execute(self._router, update, self._deadline()).number)
 
     def touch(self, key: Key, ttl: float | timedelta | None, *, if_version: int | None = None) -> int:
         """Makes a value expire after `ttl` seconds, or never if `ttl` is None.
@@ -245,7 +245,7 @@ class Store(Network, Generic[V]):
         lease = self._lease(name, ttl, timeout)
         try:
             lock = Lock(lease, lease.start().result())
-            delivery.track(lock)
+            _delivery.track(lock)
             return lock
         except BaseException:
             lease.give_up()
@@ -278,7 +278,7 @@ class Store(Network, Generic[V]):
     def read_atomically(self, keys: Iterable[Key]) -> list[Entry[V]]:
         """Returns what `read` would have returned for each key at one instant."""
         keys = several(keys)
-        return list(map(self._entry, keys, transactions.read(self._router, list(map(_key, keys)))))
+        return list(map(self._entry, keys, _transactions.read(self._router, list(map(_key, keys)))))
 
     def write_atomically(
         self,
@@ -304,7 +304,7 @@ class Store(Network, Generic[V]):
             Write(_key(key)) if value is None else Write(_key(key), _value(value), ttl=millis)
             for key, value in writes.items()
         ]
-        differing = transactions.write(self._router, comparisons, sent)
+        differing = _transactions.write(self._router, comparisons, sent)
         if differing is None:
             return
         if if_held is not None and differing == if_held._lease.name:
@@ -347,11 +347,11 @@ class Store(Network, Generic[V]):
 
     def status(self) -> Status:
         """Queries all nodes and reports whether every key is fully replicated."""
-        return status.ask(self._peers, self.members())
+        return _status.ask(self._peers, self.members())
 
     def _lease(self, name: Key, ttl: float | timedelta, timeout: float | None) -> Lease:
         claim = Claim(self._router, _key(name), (_millis(ttl) or 0) / 1000)
-        return Lease(claim, watches.deadline_after(timeout), self._warn_about_partitions)
+        return Lease(claim, _watches.deadline_after(timeout), self._warn_about_partitions)
 
     def _warn_about_partitions(self) -> None:
         """Logs a warning, once, if the cluster serves on both sides of a partition."""
@@ -369,20 +369,20 @@ class Store(Network, Generic[V]):
             )
 
     def _key_news(self, key: Key, timeout: float | None) -> Iterator[list[ReadResult]]:
-        return watches.watch_key(self._router, _key(key), watches.deadline_after(timeout))
+        return _watches.watch_key(self._router, _key(key), _watches.deadline_after(timeout))
 
-    def _prefix_news(self, prefix: Key, timeout: float | None) -> Iterator[watches.Pairs]:
+    def _prefix_news(self, prefix: Key, timeout: float | None) -> Iterator[_watches.Pairs]:
         checked = _checked(prefix, "prefix", MAX_KEY)
 
         def listing() -> Iterator[tuple[bytes, int]]:
             return ((as_bytes(listed.key), listed.version) for listed in self._listed(checked))
 
-        def read(keys: Iterable[bytes]) -> watches.Pairs:
+        def read(keys: Iterable[bytes]) -> _watches.Pairs:
             batch = next(_batches(keys, len, ITEMS), [])
             return zip(batch, self._router.read(batch)) if batch else []
 
-        follower = watches.PrefixWatch(self._router, checked, listing, read)
-        return follower.changes(watches.deadline_after(timeout))
+        follower = _watches.PrefixWatch(self._router, checked, listing, read)
+        return follower.changes(_watches.deadline_after(timeout))
 
     def _change(self, pair: tuple[bytes, ReadResult]) -> Change[V]:
         key, entry = self._returned(pair[0], "surrogateescape"), self._entry(*pair)
@@ -419,7 +419,7 @@ class Store(Network, Generic[V]):
         if kind is None:
             result = self._router.write([write])[0]
         else:
-            result = updates.execute(self._router, Update(kind, write), self._deadline())
+            result = _updates.execute(self._router, Update(kind, write), self._deadline())
         if result.differs:
             raise Conflict(write.key, result.version)
         return result

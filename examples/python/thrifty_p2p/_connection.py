@@ -17,8 +17,8 @@ from thrift.protocol.TProtocol import TProtocolException
 from thrift.Thrift import TApplicationException
 from thrift.transport.TTransport import TBufferedTransport, TTransportException
 
+from ._cancellation import is_from_signal
 from .address import split
-from .cancellation import is_from_signal
 from .gen.diststore import Store
 from .gen.locator.ttypes import Gossip
 

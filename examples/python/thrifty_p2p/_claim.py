@@ -17,13 +17,13 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import NamedTuple
 
-from .cancellation import Scope
-from .connection import now
-from .errors import Error, LockBusy, RefusalKind, Refused
+from ._cancellation import Scope
+from ._connection import now
+from ._errors import Error, LockBusy, RefusalKind, Refused
+from ._router import MAX_WAIT, Router
+from ._watches import NO_VERSION, version_of, wait_for_change
 from .gen.diststore import Store
 from .gen.diststore.ttypes import ReadResult, Write
-from .router import MAX_WAIT, Router
-from .watches import NO_VERSION, version_of, wait_for_change
 
 MIN_TTL, MAX_TTL = 1.0, 86_400.0  # in seconds, like all durations in this module
 CLOCK_MARGIN = 0.2  # how far the cluster time may jump ahead when another node becomes the primary

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from .errors import LockLost
-from .lease import RELEASE_TIMEOUT, Handle, Lease
-from .watches import deadline_after
+from ._errors import LockLost
+from ._lease import RELEASE_TIMEOUT, Handle, Lease
+from ._watches import deadline_after
 
 DEFAULT_TTL = 30.0  # in seconds
 

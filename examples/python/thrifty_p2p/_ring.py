@@ -7,7 +7,7 @@ from bisect import bisect_right
 from collections.abc import Iterable
 from hashlib import md5
 
-from .keys import Key, as_bytes
+from ._keys import Key, as_bytes
 
 LABELS = 30  # the number of labels that are hashed for each node
 SHIFTS = (0, 4, 8, 12)  # the hash of a label is shifted left by each of these amounts, giving four points

@@ -6,9 +6,9 @@ import time
 from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
-from .keys import K, Key
-from .rendezvous import Rendezvous
-from .ring import Ring
+from ._keys import K, Key
+from ._rendezvous import Rendezvous
+from ._ring import Ring
 
 MAX_AGE = 0.5  # how many seconds a member list is used before it is refreshed
 

@@ -6,10 +6,10 @@ import time
 
 from thrift.Thrift import TApplicationException
 
-from .connection import Connection, is_unknown_method, now
-from .errors import RefusalKind, Refused
+from ._connection import Connection, is_unknown_method, now
+from ._errors import RefusalKind, Refused
+from ._router import Router
 from .gen.diststore import ttypes
-from .router import Router
 
 RESTART_PAUSES = (0.01, 0.04, 0.16, 0.64)  # seconds before an update that was rolled back is started again
 UNSUPPORTED = (

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from functools import lru_cache
 from hashlib import md5
 
-from .keys import Key, as_bytes
+from ._keys import Key, as_bytes
 
 MAX_WEIGHT = 1_000_000
 WEIGHT = re.compile(r"[0-9]{1,7}(\.[0-9]{1,3})?")

@@ -14,9 +14,9 @@ from contextlib import suppress
 from importlib import import_module
 from types import ModuleType
 
-from .cancellation import Cancelled, Scope, is_from_signal
-from .connection import CallFailed
-from .errors import Error
+from ._cancellation import Cancelled, Scope, is_from_signal
+from ._connection import CallFailed
+from ._errors import Error
 
 
 def threads() -> ModuleType:

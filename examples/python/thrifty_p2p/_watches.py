@@ -16,11 +16,11 @@ import time
 from collections.abc import Callable, Iterable, Iterator
 from typing import TypeVar
 
-from .connection import now
-from .errors import Error, RefusalKind
+from ._connection import now
+from ._errors import Error, RefusalKind
+from ._peers import pause
+from ._router import MAX_WAIT, Router
 from .gen.diststore import ttypes
-from .peers import pause
-from .router import MAX_WAIT, Router
 
 ERROR_PAUSE = 0.25  # in seconds, like all durations in this module
 EXPIRY_RETRY = 0.01  # the least time between two reads of a value that should have expired

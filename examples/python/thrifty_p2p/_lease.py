@@ -17,11 +17,11 @@ from concurrent.futures import Future
 from contextlib import suppress
 from enum import Enum, auto
 
-from .cancellation import Cancelled, Scope
-from .claim import RETRY_PAUSE, Claim, Grant
-from .connection import now
-from .errors import Error, LockLost
-from .local_queue import queues_of
+from ._cancellation import Cancelled, Scope
+from ._claim import RETRY_PAUSE, Claim, Grant
+from ._connection import now
+from ._errors import Error, LockLost
+from ._local_queue import queues_of
 
 RENEWALS = 6  # the number of renewals within one time to live
 MAX_SLEEP = 0.25  # the most seconds between two looks at the clock, as a timeout does not count a suspend

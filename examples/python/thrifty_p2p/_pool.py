@@ -1,7 +1,7 @@
 """`Pool` keeps the idle connections to one node, and opens new ones in the background.
 
 A caller only waits for a connection, so a name lookup or a handshake is not lost when the caller gives up.
-As in `peers`, each change of shared state is a single atomic operation.
+As in `_peers`, each change of shared state is a single atomic operation.
 """
 
 from __future__ import annotations
@@ -11,9 +11,9 @@ from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 
-from .background import spawn, threads
-from .cancellation import cancellable
-from .connection import Connection, now
+from ._background import spawn, threads
+from ._cancellation import cancellable
+from ._connection import Connection, now
 
 MAX_IDLE = 60.0  # seconds; a connection that was idle for longer is dropped, as a firewall may forget it
 MAX_KEPT = 64  # the most idle connections

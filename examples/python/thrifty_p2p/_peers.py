@@ -23,15 +23,15 @@ from contextlib import closing, suppress
 from functools import partial
 from typing import TypeVar
 
+from ._background import Background
+from ._cancellation import cancellable, current_scope, is_from_signal
+from ._connection import FAILURES, CallFailed, Connection, ShouldLeave, is_denial, now
+from ._errors import RefusalKind, Refused, Unavailable, refusal_kind
+from ._liveness import Liveness
+from ._pool import Pool
+from ._tls import Renewing, Tls
 from .address import FIRST_PORT, all_peers, location_of
-from .background import Background
-from .cancellation import cancellable, current_scope, is_from_signal
-from .connection import FAILURES, CallFailed, Connection, ShouldLeave, is_denial, now
-from .errors import RefusalKind, Refused, Unavailable, refusal_kind
 from .gen.diststore import ttypes
-from .liveness import Liveness
-from .pool import Pool
-from .tls import Renewing, Tls
 
 QUESTION_TIMEOUT = 2.0  # seconds, for calls that a node answers without calling other nodes
 PROBE_TIMEOUT = 0.5
@@ -333,7 +333,7 @@ class Peers:
 
 @atexit.register
 def _close_idle_connections() -> None:
-    """Ends TLS connections with close_notify. This runs after `lease` has released its locks."""
+    """Ends TLS connections with close_notify. This runs after `_lease` has released its locks."""
     for reference in _clients.copy():
         if peers := reference():
             peers.drop_idle()

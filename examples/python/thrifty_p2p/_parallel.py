@@ -6,7 +6,7 @@ from collections.abc import Callable, Collection
 from concurrent.futures import ThreadPoolExecutor
 from typing import TypeVar
 
-from .cancellation import Scope, cancellable
+from ._cancellation import Scope, cancellable
 
 MAX_THREADS = 32
 T = TypeVar("T")

@@ -7,9 +7,9 @@ from typing import TypeVar
 
 from thrift.Thrift import TApplicationException
 
-from .connection import MAX_VALUE, Connection, is_unknown_method
+from ._connection import MAX_VALUE, Connection, is_unknown_method
+from ._router import Router, size_of
 from .gen.diststore import ttypes
-from .router import Router, size_of
 
 OVERHEAD = 40  # the bytes that each key takes in a message, in addition to its name and its value
 UNSUPPORTED = (

@@ -10,11 +10,11 @@ import socket
 import time
 from contextlib import closing
 
+from ._connection import CONNECT_TIMEOUT, FAILURES, Connection
+from ._parallel import at_each
+from ._peers import pause
+from ._server import log
 from .address import all_peers, given_peers
-from .connection import CONNECT_TIMEOUT, FAILURES, Connection
-from .parallel import at_each
-from .peers import pause
-from .server import log
 
 
 class PeerVariable:

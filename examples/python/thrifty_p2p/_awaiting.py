@@ -13,7 +13,7 @@ from functools import lru_cache
 from itertools import islice
 from typing import Generic, TypeVar
 
-from .cancellation import Scope
+from ._cancellation import Scope
 
 MAX_THREADS = 32  # for short calls; further calls wait for a thread
 CHUNK = 256  # the items of a listing that a thread fetches at a time

@@ -15,9 +15,9 @@ from thrift.protocol.TBinaryProtocol import TBinaryProtocol
 from thrift.Thrift import TProcessor
 from thrift.transport.TTransport import TBufferedTransport
 
+from ._connection import FAILURES, MAX_VALUE, Stream
+from ._errors import Error
 from .address import family_of
-from .connection import FAILURES, MAX_VALUE, Stream
-from .errors import Error
 
 MAX_CONNECTIONS = 512  # above this limit, the oldest connection is closed
 IDLE_TIMEOUT = 600.0  # seconds

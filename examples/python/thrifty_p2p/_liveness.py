@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from .connection import now
+from ._connection import now
 
 MAX_PROBE_TIMEOUT = 1.0  # in seconds, like all durations in this module
 VERDICT_AGE = 0.4  # how long the result of a check is used before the node is probed again

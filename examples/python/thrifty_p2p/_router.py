@@ -18,12 +18,12 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import NamedTuple, TypeVar, cast
 
+from ._connection import CallFailed, Connection, is_unknown_method, now
+from ._errors import Error, RefusalKind, Refused, Unavailable, refusal_kind
+from ._peers import QUESTION_TIMEOUT, RELAY_TIME, Peers, pause
+from ._ring import Ring
 from .address import name_of
-from .connection import CallFailed, Connection, is_unknown_method, now
-from .errors import Error, RefusalKind, Refused, Unavailable, refusal_kind
 from .gen.diststore import Store, ttypes
-from .peers import QUESTION_TIMEOUT, RELAY_TIME, Peers, pause
-from .ring import Ring
 
 ATTEMPT_TIMEOUT = 5.0  # seconds; longer than the cluster needs to detect a node that hangs
 DETECTION = 4.0  # that detection with a margin; a node that forwards a call may not answer sooner

@@ -7,16 +7,16 @@ from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from typing import NamedTuple, TypeVar
 
+from ._connection import CallFailed, Connection, now
+from ._errors import Unavailable
+from ._keys import K, Key, several
+from ._peers import Peers
+from ._rendezvous import Rendezvous
+from ._ring import Ring
+from ._share import MAX_AGE, Share, follow
+from ._tls import Tls
 from .address import given_peers, is_local, matching, name_of
-from .connection import CallFailed, Connection, now
-from .errors import Unavailable
 from .gen.locator import ttypes
-from .keys import K, Key, several
-from .peers import Peers
-from .rendezvous import Rendezvous
-from .ring import Ring
-from .share import MAX_AGE, Share, follow
-from .tls import Tls
 
 MAX_TIMEOUT = 15.0  # in seconds; nodes can deduplicate a retried write for only slightly longer than this
 EVENT_WAIT = 3.0  # how many seconds a node waits for a new event before it replies without one

@@ -6,11 +6,11 @@ from collections.abc import Collection
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
+from ._connection import CallFailed, is_unknown_method
+from ._parallel import at_each
+from ._peers import QUESTION_TIMEOUT, Peers
 from .address import name_of
-from .connection import CallFailed, is_unknown_method
 from .gen.diststore.ttypes import NodeStats, Phase
-from .parallel import at_each
-from .peers import QUESTION_TIMEOUT, Peers
 
 
 class NodeStatus(NamedTuple):
