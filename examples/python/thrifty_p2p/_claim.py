@@ -37,7 +37,6 @@ FINAL = (
     RefusalKind.OVER_LIMIT,
     RefusalKind.UNSUPPORTED,
 )
-LOCKS_LEVEL, QUEUES_LEVEL = 1, 2  # the feature levels that all members need
 
 log = logging.getLogger("thrifty_p2p")
 
@@ -132,8 +131,8 @@ class Claim:
 
     def _read(self) -> ReadResult:
         found = self._router.read([self.name])[0]
-        if self._router.feature_level < LOCKS_LEVEL:
-            # The level may be out of date, so it is the node that refuses.
+        if self._router.feature_level == 0:
+            # Legacy nodes rule out locks. The level may be out of date, so it is the node that refuses.
             found = wait_for_change(self._router, self.name, NO_VERSION, now())
         if found.value is not None and not found.expires_at and found.version != self._seen:
             log.warning("the key %r has a value that never expires, so the lock is busy", self.name)
@@ -147,11 +146,9 @@ class Claim:
             return bool(node.wait_for_lock(self.name, int((now() - self._began) * 1000), wait, False))
 
         try:
-            if self._router.feature_level >= QUEUES_LEVEL:
-                return self._router.long_poll(self.name, until, queue)
-            return version == 0 or wait_for_change(self._router, self.name, version, until).value is None
+            return self._router.long_poll(self.name, until, queue)
         except Refused as e:
-            # The node has no room for another watcher, or an older node has just joined.
+            # The node has no room for another watcher, or a legacy node has just joined.
             if e.kind not in (RefusalKind.OVER_LIMIT, RefusalKind.UNSUPPORTED):
                 raise
         if version != 0:

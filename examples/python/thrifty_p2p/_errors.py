@@ -79,19 +79,9 @@ class LockLost(Error):
     """A lock could not be renewed in time, or its key was changed. Somebody else may hold it now."""
 
 
-def refusal_kind(number: int | None, reason: str) -> RefusalKind:
-    """Decodes the kind that a node sent. The reason is consulted only if the node sent no kind."""
-    if number is not None:
-        try:
-            return RefusalKind(number)
-        except ValueError:
-            return RefusalKind.OTHER
-    # Nodes of version 0.1.0 send only a reason. The first text must be tested first, because the reason for
-    # an unknown outcome contains the second one too.
-    if "may have taken effect" in reason:
-        return RefusalKind.OUTCOME_UNKNOWN
-    if "could not be reached in time" in reason:
-        return RefusalKind.UNAVAILABLE
-    if "is full: writes are refused" in reason:
-        return RefusalKind.OUT_OF_SPACE
-    return RefusalKind.OTHER
+def refusal_kind(number: int | None) -> RefusalKind:
+    """Decodes the kind that a node sent."""
+    try:
+        return RefusalKind(number)
+    except ValueError:
+        return RefusalKind.OTHER

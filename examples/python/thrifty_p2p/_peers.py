@@ -189,8 +189,7 @@ class Peers:
             connection.set_limits(timeout, should_leave)
             return _call_on(connection, body, pool)
         except ttypes.Refused as e:
-            kind = refusal_kind(e.kind, e.reason or "")
-            raise Refused(f"{name} refuses: {e.reason}", kind=kind) from None
+            raise Refused(f"{name} refuses: {e.reason}", kind=refusal_kind(e.kind)) from None
         except BaseException as e:
             needs_clock = connection is not None and connection.needs_clock
             if not isinstance(e, (CallFailed, *FAILURES)) or is_from_signal(e):

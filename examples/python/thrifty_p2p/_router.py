@@ -32,10 +32,7 @@ LARGE_BATCH = 8  # keys; such a batch goes to the primary of its first key as a 
 TOPOLOGY_AGE = 1.0  # seconds after which the list of members is fetched again
 MAX_WAIT = 5.0  # seconds; the longest time for which a node keeps a long poll waiting
 WAIT_MARGIN = 2.0  # seconds after which the reply to a long poll is overdue
-NO_WATCHES = (
-    "watches are not supported while the cluster has legacy nodes or nodes of an older release; upgrade all "
-    "nodes first"
-)
+NO_WATCHES = "watches are not supported while the cluster has legacy nodes"
 
 T = TypeVar("T")
 Send = Callable[[Connection, list[ttypes.Write]], list[ttypes.WriteResult]]
@@ -48,7 +45,7 @@ class Topology(NamedTuple):
     read_ring: Ring  # during a rebalance, a key is read at its previous primary
     readers: set[str]  # the nodes of `read_ring` whose processes are still members
     network: str = ""  # the cluster's service type and id
-    feature_level: int = 0  # the lowest among the members
+    feature_level: int = 0  # 0 while the cluster has legacy nodes
 
     def primary(self, key: bytes, reads: bool) -> str | None:
         if reads and self.readers and (reader := self.read_ring.owner(key)) in self.readers:
@@ -293,7 +290,7 @@ def size_of(write: ttypes.Write) -> int:
 
 def _error_of(key: bytes, result: ttypes.WriteResult) -> Error:
     """Returns the exception for a write that a node did not acknowledge."""
-    kind = refusal_kind(result.refusal_kind, result.refused)
+    kind = refusal_kind(result.refusal_kind)
     message = f"{key!r:.60}: {result.refused}"
     if kind in (RefusalKind.OUTCOME_UNKNOWN, RefusalKind.UNAVAILABLE):
         return Unavailable(message, kind=kind)

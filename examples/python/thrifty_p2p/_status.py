@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import NamedTuple
 
 from ._connection import CallFailed, is_unknown_method
@@ -34,7 +34,7 @@ class Status:
     nodes: dict[str, NodeStatus | None]  # the status of each node, or None if the node does not respond
     out_of_reach: list[str]  # members that appear down but may be running behind a network partition
     full_disks: list[str]  # nodes that refuse to store values because their disk is full
-    full_memories: list[str] = field(default_factory=list)  # nodes that have reached their memory limit
+    full_memories: list[str]  # nodes that have reached their memory limit
 
     def __str__(self) -> str:
         state = "settled" if self.is_settled else "not settled"

@@ -332,8 +332,8 @@ class Store(Network, Generic[V]):
     def page(self, prefix: Key = b"", cursor: bytes = b"", limit: int = MAX_PAGE) -> Page[V]:
         """Returns a page of at most `limit` keys that start with `prefix`.
 
-        To continue a listing, pass the `cursor` of the previous page. The cost of a page depends on its
-        size, unless a member is so old that it must scan all its keys for each page.
+        To continue a listing, pass the `cursor` of the previous page. The cost of a page depends only on its
+        size.
         """
         if limit < 1:
             raise ValueError(f"limit must be at least 1, not {limit}")

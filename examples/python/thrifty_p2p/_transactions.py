@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import TypeVar
-
 from thrift.Thrift import TApplicationException
 
 from ._connection import MAX_VALUE, Connection, is_unknown_method
@@ -12,20 +9,23 @@ from ._router import Router, size_of
 from .gen.diststore import ttypes
 
 OVERHEAD = 40  # the bytes that each key takes in a message, in addition to its name and its value
-UNSUPPORTED = (
-    "transactions on several keys are not supported while the cluster has legacy nodes or nodes of an older "
-    "release; upgrade all nodes first"
-)
-
-T = TypeVar("T")
+UNSUPPORTED = "transactions on several keys are not supported while the cluster has legacy nodes"
 
 
 def read(router: Router, keys: list[bytes]) -> list[ttypes.ReadResult]:
     """Returns what these keys have held at one instant."""
     if not keys:
         return []
-    size = _checked_size(list(map(len, keys)))
-    return router.ask(keys[0], lambda node: list(_supported(lambda: node.stub.fetch_atomically(keys))), size)
+
+    def fetch(node: Connection) -> list[ttypes.ReadResult]:
+        try:
+            return list(node.stub.fetch_atomically(keys))
+        except TApplicationException as e:
+            if is_unknown_method(e):
+                raise ttypes.Refused(UNSUPPORTED, ttypes.RefusalKind.UNSUPPORTED) from None
+            raise
+
+    return router.ask(keys[0], fetch, _checked_size(list(map(len, keys))))
 
 
 def write(router: Router, comparisons: list[ttypes.Comparison], writes: list[ttypes.Write]) -> bytes | None:
@@ -39,7 +39,7 @@ def write(router: Router, comparisons: list[ttypes.Comparison], writes: list[tty
     def send(node: Connection, _: list[ttypes.Write]) -> list[ttypes.WriteResult]:
         nonlocal differing
         try:
-            result = _supported(lambda: node.stub.write_atomically(comparisons, writes, carrier.id))
+            result = node.stub.write_atomically(comparisons, writes, carrier.id)
         except ttypes.Refused as e:
             if e.kind != ttypes.RefusalKind.OUTCOME_UNKNOWN:
                 raise
@@ -49,15 +49,6 @@ def write(router: Router, comparisons: list[ttypes.Comparison], writes: list[tty
 
     router.write([carrier], send)
     return differing
-
-
-def _supported(call: Callable[[], T]) -> T:
-    try:
-        return call()
-    except TApplicationException as e:
-        if is_unknown_method(e):
-            raise ttypes.Refused(UNSUPPORTED, ttypes.RefusalKind.UNSUPPORTED) from None
-        raise
 
 
 def _checked_size(sizes: list[int]) -> int:

@@ -4,30 +4,19 @@ from __future__ import annotations
 
 import time
 
-from thrift.Thrift import TApplicationException
-
-from ._connection import Connection, is_unknown_method, now
+from ._connection import Connection, now
 from ._errors import RefusalKind, Refused
 from ._router import Router
 from .gen.diststore import ttypes
 
 RESTART_PAUSES = (0.01, 0.04, 0.16, 0.64)  # seconds before an update that was rolled back is started again
-UNSUPPORTED = (
-    "increments, touches and writes that keep the expiry are not supported while the cluster has legacy "
-    "nodes or nodes of an older release; upgrade all nodes first"
-)
 
 
 def execute(router: Router, update: ttypes.Update, deadline: float) -> ttypes.WriteResult:
     """Executes an update. If a failover rolls it back, it has had no effect and is started again."""
 
     def send(node: Connection, _: list[ttypes.Write]) -> list[ttypes.WriteResult]:
-        try:
-            return list(node.stub.update_many([update]))
-        except TApplicationException as e:
-            if is_unknown_method(e):
-                raise ttypes.Refused(UNSUPPORTED, ttypes.RefusalKind.UNSUPPORTED) from None
-            raise
+        return list(node.stub.update_many([update]))
 
     for pause in RESTART_PAUSES:
         try:

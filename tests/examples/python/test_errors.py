@@ -25,20 +25,19 @@ class ErrorTest(Case):
         ours = {kind.name: kind.value for kind in RefusalKind if kind is not RefusalKind.OTHER}
         self.assertEqual(ours, ttypes.RefusalKind._NAMES_TO_VALUES)
 
-    def test_the_reason_counts_only_if_a_node_sends_no_kind(self) -> None:
+    def test_the_kind_decides_whether_a_write_may_have_taken_effect(self) -> None:
         store = Store(self.node("--bootstrap"))
-        unknown = "the primary could not be reached in time; the write may have taken effect"
-        rolled_back = "the owners of the key could not be reached in time; the write was undone"
-        cases: list[tuple[list[tuple[int | None, str]], type[Error], bool]] = [
-            ([(ttypes.RefusalKind.OUTCOME_UNKNOWN, "any words")], Unavailable, True),
-            ([(ttypes.RefusalKind.OUT_OF_SPACE, unknown)], Refused, False),
-            ([(99, "a kind of a later version")], Refused, False),
-            ([(None, unknown)], Unavailable, True),
-            ([(None, rolled_back)], Unavailable, False),
-            ([(None, "too large"), (None, rolled_back), (None, unknown)], Unavailable, True),
+        kinds, reason = ttypes.RefusalKind, "the write may have taken effect"
+        cases: list[tuple[list[int | None], type[Error], bool]] = [
+            ([kinds.OUTCOME_UNKNOWN], Unavailable, True),
+            ([kinds.UNAVAILABLE], Unavailable, False),
+            ([kinds.OUT_OF_SPACE], Refused, False),
+            ([99], Refused, False),  # a kind of a later version
+            ([None], Refused, False),
+            ([kinds.OVER_LIMIT, kinds.UNAVAILABLE, kinds.OUTCOME_UNKNOWN], Unavailable, True),
         ]
         for refusals, exception, may_have_taken_effect in cases:
-            results = [ttypes.WriteResult(0, False, reason, False, kind) for kind, reason in refusals]
+            results = [ttypes.WriteResult(0, False, reason, False, kind) for kind in refusals]
             with patch.object(Client, "write_many", return_value=results):
                 with self.assertRaises(exception) as raised:
                     store.put_many({str(key): "" for key in range(len(results))})
