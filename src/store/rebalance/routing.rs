@@ -507,6 +507,11 @@ impl Routing {
         write.batch.placements.iter().all(|it| it.id() != current)
     }
 
+    /// Returns true if another live replica has the write, or if the store keeps only one copy of each key.
+    pub(crate) fn has_spare_copy(&self, write: &WriteTicket) -> bool {
+        self.replicas == Some(1) || write.acked_by.iter().any(|node| !self.is_gone(node))
+    }
+
     /// Returns true if the process is not gone and is a replica of `key` in any placement on the list.
     pub fn is_owner(&self, node: &ProcessId, key: Key<'_>) -> bool {
         let replicas = self.replicas.unwrap_or(0);

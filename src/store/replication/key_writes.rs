@@ -28,7 +28,7 @@
 //! | Replaying | `on_newer`, `on_own` | The replay is marked as superseded. |
 //! | Replaying, superseded | `replay_again` | The mark is cleared, and the replay starts again. |
 //! | any | `add_ack` | The replica is removed from the targets. |
-//! | any | `excuse` | The same for newcomers, if no other target is left. |
+//! | any | `excuse` | The same for newcomers, if another replica has the writes and no other is left. |
 //! | any | `finish` | The writes end, and the replicas may mark them as committed. |
 //! | any | `into_ticket` | The writes stay pending, and the replicas replay them. |
 //!
@@ -43,6 +43,8 @@
 //! move would wait for that. So the writes end without a *newcomer*, which is a replica that says that it is yet to
 //! copy the key from this process. That copy begins only after the writes have ended. If the newcomer starts again with
 //! another source, it finds the writes there too, because all other replicas had them before it was asked.
+//!
+//! If no other replica is alive, the writes do wait for the copy, because they would otherwise be on a single disk.
 
 use std::sync::Arc;
 
@@ -341,7 +343,9 @@ impl KeyWrites {
         asked: usize,
         routing: &Routing,
     ) -> bool {
-        let is_safe = newcomers.len() == asked && routing.holds_up_rebalance(&self.ticket);
+        let is_safe = newcomers.len() == asked
+            && routing.holds_up_rebalance(&self.ticket)
+            && routing.has_spare_copy(&self.ticket);
         if is_safe {
             newcomers.into_iter().for_each(|it| self.ticket.add_ack(it));
         }

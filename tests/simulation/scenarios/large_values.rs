@@ -144,6 +144,43 @@ fn a_large_value_that_is_slow_to_copy_holds_up_no_other_key() {
 }
 
 #[test]
+fn a_push_that_is_acknowledged_as_a_node_returns_is_on_two_disks() {
+    simulate_seeds(4, |seed| {
+        let options = format!("{OPTIONS} --data --on-split stop --cluster-size 3");
+        let mut cluster = Cluster::of(3, &options);
+        let [lost, stopped, returning] = owners("list");
+        cluster.kill(returning);
+        cluster.settle();
+        fill_list(lost, "list", 100);
+        cluster.spoil(
+            &[returning],
+            &[lost],
+            Link::DelaysCalls("read_piece", ms([20, 150][seed as usize / 2 % 2])),
+        );
+        if seed % 2 == 0 {
+            cluster.kill(stopped);
+        } else {
+            cluster.cut_power(stopped);
+        }
+        let stream = connect(lost);
+        (&stream).write_all(&encode("RPUSH list last")).unwrap();
+        sleep(ms(500));
+        cluster.start(returning);
+        // The store may refuse the push, or leave its outcome open, for as long as it has only one copy of the list.
+        let (mut client, mut tries) = (Resp::new(&stream), 0);
+        let mut reply = client.receive().unwrap();
+        while !reply.starts_with(':') {
+            assert!(tries < 20, "{reply}");
+            (reply, tries) = (client.call("RPUSH list last"), tries + 1);
+        }
+        cluster.kill(lost);
+        cluster.start(stopped);
+        cluster.settle();
+        assert_eq!(call(stopped, "LLEN list"), reply);
+    });
+}
+
+#[test]
 fn a_change_that_begins_early_in_a_join_holds_up_no_other_key() {
     simulate_seeds(4, |seed| {
         let mut cluster = cluster_of(3, seed, ["", "--data"][seed as usize / 2 % 2]);
