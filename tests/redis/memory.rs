@@ -225,6 +225,43 @@ fn a_request_that_can_never_fit_is_refused_and_changes_nothing() {
 }
 
 #[test]
+fn short_requests_that_multiply_their_data_stay_within_the_budget() {
+    let node = start(&TIGHT);
+    let mut client = patient(&node);
+    client.call(&format!("XADD large 1-1 field {}", "x".repeat(1_000_000)));
+    client.call(&format!("XADD small 1-1 field {}", "x".repeat(3_000)));
+    client.call("XGROUP CREATE large group 0");
+    client.call("XREADGROUP GROUP group me STREAMS large >");
+    let streams = |key: &str, count| {
+        format!(
+            "STREAMS{}{}",
+            format!(" {key}").repeat(count),
+            " 0".repeat(count)
+        )
+    };
+    let name = "n".repeat(60_000);
+    assert_within([&node], TIGHT_MIB, || {
+        for command in [
+            format!("XREAD {}", streams("large", 300)),
+            format!("XREAD {}", streams("small", 25_000)),
+            format!("XREADGROUP GROUP group me {}", streams("large", 300)),
+            format!("XREADGROUP GROUP {name} {name} {}", streams("large", 3_000)),
+            eval(
+                "return redis.call('xread', unpack(ARGV))",
+                &format!("0 {}", streams("large", 300)),
+            ),
+        ] {
+            let reply = client.call(&command);
+            assert!(reply.starts_with('-'), "{command:.40}: {reply:.80}");
+        }
+        client.call("MULTI");
+        client.pipeline(&["COMMAND DOCS"; 300]);
+        assert!(client.call("EXEC").contains("no memory for its reply"));
+    });
+    assert!(client.call(&format!("XREAD {}", streams("large", 5))).len() > 5_000_000);
+}
+
+#[test]
 fn small_requests_and_replication_go_on_while_a_large_request_waits_for_its_turn() {
     let stores = Stores::start(
         2,
@@ -281,7 +318,9 @@ fn a_wait_for_memory_ends_with_an_error_and_without_an_effect() {
     // The two commands are joined, so the first waits together with the second.
     let replies = client.pipeline(&["SET k v EX 600", "SETRANGE k 1999999 x"]);
     assert!(
-        replies.iter().all(|reply| reply.starts_with("-TRYAGAIN")),
+        replies
+            .iter()
+            .all(|reply| reply.starts_with("-UNAVAILABLE")),
         "{replies:?}"
     );
     assert_eq!(client.call("EXISTS k"), ":0");

@@ -98,7 +98,7 @@ impl OrderWorkload {
     fn update_in(&self, epoch: usize, redis: &mut Resp<impl Read + Write>) -> io::Result<bool> {
         let locked = redis.try_call(&format!("SET lock{epoch} mine NX"))?;
         if locked != "+OK" {
-            return Ok(locked == "$-1" || locked.starts_with("-TRYAGAIN"));
+            return Ok(locked == "$-1" || locked.starts_with("-UNAVAILABLE"));
         }
         let old = redis.try_call(&format!("GET data{epoch}"))?;
         if old.starts_with('-') {

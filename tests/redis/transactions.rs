@@ -138,17 +138,42 @@ fn a_full_store_refuses_a_whole_transaction_and_can_still_delete() {
 }
 
 #[test]
-fn a_transaction_beyond_the_limit_changes_nothing_but_mset_and_del_take_any_size() {
-    long_test!();
+fn a_command_on_very_many_keys_changes_all_of_them_or_none() {
     let node = start(&[]);
     let mut client = connect(&node);
     let keys = Vec::from_iter((0..66_000).map(|number| format!("k{number}")));
     let pairs = keys.join(" v ") + " v";
-    let reply = client.call(&format!("MSETNX {pairs}"));
-    assert!(reply.contains("at most 65536 keys"), "{reply}");
-    assert_eq!(client.call("DBSIZE"), ":0");
-    assert_eq!(client.call(&format!("MSET {pairs}")), "+OK");
-    assert_eq!(client.call(&format!("DEL {}", keys.join(" "))), ":66000");
+    for command in ["MSETNX", "MSET"] {
+        let reply = client.call(&format!("{command} {pairs}"));
+        assert!(reply.contains("at most 65536 keys"), "{reply}");
+        assert_eq!(client.call("DBSIZE"), ":0");
+    }
+}
+
+#[test]
+fn a_request_that_reaches_a_limit_of_the_server_changes_nothing() {
+    let node = start(&["--max-value=100000"]);
+    let mut client = connect(&node);
+    let long_key = "k".repeat(70_000);
+    let script = |body: &str| eval(&format!("redis.call('set', 'b', 1) {body}"), "1 b");
+    let excessive = [
+        script("while true do end"),
+        script("local t = {} for i = 1, 100 do t[i] = ('x'):rep(2^20) .. i end"),
+        script("redis.call('setrange', 'c', 200000, 'x')"),
+        script("redis.pcall('setrange', 'c', 200000, 'x')"),
+        script("local t = {} for i = 1, 7500 do t[i] = i end redis.call('rpush', 'c', unpack(t))"),
+        "SETRANGE c 200000 x".into(),
+        format!("MSET b 1 {long_key} 1"),
+        format!("PUBLISH {long_key} message"),
+    ];
+    for command in &excessive {
+        let alone = client.call(command);
+        let replies = client.pipeline(&["MULTI", "SET a 1", command, "SET d 1", "EXEC"]);
+        for reply in [&alone, &replies[4]] {
+            assert!(reply.starts_with('-'), "{command:.80}: {reply}");
+        }
+        assert_eq!(client.call("DBSIZE"), ":0", "{command:.80}");
+    }
 }
 
 #[test]

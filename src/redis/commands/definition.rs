@@ -557,8 +557,10 @@ impl Command {
             return replies.next().expect("every operation has a reply");
         };
         let replies: Vec<Reply> = replies.take(count).collect();
-        each.failure(&replies)
-            .unwrap_or_else(|| (each.combine)(replies))
+        match replies.iter().find(|reply| reply.is_error()) {
+            Some(error) => error.clone(),
+            None => (each.combine)(replies),
+        }
     }
 
     /// Runs the command if it needs nothing but its client. Blocks if the command is slow.
@@ -600,26 +602,6 @@ impl Context<'_> {
             },
             micros: client.service.store.local_node().date_in_micros(),
         })
-    }
-}
-
-impl EachKey {
-    /// Returns the command's error if it has failed for any key.
-    fn failure(self, replies: &[Reply]) -> Option<Reply> {
-        let errors = Vec::from_iter(replies.iter().filter(|reply| reply.is_error()));
-        let Reply::Error(first, refusal) = errors.first()? else {
-            unreachable!("these replies are errors");
-        };
-        if self.access == Access::Read || replies.iter().all(|reply| reply == errors[0]) {
-            return Some(errors[0].clone());
-        }
-        // The code of one key's error, such as `TRYAGAIN`, would claim that nothing was written.
-        let (failed, all) = (errors.len(), replies.len());
-        let text = format!(
-            "PARTIAL the command failed for {failed} of {all} keys, and may have taken effect for any key: \
-             {first}"
-        );
-        Some(Reply::Error(text.into(), *refusal))
     }
 }
 

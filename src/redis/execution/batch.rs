@@ -21,7 +21,6 @@ use std::ops::Range;
 use std::task::{Poll, ready};
 use std::{iter, mem};
 
-use self::updates::can_transact;
 use super::lanes::{self, Lane};
 use super::memory::{BatchMemory, Shortfall};
 use super::need::{Answer, MAX_SILENCE, Need, StoreCall};
@@ -45,7 +44,7 @@ use crate::sys::Instant;
 const KEYS_PER_NEED: usize = 128;
 
 const NOT_EXECUTED: Reply =
-    Reply::error("TRYAGAIN the command was not executed, because an earlier command has failed");
+    Reply::error("UNAVAILABLE the command was not executed, because an earlier command has failed");
 const PANICKED: Reply =
     Reply::error("OUTCOMEUNKNOWN a command for this key has panicked; see the node's log");
 
@@ -91,7 +90,9 @@ impl Batch {
     ) -> Batch {
         let (commands, service) = (Commands::new(tasks, counts), &client.service);
         let mut later_stages = commands.stages(service.settings.pipelines, |tasks| {
-            can_transact(service, tasks)
+            service
+                .store
+                .can_transact(tasks.iter().map(|(key, _)| &key[..]))
         });
         later_stages.reverse();
         Batch {
@@ -226,9 +227,15 @@ impl Batch {
     pub fn refuse(&mut self, service: &Service, shortage: Shortage) {
         match shortage {
             Shortage::TooLarge(_) if self.is_together => {
-                let (first, lane) = self.parked.pop_first().expect("a lane is parked");
+                let (first, mut lane) = self.parked.pop_first().expect("a lane is parked");
                 self.memory.forget_shortfall(first);
-                self.take_apart(service, lane);
+                let command = self.commands.command_at(first);
+                // A command on several keys is never divided, because readers would see a part of it.
+                if command.len() > 1 && command.end == self.stage.end {
+                    self.answer_command(&mut lane, shortage.into());
+                } else {
+                    self.take_apart(service, lane);
+                }
             }
             Shortage::TooLarge(_) => self.refuse_first(shortage.into()),
             Shortage::TimedOut => self.fail_waiting(&shortage.into()),

@@ -36,6 +36,11 @@ const TOO_MUCH_WORK: Reply = Reply::refusal(
     "ERR the transaction changes a large value too often; send fewer commands at a time",
 );
 
+const TOO_MANY_VALUES: Reply = Reply::refusal(
+    Refusal::OverLimit,
+    "ERR a function in the script has too many arguments, results or levels of nesting, so the request has changed nothing",
+);
+
 /// The attempts at a task, in their order. Its scripts start again in the next one if they have reached a limit.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Attempt {
@@ -217,7 +222,9 @@ impl<'a> Evaluation<'a> {
                 }
                 self.may_publish |= matches!(scope, Scope::Part);
                 self.workspace.save();
-                let result = self.transact(tasks, scope, run);
+                let mut reply_bytes = 0;
+                let result = self.transact(tasks, scope, run, &mut reply_bytes);
+                run.memory.free(reply_bytes);
                 self.workspace
                     .keep_if(matches!(result, Ok(Reply::Array(_))));
                 result
@@ -225,23 +232,25 @@ impl<'a> Evaluation<'a> {
         }
     }
 
+    /// Applies the tasks of a transaction. Adds the memory that it keeps for their replies to `reply_bytes`.
     fn transact(
         &mut self,
         tasks: &[KeyTask],
         scope: &Scope,
         run: &mut Run<'_>,
+        reply_bytes: &mut usize,
     ) -> Result<Reply, Interrupt> {
-        let (mut replies, mut bytes) = (Vec::with_capacity(tasks.len()), 0);
+        let mut replies = Vec::with_capacity(tasks.len());
         let before = self.workspace.tally.computed_bytes;
         for task in tasks {
             let reply = self.apply_within(task, run)?;
-            if reply.is_error() && matches!(scope, Scope::Command) {
+            if reply.aborts_request() || (reply.is_error() && matches!(scope, Scope::Command)) {
                 return Ok(reply);
             }
             // The replies can keep every intermediate value in memory, and the value of every key.
-            bytes += reply.stored_bytes() + task.1.published_bytes();
+            let bytes = reply.stored_bytes() + task.1.published_bytes();
             let computed = self.workspace.tally.computed_bytes - before;
-            if bytes > MAX_WORKING_BYTES
+            if *reply_bytes + bytes > MAX_WORKING_BYTES
                 && (computed > MAX_WORKING_BYTES || self.workspace.is_for_several_keys())
             {
                 return Ok(TOO_MUCH_DATA);
@@ -249,7 +258,8 @@ impl<'a> Evaluation<'a> {
             if computed > MAX_COPIED {
                 return Ok(TOO_MUCH_WORK);
             }
-            run.memory.cover(bytes)?;
+            run.memory.cover_values(bytes)?;
+            *reply_bytes += bytes;
             replies.push(reply);
         }
         Ok(Reply::Array(replies))
@@ -368,7 +378,7 @@ impl<'a> Evaluation<'a> {
         // As in Redis, a script that ends with an error keeps what it has done until then.
         self.workspace.keep_if(result.is_ok());
         self.script_time += limits.time - run.limits.time;
-        let has_failed = result.as_ref().is_ok_and(Reply::is_error);
+        let has_failed = result.as_ref().is_ok_and(Reply::is_error) || trace.abort.is_some();
         self.report_refusals(invocation, &trace.refused, has_failed);
         match (result, trace.interrupt) {
             (Ok(reply), _) => {
@@ -379,12 +389,14 @@ impl<'a> Evaluation<'a> {
                 *invocation.effects.lock() = trace.effects;
                 Ok(reply)
             }
+            _ if let Some(error) = trace.abort => Ok(error),
+            (Err(Stopped::Values), _) => Ok(TOO_MANY_VALUES),
             (_, Some(interrupt)) if !matches!(interrupt, Interrupt::Slow) => Err(interrupt),
             _ if run.attempt == Attempt::Brief => Err(Interrupt::Slow),
             (Err(Stopped::Time), _) => Ok(Reply::refused(
                 Refusal::OverLimit,
                 format!(
-                    "the script has exceeded its time limit of {:?}, so it has changed nothing",
+                    "the request has exceeded the time limit of {:?} for its scripts, so it has changed nothing",
                     LONG_RUN.time
                 ),
             )),
@@ -396,7 +408,7 @@ impl<'a> Evaluation<'a> {
             _ => Ok(Reply::refused(
                 Refusal::OverLimit,
                 format!(
-                    "the script has exceeded its memory limit of {} MiB, so it has changed nothing",
+                    "a script has exceeded its memory limit of {} MiB, so the request has changed nothing",
                     limits.memory >> 20
                 ),
             )),

@@ -10,6 +10,8 @@ use std::vec;
 use super::order::position_of_part;
 use super::outbox::Outbox;
 use super::task::{KeyTask, Scope, Task};
+use crate::base::budget::Use;
+use crate::node::redis_errors::Refusal;
 use crate::protocol::databases::Database;
 use crate::protocol::placement::KeyBytes;
 use crate::redis::commands::definition::{Command, Handler};
@@ -20,12 +22,17 @@ use crate::redis::scripts::invocation::NO_KEY;
 use crate::redis::state::client::Client;
 use crate::redis::state::service::Transactions;
 use crate::redis::wire::excerpt;
+use crate::redis::wire::output::BUFFER;
 use crate::redis::wire::reply::{OK, Outcome, Reply, WRONG_TYPE};
 use crate::redis::workers::Effort;
-use crate::store::store::Store;
 
 const NOT_PUBLISHED: Reply =
     Reply::error("ERR the message was not published, because a part of the transaction has failed");
+
+const REPLY_DROPPED: Reply = Reply::refusal(
+    Refusal::OverLimit,
+    "ERR the command was executed, but there is no memory for its reply; send it outside the transaction",
+);
 
 pub(crate) struct Queued {
     pub command: &'static Command,
@@ -103,15 +110,17 @@ impl Exec {
                     .plan(&arguments, database, now, add)
                     .map(Plan::Operations)
             };
-            plans.push((queued, plan));
+            match plan {
+                Err(error) if error.aborts_request() => return Err(error),
+                plan => plans.push((queued, plan)),
+            }
         }
         let is_per_key = client.service.settings.transactions == Transactions::PerKey;
-        let (part_of, tasks) =
-            if is_per_key && watched.is_empty() && is_divisible(&client.service.store, &tasks) {
-                by_key(tasks)
-            } else {
-                as_a_whole(tasks, watched)
-            };
+        let (part_of, tasks) = if is_per_key && watched.is_empty() && is_divisible(&tasks) {
+            by_key(tasks)
+        } else {
+            as_a_whole(tasks, watched)
+        };
         let mut announcement = None;
         if tasks.len() > 1 && (script_publishes || !messages.is_empty()) {
             // The channels of a script are not known before it runs.
@@ -179,6 +188,8 @@ impl Exec {
                 });
         let either = |(Ok(reply) | Err(reply)): Outcome| reply;
         let (mut replies, mut outbox) = (vec![Reply::Nil; self.plans.len()], Outbox::default());
+        // The batch has paid only for the replies to its tasks.
+        let mut memory = client.memory.sibling();
         for ((queued, plan), reply) in self.plans.iter().zip(&mut replies) {
             match plan {
                 Err(error) => *reply = error.clone(),
@@ -187,7 +198,13 @@ impl Exec {
                     *reply = queued
                         .command
                         .run(client, &queued.arguments())
-                        .map_or(OK, either)
+                        .map_or(OK, either);
+                    let bytes = memory.bytes() + reply.stored_bytes();
+                    if bytes <= BUFFER {
+                        memory.set(bytes);
+                    } else if !memory.try_cover(bytes, Use::Buffer) {
+                        *reply = REPLY_DROPPED;
+                    }
                 }
                 Ok(Plan::Operations(count)) => {
                     *reply = queued
@@ -226,13 +243,12 @@ fn first_key(tasks: &[KeyTask]) -> Option<&KeyBytes> {
         .find(|key| ***key != *NO_KEY)
 }
 
-/// Returns true if the tasks are on several keys, and none of them needs two of those at one instant. Without
-/// transactions, a script that names several keys still works if it uses only the first.
-fn is_divisible(store: &Store, tasks: &[KeyTask]) -> bool {
+/// Returns true if the tasks are on several keys, and none of them needs two of those at one instant.
+fn is_divisible(tasks: &[KeyTask]) -> bool {
     let is_other = |key: &KeyBytes| **key != *NO_KEY && Some(key) != first_key(tasks);
     let is_on_one_key = |(key, task): &KeyTask| match task {
         Task::Plain(operation) => !matches!(operation, Operation::Across(_)),
-        _ => !task.names_other_keys(key) || !store.can_transact([].into_iter()),
+        _ => !task.names_other_keys(key),
     };
     tasks.iter().any(|(key, _)| is_other(key)) && tasks.iter().all(is_on_one_key)
 }

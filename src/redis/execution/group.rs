@@ -20,7 +20,7 @@ use super::task::{Interrupt, Job, KeyTask, Progress, Scope, Task};
 use super::workspace::{Reader, Source, Tally, Workspace};
 use super::writes::is_cluster_fault;
 use crate::base::collector::Slot;
-use crate::base::refusal::{RefusalKind, StoreError};
+use crate::base::refusal::StoreError;
 use crate::protocol::placement::KeyBytes;
 use crate::protocol::request::WriteRequest;
 use crate::redis::commands::operation::{OnExpiry, Operation};
@@ -39,19 +39,15 @@ const ROUND_TIME: Duration = Duration::from_millis(10);
 const BYTES_PER_ROUND: usize = 64 * 1024 * 1024;
 const KEYS_PER_ROUND: usize = 8 * 1024;
 
-/// A command such as `MSET` with more keys than this goes key by key if it loses a round after waiting for so long.
-/// On a slow host, it could otherwise keep losing to clients that have waited too long for its keys.
-const BULK_KEYS: usize = 8 * 1024;
-const BULK_PATIENCE: Duration = Duration::from_secs(3);
-
 /// The jobs fail once this many rounds in a row are lost and their time is up. That takes a primary without turns.
 const MAX_LOSSES: u32 = 16;
 
 /// The least time for a read, however long the jobs have waited for their round.
 const MIN_READ_TIME: Duration = Duration::from_secs(1);
 
-const CONTENDED: Reply =
-    Reply::error("TRYAGAIN other clients kept changing the key, so the command was not executed");
+const CONTENDED: Reply = Reply::error(
+    "UNAVAILABLE other clients kept changing the key, so the command was not executed",
+);
 
 /// A job that waits for its round.
 pub(crate) struct Waiting {
@@ -285,23 +281,9 @@ impl Group {
             announcement.withdraw();
         }
         match result {
-            Ok(_) if self.has_overdue_bulk(&round) => self.on_refused(
-                round,
-                RefusalKind::OverLimit.because("the command takes too long to be atomic"),
-            ),
             Ok(_) => self.lose(),
             Err(error) => self.on_refused(round, error),
         }
-    }
-
-    fn has_overdue_bulk(&self, round: &Tentative) -> bool {
-        let is_bulk = |(_, task): &KeyTask| match task {
-            Task::Transaction(tasks, Scope::Command) => tasks.len() > BULK_KEYS,
-            _ => false,
-        };
-        let mut jobs = self.jobs.iter().take(round.progress.len());
-        round.is_on_several_keys
-            && jobs.any(|it| it.since.elapsed() > BULK_PATIENCE && it.job.tasks.iter().any(is_bulk))
     }
 
     fn on_refused(&mut self, round: Tentative, error: StoreError) {
@@ -316,8 +298,7 @@ impl Group {
                 return;
             }
             // Further attempts at the whole job could take quadratic time.
-            let own = &self.jobs[0].job.tasks;
-            if own.len() > 1 || may_work_by_key(&own[0], &error) {
+            if self.jobs[0].job.tasks.len() > 1 {
                 return self.report(vec![Progress::Refused]);
             }
         }
@@ -492,18 +473,6 @@ impl Group {
         for (job, progress) in self.jobs.drain(..progress.len()).zip(progress) {
             job.progress.fill(Some(progress));
         }
-    }
-}
-
-/// Returns true for a command such as `MSET` that the store may accept one key at a time, as earlier releases ran it.
-fn may_work_by_key((_, task): &KeyTask, error: &StoreError) -> bool {
-    let Task::Transaction(tasks, Scope::Command) = task else {
-        return false;
-    };
-    match error.kind() {
-        RefusalKind::OverLimit | RefusalKind::Unsupported => true,
-        RefusalKind::OutOfSpace => matches!(tasks[0].1, Task::Plain(Operation::Delete)),
-        _ => false,
     }
 }
 

@@ -11,14 +11,14 @@ use crate::redis::commands::operation::Operation;
 use crate::redis::commands::operation::procedure::{Change, Keys, Procedure, Survey};
 use crate::redis::scripts::interpreters::BRIEF_RUN;
 use crate::redis::state::service::Service;
-use crate::redis::wire::reply::{Outcome, Reply};
+use crate::redis::wire::reply::{MAX_WORKING_BYTES, Outcome, Reply, TOO_MUCH_DATA};
 use crate::redis::workers::Effort;
 use crate::store::access::OPERATION_TIMEOUT;
 use crate::sys::Instant;
 
 /// The error with which an interrupt passes through a procedure, or through a round that starts again. No client sees
 /// it.
-const INTERRUPTED: Reply = Reply::error("TRYAGAIN the command was interrupted");
+const INTERRUPTED: Reply = Reply::error("UNAVAILABLE the command was interrupted");
 
 const TOO_MANY_LISTINGS: Reply = Reply::error(
     "ERR the script or transaction has spent ten seconds on commands on all keys, and has changed nothing",
@@ -53,6 +53,8 @@ pub(super) struct Operator<'w, 'a> {
     allowance: Allowance<'w>,
     /// What has interrupted the running procedure.
     interrupt: Option<Interrupt>,
+    /// The bytes of the replies that the running procedure has got from its operations. It may keep them all.
+    reply_bytes: usize,
 }
 
 impl<'w, 'a> Operator<'w, 'a> {
@@ -66,6 +68,7 @@ impl<'w, 'a> Operator<'w, 'a> {
             workspace,
             allowance,
             interrupt: None,
+            reply_bytes: 0,
         }
     }
 
@@ -106,8 +109,9 @@ impl<'w, 'a> Operator<'w, 'a> {
         let length = operation.written_length(self.workspace.state(position));
         self.pay_for_value(position, length)?;
         let computed = self.workspace.tally.computed_bytes + length;
-        allowance.pay(computed, 0)?;
-        let pay = |more| allowance.pay(computed, more);
+        let kept = self.reply_bytes;
+        let pay = |more| allowance.pay(computed, kept + more);
+        pay(0)?;
         let reply = self.workspace.with(position, may_change, |state| {
             operation.apply(store, state, pay)
         })?;
@@ -144,7 +148,9 @@ impl<'w, 'a> Operator<'w, 'a> {
         let mut meter = Meter::new(&mut allow);
         self.workspace.expect(procedure.keys.iter().cloned());
         self.workspace.save();
+        let kept = self.reply_bytes;
         let outcome = (procedure.run)(self, &mut meter);
+        self.reply_bytes = kept;
         let spent = meter.spent;
         let interrupt = self.interrupt.take().or(paid.err());
         self.workspace
@@ -193,8 +199,11 @@ impl Keys for Operator<'_, '_> {
 
     fn apply(&mut self, key: &[u8], operation: &Operation) -> Outcome {
         let result = self.run(key, operation);
-        match self.pass_on(result)? {
+        let reply = self.pass_on(result)?;
+        self.reply_bytes += reply.stored_bytes();
+        match reply {
             error if error.is_error() => Err(error),
+            _ if self.reply_bytes > MAX_WORKING_BYTES => Err(TOO_MUCH_DATA),
             reply => Ok(reply),
         }
     }

@@ -65,7 +65,7 @@ impl Commands {
 
     /// Returns the stages of all tasks. `can_transact` says whether a transaction would work on some of them.
     pub fn stages(&self, mode: Pipelines, can_transact: impl Fn(&[KeyTask]) -> bool) -> Stages {
-        let apart = self.apart(0..self.tasks.len(), mode, &can_transact);
+        let apart = self.apart(0..self.tasks.len(), mode);
         if apart.len() == 1 {
             return apart;
         }
@@ -87,12 +87,7 @@ impl Commands {
     }
 
     /// Returns stages for the tasks at these positions in which no two commands need the same transaction.
-    pub fn apart(
-        &self,
-        positions: Range<usize>,
-        mode: Pipelines,
-        can_transact: impl Fn(&[KeyTask]) -> bool,
-    ) -> Stages {
+    pub fn apart(&self, positions: Range<usize>, mode: Pipelines) -> Stages {
         let (mut stages, mut next, mut last_kind) = (Stages::new(), positions.start, None);
         while next < positions.end {
             let tasks = &self.tasks[self.run_at(next, positions.end)];
@@ -106,9 +101,7 @@ impl Commands {
                 Some(Stage::ByKey(length)) if kind.is_some() && kind == last_kind => {
                     *length += tasks.len()
                 }
-                _ if is_one_command && can_transact(tasks) => {
-                    stages.push(Stage::Together(tasks.len()))
-                }
+                _ if is_one_command => stages.push(Stage::Together(tasks.len())),
                 _ => stages.push(Stage::ByKey(tasks.len())),
             }
             (next, last_kind) = (next + tasks.len(), kind);
@@ -212,7 +205,7 @@ mod tests {
         let pipeline = "set a 1, incr b, del c d, del e, get a, ttl b, sadd s a, rpush l a";
         assert_eq!(
             stages_of(Pipelines::ByKind, false, pipeline),
-            [2, 2, 1, 2, 2].map(ByKey)
+            [ByKey(2), Together(2), ByKey(1), ByKey(2), ByKey(2)]
         );
     }
 
@@ -221,7 +214,7 @@ mod tests {
         let pipeline = "set a 1, get a, get b, mget b c, mget c d, get d";
         assert_eq!(
             stages_of(Pipelines::Ordered, false, pipeline),
-            [2, 1, 2, 2, 1].map(ByKey)
+            [ByKey(2), ByKey(1), Together(2), Together(2), ByKey(1)]
         );
         assert_eq!(stages_of(Pipelines::Ordered, true, pipeline), [Together(8)]);
     }

@@ -29,7 +29,7 @@ const MAX_LINES: usize = 16;
 /// The numbers of receivers, by the names of the channels.
 pub(crate) type Receivers = BTreeMap<Vec<u8>, i64>;
 
-/// Why a command has no ordinary reply. A script can catch only an error.
+/// Why a command has no ordinary reply. A script can catch only an error that does not abort it.
 enum Failure {
     Error(Reply),
     Interrupt(Interrupt),
@@ -52,6 +52,8 @@ impl From<Interrupt> for Failure {
 pub(super) struct Trace {
     pub effects: Effects,
     pub interrupt: Option<Interrupt>,
+    /// The error of the command that has [aborted](Reply::aborts_request) the script.
+    pub abort: Option<Reply>,
     /// The commands that were refused, with their errors.
     pub refused: Vec<(String, Reply)>,
     pub waiting_time: Duration,
@@ -88,6 +90,10 @@ impl Host for ScriptHost<'_, '_> {
                     self.trace
                         .refused
                         .push((quoted(words[0]).into(), reply.clone()));
+                }
+                if reply.aborts_request() {
+                    self.trace.abort = Some(reply);
+                    return None;
                 }
                 Some(reply)
             }

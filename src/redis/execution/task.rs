@@ -160,7 +160,7 @@ impl Job {
 /// A script that has done this once never runs beside other tasks again.
 const OUT_OF_ORDER: Reply = Reply::refusal(
     Refusal::SeveralKeys,
-    "TRYAGAIN the script was not run, because it uses a key outside KEYS that this pipeline uses later",
+    "UNAVAILABLE the script was not run, because it uses a key outside KEYS that this pipeline uses later",
 );
 
 /// Why a task has no reply yet. It has left the keys as they were.
@@ -212,6 +212,6 @@ pub(crate) enum Progress {
     TooEarly,
     /// Its first task lacks memory.
     NeedsMemory(Shortfall),
-    /// The store has refused to write its tasks or its keys together, but may accept them in smaller parts.
+    /// The store has refused to write its tasks together, but may accept them one by one.
     Refused,
 }

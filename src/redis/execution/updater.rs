@@ -154,7 +154,7 @@ impl Updater {
         if let Err((_, mut group)) = self.workers.run((self.clone(), group)) {
             while self.queues.lock().arrivals.refill(&mut group) {
                 group.fail(&Reply::error(
-                    "TRYAGAIN the node could not start a thread, so the command was not executed",
+                    "UNAVAILABLE the node could not start a thread, so the command was not executed",
                 ));
             }
         }

@@ -7,7 +7,7 @@ use crate::redis::wire::reply::Reply;
 use crate::store::bus::{Answers, Bus};
 
 const UNANSWERED: Reply =
-    Reply::error("TRYAGAIN a member has neither answered nor been removed within ten seconds");
+    Reply::error("UNAVAILABLE a member has neither answered nor been removed within ten seconds");
 pub(crate) const UNDELIVERED: Reply = Reply::error(
     "OUTCOMEUNKNOWN the command was executed, but its message may not have reached every node",
 );

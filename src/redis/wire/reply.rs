@@ -1,4 +1,8 @@
 //! `Reply`: what a command returns, and its encoding in RESP2 and RESP3.
+//!
+//! No error may have a code after which stock clients send commands again: `TRYAGAIN`, `LOADING`, `READONLY`,
+//! `CLUSTERDOWN`, `MASTERDOWN`, `NOREPLICAS`, `UNBLOCKED`, `MOVED` or `ASK`. go-redis resends a whole pipeline whose first
+//! reply is one of these, although the other commands have run, and a server cannot tell where a pipeline ends.
 
 use std::borrow::Cow;
 use std::ops::Range;
@@ -133,8 +137,14 @@ impl Reply {
     }
 
     /// Returns true for the code of a command that has had no effect, because the cluster is unavailable.
-    pub fn is_try_again(&self) -> bool {
-        matches!(self, Reply::Error(text, _) if text.starts_with("TRYAGAIN "))
+    pub fn is_unavailable(&self) -> bool {
+        matches!(self, Reply::Error(text, _) if text.starts_with("UNAVAILABLE "))
+    }
+
+    /// Returns true for an error that is due to a limit of this server or to the state of the cluster. Redis would have
+    /// run the command, so a transaction or a script must not take effect without it.
+    pub fn aborts_request(&self) -> bool {
+        matches!(self, Reply::Error(_, Some(Refusal::OverLimit))) || self.is_unavailable()
     }
 
     /// Returns the bytes that this reply keeps in memory: stored values, computed strings and nested replies.
@@ -212,9 +222,8 @@ impl From<StoreError> for Reply {
         let code = match error.kind() {
             RefusalKind::NotANumber => return NOT_AN_INTEGER,
             RefusalKind::Overflow => return OVERFLOW,
-            // Some clients repeat a command after `TRYAGAIN`, `LOADING` and the like. No client knows this code.
             RefusalKind::OutcomeUnknown => "OUTCOMEUNKNOWN",
-            RefusalKind::Unavailable | RefusalKind::Aborted => "TRYAGAIN",
+            RefusalKind::Unavailable | RefusalKind::Aborted => "UNAVAILABLE",
             RefusalKind::OutOfSpace => "OOM",
             RefusalKind::Denied => "NOPERM",
             _ => "ERR",

@@ -284,7 +284,7 @@ fn a_waiter_outlasts_an_outage_of_its_key() {
             Link::DelaysCalls("fetch_as_owner", ms(60_000)),
         );
         let (patient, hasty) = (send(host, "BLPOP q 0"), send(host, "BLPOP q 1"));
-        assert!(reply_within(&hasty, ms(25_000)).starts_with("-TRYAGAIN"));
+        assert!(reply_within(&hasty, ms(25_000)).starts_with("-UNAVAILABLE"));
         sleep(ms(5_000));
         cluster.heal();
         call(primary, "RPUSH q x");

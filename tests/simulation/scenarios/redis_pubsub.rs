@@ -123,7 +123,7 @@ fn a_node_without_a_quorum_confirms_no_subscription_and_no_message() {
         sleep(ms(5_000));
         for command in ["SUBSCRIBE c", "PUBLISH c m", "PUBSUB NUMSUB c"] {
             let reply = Resp::new(&connect(3)).call(command);
-            assert!(reply.starts_with("-TRYAGAIN"), "{reply}");
+            assert!(reply.starts_with("-UNAVAILABLE"), "{reply}");
         }
     });
 }
@@ -207,7 +207,11 @@ fn a_message_that_a_member_does_not_take_in_time_fails_and_closes_its_subscriber
         let (mut publisher, mut subscriber) = (Resp::new(&streams[0]), subscribe(&streams[1]));
         cluster.spoil(&[1], &[2], Link::DelaysCalls("deliver", ms(600_000)));
         assert!(publisher.call("PUBLISH c 0").starts_with("-OUTCOMEUNKNOWN"));
-        assert!(publisher.call("PUBSUB NUMSUB c").starts_with("-TRYAGAIN"));
+        assert!(
+            publisher
+                .call("PUBSUB NUMSUB c")
+                .starts_with("-UNAVAILABLE")
+        );
         cluster.heal();
         assert_closed(&mut subscriber);
     });

@@ -220,7 +220,7 @@ fn a_side_that_only_reads_does_not_tear_a_transaction() {
             for key in [&one, &other] {
                 let reply = call(3, &format!("GET {key}"));
                 assert!(
-                    ["\"old", "\"new"].contains(&&*reply) || reply.starts_with("-TRYAGAIN"),
+                    ["\"old", "\"new"].contains(&&*reply) || reply.starts_with("-UNAVAILABLE"),
                     "{reply}"
                 );
             }
@@ -584,30 +584,76 @@ fn a_commit_that_one_side_has_acted_on_prevails_although_its_coordinator_has_die
 }
 
 #[test]
-fn a_huge_mset_succeeds_although_readers_abort_each_of_its_rounds() {
+fn no_reader_sees_a_part_of_a_huge_mset_that_is_slow_to_commit() {
+    long_test!();
     simulate_seeds(2, |seed| {
         let cluster = cluster_of(3, seed, "");
-        let read = key_of("a", [1, 2, 3]);
+        let (near, far) = (key_of("a", [1, 2, 3]), key_of("b", [3, 2, 1]));
         let keys = Vec::from_iter((0..8_192).map(|number| format!("k{number}")));
-        cluster.spoil(
-            &[1],
-            &[2, 3],
-            Link::DelaysCalls("update_as_primary", ms(2_000)),
-        );
-        let is_over = AtomicBool::new(false);
+        for method in ["update_as_primary", "write_as_primary"] {
+            cluster.spoil(&[1], &[2, 3], Link::DelaysCalls(method, ms(2_000)));
+            let is_over = AtomicBool::new(false);
+            let replies = together(2, |number| {
+                if number == 0 {
+                    let rest = keys.join(" v ");
+                    let reply = call(1, &format!("MSET {near} {method} {rest} v {far} {method}"));
+                    is_over.store(true, Relaxed);
+                    return reply;
+                }
+                while !is_over.load(Relaxed) {
+                    let reply = call(3, &format!("MGET {near} {far}"));
+                    assert_ne!(reply.matches(method).count(), 1, "{reply}");
+                    sleep(ms(100));
+                }
+                String::new()
+            });
+            let written = call(2, &format!("MGET {near} {far}"));
+            let expected = if replies[0] == "+OK" { 2 } else { 0 };
+            assert_eq!(written.matches(method).count(), expected, "{replies:?}");
+        }
+    });
+}
+
+/// Sends a pipeline to host 1, and repeats all of it if the first reply has a code that go-redis retries.
+fn send_like_go_redis(pipeline: &[&str]) {
+    let codes = [
+        "-TRYAGAIN ",
+        "-LOADING ",
+        "-READONLY ",
+        "-CLUSTERDOWN ",
+        "-MASTERDOWN ",
+    ];
+    let stream = connect(1);
+    for _ in 0..4 {
+        let replies = Resp::new(&stream).pipeline(pipeline);
+        if !codes.iter().any(|code| replies[0].starts_with(code)) {
+            return;
+        }
+    }
+}
+
+#[test]
+fn a_client_that_resends_a_pipeline_after_an_error_runs_no_command_twice() {
+    simulate_seeds(2, |seed| {
+        let cluster = cluster_of(3, seed, "");
+        let count =
+            "if ARGV[1] then redis.call('get', ARGV[1]) end return redis.call('incr', KEYS[1])";
+        // The script uses a key that it has not named, and that the next command has already changed.
+        call(1, &eval(count, "1 earlier"));
+        send_like_go_redis(&[&eval(count, "1 other hits"), &eval(count, "1 hits")]);
+        assert_eq!(call(2, "GET hits"), "\"1");
+        // The first command fails while its node is cut off, and the last one runs after that.
+        cluster.split(&[1], Link::Drops);
+        sleep(ms(5_000));
         together(2, |number| {
             if number == 0 {
-                assert_eq!(
-                    call(1, &format!("MSET {read} v {} v", keys.join(" v "))),
-                    "+OK"
-                );
-                is_over.store(true, Relaxed);
+                sleep(ms(12_000));
+                return cluster.heal();
             }
-            while !is_over.load(Relaxed) {
-                call(3, &format!("GET {read}"));
-                sleep(ms(100));
-            }
+            send_like_go_redis(&["MSET a 1 b 1", "PING", "INCR visits"]);
         });
-        assert_eq!(call(2, "DBSIZE"), ":8193");
+        cluster.settle();
+        let visits = call(2, "GET visits");
+        assert!(["$-1", "\"1"].contains(&&*visits), "{visits}");
     });
 }

@@ -1,6 +1,7 @@
 //! What the commands on streams have in common.
 
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 
 use crate::protocol::collections::Kind;
 use crate::protocol::collections::stream::{Entry, Group, Id, Stream, StreamEditor};
@@ -119,14 +120,15 @@ pub(super) fn by_name<'a, T>(
 #[derive(Clone)]
 pub(super) struct GroupName {
     pub key: Vec<u8>,
-    pub group: Vec<u8>,
+    /// The streams of an `XREADGROUP` share this name.
+    pub group: Arc<[u8]>,
 }
 
 impl GroupName {
     pub fn new(key: &[u8], group: &[u8]) -> GroupName {
         GroupName {
             key: key.to_vec(),
-            group: group.to_vec(),
+            group: group.into(),
         }
     }
 

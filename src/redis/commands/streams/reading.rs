@@ -221,7 +221,7 @@ fn read(call: &Call<'_>) -> Parsed {
 /// One stream of an `XREADGROUP`.
 struct GroupSource {
     name: GroupName,
-    consumer: Vec<u8>,
+    consumer: Arc<[u8]>,
     count: usize,
     needs_acknowledgement: bool,
     /// The id after which the consumer's pending entries are wanted, or None if new entries are.
@@ -231,11 +231,14 @@ struct GroupSource {
 fn read_as_group(call: &Call<'_>) -> Parsed {
     let request = Request::parse(call.name, call.arguments)?;
     let no_group = Reply::error("ERR Missing GROUP option for XREADGROUP");
-    let [group, consumer] = request.member.ok_or(no_group)?;
+    let [group, consumer] = request.member.ok_or(no_group)?.map(Arc::<[u8]>::from);
     let source = |(name, id): (&&[u8], &&[u8])| {
         Arc::new(GroupSource {
-            name: GroupName::new(name, group),
-            consumer: consumer.to_vec(),
+            name: GroupName {
+                key: name.to_vec(),
+                group: group.clone(),
+            },
+            consumer: consumer.clone(),
             count: request.count,
             needs_acknowledgement: request.needs_acknowledgement,
             history: parse_history(id),
@@ -244,7 +247,7 @@ fn read_as_group(call: &Call<'_>) -> Parsed {
     let sources = Vec::from_iter(request.names.iter().zip(request.ids).map(source));
     let (stored, demand) = (
         call.stored_each(request.names)?,
-        Demand::Undelivered(group.into()),
+        Demand::Undelivered(group[..].into()),
     );
     let wait = Wait::new(stored.clone(), demand, request.timeout, None);
     waiting_procedure(stored, Arc::clone(&wait), move |keys, _| {

@@ -167,7 +167,7 @@ impl Session {
         if matches!(reply, Reply::Nil | Reply::NilArray) {
             blocked.failure = None;
             blocked.wait.sleep();
-        } else if !reply.is_try_again() {
+        } else if !reply.is_unavailable() {
             return self.deliver(&reply);
         } else if service.store.serves_clients() {
             blocked.failure = Some((reply, Instant::now() + RETRY_PAUSE));
@@ -201,7 +201,7 @@ impl Session {
     }
 
     pub(super) fn end_put_back(&mut self, task: KeyTask, tries: usize, reply: &Reply) {
-        if reply.is_try_again() && tries < MAX_PUT_BACKS {
+        if reply.is_unavailable() && tries < MAX_PUT_BACKS {
             return self.put_back(task, tries + 1);
         }
         if let Reply::Error(error, _) = reply {

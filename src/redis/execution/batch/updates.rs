@@ -7,7 +7,6 @@ use crate::protocol::placement::KeyBytes;
 use crate::redis::execution::evaluation::Evaluation;
 use crate::redis::execution::lanes::Lane;
 use crate::redis::execution::memory::JobMemory;
-use crate::redis::execution::order::Stage;
 use crate::redis::execution::outbox::Outbox;
 use crate::redis::execution::task::{Job, KeyTask, Progress, Scope, Task};
 use crate::redis::execution::workspace::{Source, Workspace};
@@ -158,14 +157,7 @@ impl Batch {
         }
         let rest = lane.next()..self.stage.end;
         self.stage.end = rest.start;
-        if self.commands.command_at(rest.start) == rest {
-            return self.later_stages.push(Stage::ByKey(rest.len()));
-        }
-        let stages = self
-            .commands
-            .apart(rest, service.settings.pipelines, |tasks| {
-                can_transact(service, tasks)
-            });
+        let stages = self.commands.apart(rest, service.settings.pipelines);
         self.later_stages.extend(stages.into_iter().rev());
     }
 
@@ -179,7 +171,7 @@ impl Batch {
     }
 
     /// Takes the reply to one task of a job, which may stand for all tasks of a command.
-    fn answer_command(&mut self, lane: &mut Lane, reply: Reply) {
+    pub(super) fn answer_command(&mut self, lane: &mut Lane, reply: Reply) {
         match (self.count_tasks(lane, 1), reply) {
             (1, reply) => self.answer(lane, reply),
             (_, Reply::Array(replies)) => replies
@@ -188,10 +180,4 @@ impl Batch {
             (count, error) => (0..count).for_each(|_| self.answer(lane, error.clone())),
         }
     }
-}
-
-pub(super) fn can_transact(service: &Service, tasks: &[KeyTask]) -> bool {
-    service
-        .store
-        .can_transact(tasks.iter().map(|(key, _)| &key[..]))
 }

@@ -2,7 +2,7 @@
 
 use mlua::{Error, IntoLuaMulti, Lua, LuaString, MultiValue, Result, Table, Value};
 
-use super::budget;
+use super::budget::{self, Stopped};
 
 /// The name of a client's script in error messages.
 pub(super) const SCRIPT_NAME: &str = "@user_script";
@@ -34,7 +34,7 @@ impl<'a> Call<'a> {
             MAX_ARGUMENTS
         };
         if arguments.len() > limit {
-            return Err(Error::runtime(format!("too many arguments to '{name}'")));
+            return Err(budget::stop(lua, Stopped::Values));
         }
         Ok(Call {
             lua,

@@ -41,6 +41,8 @@ pub enum Stopped {
     /// The script ran out of time or steps.
     Time,
     Memory,
+    /// A function has more arguments, results or open tables than mlua can refer to, although Redis may accept them.
+    Values,
     ByHost,
 }
 

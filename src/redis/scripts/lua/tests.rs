@@ -295,13 +295,28 @@ fn a_protected_call_can_return_many_values() {
 }
 
 #[test]
-fn thousands_of_arguments_are_an_ordinary_error() {
+fn a_script_that_passes_too_many_values_is_stopped() {
+    let bodies = [
+        "local t = {} for i = 1, 7200 do t[i] = 'a' end redis.call('a', unpack(t))",
+        r"cmsgpack.unpack(('\144'):rep(1e6))",
+        r"cmsgpack.unpack(('\145'):rep(1001) .. '\1')",
+        "local s = ('c'):rep(7201) struct.unpack(s, s)",
+    ];
+    assert_stopped(&bodies, LARGE, Stopped::Values);
+}
+
+#[test]
+fn an_interpreter_survives_thousands_of_arguments() {
     let mut fixture = Fixture::new();
-    for count in [7200, 7980, 7990, 7999] {
+    for count in [7980, 7990, 7999] {
         let source = format!(
             "local t = {{}} for i = 1, {count} do t[i] = 'a' end redis.call('a', unpack(t))"
         );
-        assert!(fixture.text(&source).starts_with("ERR"));
+        let result = fixture.run(&source, LARGE);
+        assert!(
+            matches!(result, Err(Stopped::Values) | Ok(Reply::Error(..))),
+            "{result:?}"
+        );
         assert_eq!(fixture.text("return redis.call('a')[3]"), "a");
     }
 }

@@ -6,7 +6,7 @@
 use mlua::{Error, Lua, MultiValue, Result, Table, Value};
 
 use crate::redis::scripts::lua::binding::MAX_RESULTS;
-use crate::redis::scripts::lua::budget::Meter;
+use crate::redis::scripts::lua::budget::{self, Meter, Stopped};
 
 /// The deepest nesting of tables. Each level holds up to two of the 8000 values that mlua can refer to.
 const MAX_NESTING: usize = 1000;
@@ -28,9 +28,7 @@ pub(super) fn decode<'a>(
     let mut values = MultiValue::new();
     while values.len() < most && !decoder.rest.is_empty() {
         if values.len() == MAX_RESULTS {
-            return Err(Error::runtime(
-                "stack overflow (too many return values at once; use unpack_one or unpack_limit instead.)",
-            ));
+            return Err(budget::stop(lua, Stopped::Values));
         }
         values.push_back(decoder.document()?);
     }
@@ -111,9 +109,7 @@ impl<'a> Decoder<'a> {
 
     fn begin_table(&mut self, marker: u8, first: Place) -> Result<Option<Value>> {
         if self.open.len() == MAX_NESTING {
-            return Err(Error::runtime(format!(
-                "stack overflow (the input has more than {MAX_NESTING} levels)"
-            )));
+            return Err(budget::stop(self.lua, Stopped::Values));
         }
         let (missing_items, table) = (self.length(marker)?, self.lua.create_table()?);
         if missing_items == 0 {

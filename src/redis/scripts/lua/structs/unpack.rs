@@ -4,7 +4,7 @@ use mlua::{Error, Lua, MultiValue, Result, Value};
 
 use super::format::{Format, Kind, MAX_INTEGER_BYTES};
 use crate::redis::scripts::lua::binding::{Call, MAX_RESULTS};
-use crate::redis::scripts::lua::budget;
+use crate::redis::scripts::lua::budget::{self, Stopped};
 
 /// Returns the values of the fields, and then the position of the first byte that was not read.
 pub(super) fn unpack(call: &Call<'_>) -> Result<MultiValue> {
@@ -39,7 +39,7 @@ pub(super) fn unpack(call: &Call<'_>) -> Result<MultiValue> {
             }
         });
         if values.len() > MAX_RESULTS {
-            return Err(Error::runtime("stack overflow (too many results)"));
+            return Err(budget::stop(lua, Stopped::Values));
         }
     }
     values.push_back(Value::Number((offset + 1) as f64));

@@ -1,6 +1,6 @@
 //! Tests the limits of `cmsgpack`.
 
-use super::{Fixture, PATIENT, Reply, Stopped};
+use super::{Fixture, LARGE, PATIENT, Reply, Stopped};
 
 #[test]
 fn a_declared_length_allocates_nothing() {
@@ -24,19 +24,16 @@ fn an_input_may_have_a_thousand_levels() {
         };
         assert_eq!(fixture.text(&source(1000)), "ok");
         for levels in [1001, 1_000_000] {
-            let error = fixture.text(&source(levels));
-            assert!(error.contains("more than 1000 levels"), "{error}");
+            assert_eq!(fixture.run(&source(levels), LARGE), Err(Stopped::Values));
         }
     }
 }
 
 #[test]
-fn thousands_of_results_are_an_ordinary_error() {
+fn an_interpreter_survives_thousands_of_results() {
     let mut fixture = Fixture::new();
     let source = r"return select('#', cmsgpack.unpack(('\161a'):rep(7200))) .. ''";
     assert_eq!(fixture.text(source), "7200");
-    let error = fixture.text(r"cmsgpack.unpack(('\144'):rep(1e6))");
-    assert!(error.contains("too many return values"), "{error}");
     // Results, open tables and arguments together are more than mlua can refer to.
     for source in [
         r"cmsgpack.unpack(('\144'):rep(7000) .. ('\129\161a'):rep(999) .. '\1')",

@@ -28,11 +28,10 @@ fn a_huge_alignment_pads_only_to_the_size_of_a_field() {
 }
 
 #[test]
-fn thousands_of_results_are_an_ordinary_error() {
+fn thousands_of_results_can_be_unpacked() {
     let mut fixture = Fixture::new();
     let source = |count| {
         format!("local s = ('c'):rep({count}) return select('#', struct.unpack(s, s)) .. ''")
     };
-    assert!(fixture.text(&source(7201)).contains("too many results"));
     assert_eq!(fixture.text(&source(7200)), "7201");
 }
