@@ -8,6 +8,7 @@ Only an object that outlives its job counts as a result. A job that drops a lock
 
 from __future__ import annotations
 
+import gc
 import inspect
 from collections.abc import Callable
 from concurrent.futures import Future
@@ -20,6 +21,8 @@ from weakref import WeakKeyDictionary, WeakSet, ref
 
 if TYPE_CHECKING:
     import asyncio
+
+HANDOVER = 0.1  # seconds within which a caller that still waits takes the result of a finished job
 
 
 class Result(Protocol):
@@ -71,6 +74,16 @@ def _track_in_executor(result: Result, job: Future[object]) -> None:
 def _track_in_anyio(result: Result, context: Context, future: asyncio.Future[object]) -> None:
     arrival = _arrival_of(future)
     result._is_unwanted = lambda: arrival.outcome is not Outcome.TAKEN and _has_ended(context)
+    loop, reference = future.get_loop(), ref(future)
+
+    def collect() -> None:
+        # Since Python 3.14, a task that is cancelled in `asyncio.wait` leaves a reference cycle behind. The
+        # cycle keeps the future and its result alive, and an idle program would never collect it.
+        if arrival.outcome is not Outcome.TAKEN and reference() is not None:
+            gc.collect()
+
+    with suppress(RuntimeError):  # the loop may be closed
+        loop.call_soon_threadsafe(future.add_done_callback, lambda _: loop.call_later(HANDOVER, collect))
 
 
 def _track_in_trio(result: Result, context: Context, callers: object) -> None:
