@@ -401,15 +401,14 @@ fn the_client_of_the_examples_calls_by_tls() {
 }
 
 #[test]
-fn the_service_of_the_examples_is_a_member_until_it_leaves() {
+fn the_node_of_the_package_is_a_member_until_it_leaves() {
     let Some((python, stubs)) = python() else {
         return;
     };
-    let service = format!("{EXAMPLES}/service.py");
     let start = |peer: &str| {
-        let arguments = [&service, "--port", "0", "--host", peer];
+        let arguments = ["-m", "thrifty_p2p", "--port", "0", "--host", peer];
         let command = command(&python, &stubs, &arguments);
-        let mut node = NodeProcess::spawn_command(command, format!("service.py -h {peer}"));
+        let mut node = NodeProcess::spawn_command(command, format!("thrifty_p2p -h {peer}"));
         node.wait_until_it_serves();
         node
     };

@@ -19,7 +19,6 @@ build on them. `gen` holds the Thrift interfaces and their stubs.
 from ._errors import Conflict, Error, LockBusy, LockLost, RefusalKind, Refused, Unavailable
 from ._locks import Lock
 from ._network import Event, Network
-from ._rendezvous import Rendezvous
 from ._ring import Ring
 from ._status import NodeStatus, Status
 from ._store import Change, Entry, ListedKey, Page, Store
@@ -42,10 +41,13 @@ __all__ = [
     "Page",
     "RefusalKind",
     "Refused",
-    "Rendezvous",
     "Ring",
     "Status",
     "Store",
     "Tls",
     "Unavailable",
 ]
+
+# Tracebacks and pickles name an exception by its module, so that must be the public one.
+for _error in (Error, *Error.__subclasses__()):
+    _error.__module__ = __name__

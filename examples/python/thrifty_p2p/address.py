@@ -9,6 +9,8 @@ from ipaddress import IPv6Address, ip_address
 
 from .gen.locator.ttypes import Location
 
+__all__ = ["location_of", "name_of"]
+
 FIRST_PORT = 9900
 
 

@@ -26,8 +26,7 @@ from ipaddress import ip_address
 from pathlib import Path
 from typing import Any, TypeVar
 
-from ._connection import FAILURES as FAILURES
-from ._connection import CallFailed, Connection
+from ._connection import FAILURES, CallFailed, Connection
 from ._errors import Error, Unavailable
 from ._keys import K, Key, several
 from ._parallel import at_each
@@ -53,6 +52,8 @@ from .address import (
 )
 from .gen.locator import Locator
 from .gen.locator.ttypes import Location
+
+__all__ = ["FAILURES", "Node", "calling", "main", "options", "serve"]
 
 PORTS = range(FIRST_PORT, FIRST_PORT + 40)  # the ports to try if no port is given
 TIMEOUT = 1.0  # the timeout for a call to another node, in seconds

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pickle
+import traceback
 from unittest.mock import patch
 
 from nodes import Case
@@ -20,6 +21,9 @@ class ErrorTest(Case):
                 store["key"] = bytes(size)
             for error in (raised.exception, pickle.loads(pickle.dumps(raised.exception))):
                 self.assertEqual((error.kind, error.may_have_taken_effect), (kind, False))
+
+    def test_a_traceback_shows_the_public_name_of_an_error(self) -> None:
+        self.assertEqual(traceback.format_exception(Refused("full")), ["thrifty_p2p.Refused: full\n"])
 
     def test_the_kinds_match_the_interface(self) -> None:
         ours = {kind.name: kind.value for kind in RefusalKind if kind is not RefusalKind.OTHER}

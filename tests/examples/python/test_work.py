@@ -12,8 +12,8 @@ from unittest.mock import patch
 
 from nodes import GUIDE, IS_LONG, ROOT, SOON, Case, eventually, examples_of
 
-from thrifty_p2p import Network, Node, Rendezvous, Ring, Store, Unavailable
-from thrifty_p2p._rendezvous import _distance, _hash, _mix
+from thrifty_p2p import Network, Node, Ring, Store, Unavailable
+from thrifty_p2p._rendezvous import Rendezvous, _distance, _hash, _mix
 from thrifty_p2p._share import Share, follow
 
 KEYS = [f"file {number}" for number in range(1000 if IS_LONG else 200)]
