@@ -1,6 +1,7 @@
-// Writes, reads and deletes a key through any node of a store. Run these commands in the repository:
-//   npm install --prefix target/node thrift@0.17
-//   thrift -r --gen js:node -out target/node thrift/diststore.thrift
+// Writes, reads and deletes a key through any node of a store. It needs Node.js 26 and the Thrift compiler 0.22.
+// Run these commands in the repository:
+//   npm install --prefix target/node thrift@0.25
+//   thrift -r --gen js:node,es6 -out target/node thrift/diststore.thrift
 //   NODE_PATH=target/node:target/node/node_modules node examples/node/client.js localhost 9900
 const thrift = require("thrift");
 const Store = require("Store");

@@ -1,9 +1,8 @@
 //! Tests that clients built on other Thrift implementations work with our interface and our server.
 //!
-//! The clients use thriftpy2 (`pip install thriftpy2` for the Python that `THRIFTY_PYTHON` names), Node
-//! (`npm install thrift@0.17`, the compiler's version, in the directory that `THRIFTY_NODE` names) and C++
-//! (Debian: libthrift-dev). A client whose tool is missing is skipped with a message. `python.rs` tests the
-//! official Python package.
+//! The clients use thriftpy2 (in the Python that `THRIFTY_PYTHON` names), Node.js (with the package `thrift` in
+//! the directory that `THRIFTY_NODE` names) and C++ (Debian: libthrift-dev). A client whose tool is missing is
+//! skipped with a message. `python.rs` tests the official Python package.
 
 use std::path::Path;
 use std::process::Command;
@@ -179,7 +178,7 @@ fn a_client_of_node_writes_reads_deletes_and_is_refused() {
     let directory = tempfile::tempdir().unwrap();
     std::fs::write(directory.path().join("client.js"), NODE).unwrap();
     let script = format!(
-        "thrift -r --gen js:node -out . $interfaces/diststore.thrift
+        "thrift -r --gen js:node,es6 -out . $interfaces/diststore.thrift
          NODE_PATH={modules} node client.js $address $port"
     );
     check(&script, directory.path());
@@ -203,7 +202,7 @@ fn the_client_of_the_examples_in_node_prints_what_it_has_written_and_deletes_it(
     };
     let directory = tempfile::tempdir().unwrap();
     let script = format!(
-        "thrift -r --gen js:node -out . $interfaces/diststore.thrift
+        "thrift -r --gen js:node,es6 -out . $interfaces/diststore.thrift
          export NODE_PATH=.:{modules}
          run() {{ node $interfaces/../examples/node/client.js $address $1; }}
          test \"$(run $port)\" = \"$(printf 'banana\\ndeleted: true')\"

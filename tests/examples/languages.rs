@@ -67,7 +67,7 @@ const CHECKS: [Check; 8] = [
         script: "python3 -m compileall -q .",
     },
     Check {
-        language: "js:node",
+        language: "js:node,es6",
         tool: ("node", &["--version"]),
         script: "for f in *.js; do node --check $f; done",
     },
