@@ -64,7 +64,8 @@ const tests = {
 
   async connectRedis() {
     const session = require("express-session");
-    const { RedisStore } = require("connect-redis");
+    // The package exports its name only to `import`, which does not search NODE_PATH.
+    const { RedisStore } = require(`${process.env.NODE_PATH}/connect-redis`);
     const stores = await atEachNode(async (port) => new RedisStore({ client: await nodeRedis(port) }));
     const page = ({ session }, response) => response.json((session.visits = (session.visits ?? 0) + 1));
     const options = { resave: false, saveUninitialized: false, secret: "secret" };
@@ -136,14 +137,11 @@ const tests = {
   },
 
   async nextCacheHandler() {
-    // The handler imports a function that node-redis dropped after version 4.
-    const redis4 = require("redis-4");
-    require.cache[require.resolve("redis")].exports = redis4;
-    const createHandler = require("@neshca/cache-handler/redis-strings").default;
-    const clients = await atEachNode((port) => redis4.createClient({ url: url(port) }).connect());
-    const [one, other] = clients.map((client) => createHandler({ client, timeoutMs: 60_000 }));
+    const createHandler = require("@fortedigital/nextjs-cache-handler/redis-strings").default;
     // There are more pages than the handler asks for in one HSCAN.
-    const pages = Array.from({ length: 600 }, (_, n) => ({ value: n, tags: [n % 2 ? "odd" : "even"] }));
+    const options = { timeoutMs: 60_000, revalidateTagQuerySize: 100 };
+    const [one, other] = await atEachNode(async (port) => createHandler({ client: await nodeRedis(port), ...options }));
+    const pages = Array.from({ length: 600 }, (_, n) => ({ value: { html: n }, tags: [n % 2 ? "odd" : "even"] }));
     const cached = (handler) => Promise.all(pages.map((_, n) => handler.get(`/${n}`, { implicitTags: [] })));
     await Promise.all(pages.map((page, n) => one.set(`/${n}`, page)));
     assert.deepEqual(await cached(other), pages);

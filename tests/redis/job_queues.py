@@ -5,8 +5,7 @@ the default settings unless a comment says otherwise. Start the nodes with `--on
 
 `clients.rs` runs the functions `celery` and `rq`. Run `huey`, `arq` and `channels` by hand, after:
 
-    pip install -r requirements.txt huey==3.6.0 channels==4.3.2 channels-redis==4.3.0
-    pip install --no-deps arq==0.28.0
+    uv pip install -r requirements.txt --overrides requirements.txt huey==3.6.3 channels-redis==4.3.0
 """
 
 import asyncio
