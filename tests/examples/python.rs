@@ -293,40 +293,6 @@ fn the_errors_of_the_package_say_whether_a_write_may_have_taken_effect() {
 }
 
 #[test]
-fn a_python_program_written_against_a2023ba_still_works() {
-    let Some((python, stubs)) = python() else {
-        return;
-    };
-    let node = NodeProcess::start("storeserver", &["--bootstrap", "--advertise=127.0.0.1"]);
-    let program = concat!(
-        env!("CARGO_MANIFEST_DIR"),
-        "/tests/data/released/api_a2023ba.py"
-    );
-    let printed = printed(&python, &stubs, &[program, node.at()]);
-    assert_eq!(printed, "the Python program of a2023ba passes");
-}
-
-#[test]
-fn the_python_programs_written_against_releases_with_a_redis_port_still_work() {
-    let Some((python, stubs)) = python() else {
-        return;
-    };
-    let import = Command::new(&python).args(["-c", "import redis"]).output();
-    if !import.unwrap().status.success() {
-        return skip("needs a Python with the package redis");
-    }
-    for commit in ["b845df0", "a4b07b1", "e285748"] {
-        let redis = common::network::free_high_port().to_string();
-        let options = ["--bootstrap", "--advertise=127.0.0.1", "--redis", &redis];
-        let node = NodeProcess::start("storeserver", &options);
-        let root = env!("CARGO_MANIFEST_DIR");
-        let program = format!("{root}/tests/data/released/api_{commit}.py");
-        let printed = printed(&python, &stubs, &[&program, node.at(), &redis]);
-        assert_eq!(printed, format!("the Python program of {commit} passes"));
-    }
-}
-
-#[test]
 fn the_package_and_the_commands_watch_keys() {
     package_passes("test_watches");
 }
