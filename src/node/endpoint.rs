@@ -33,6 +33,7 @@ use crate::rpc::limits::{ServerLimits, http_limits};
 use crate::rpc::server::{Server, ServerHandle};
 use crate::rpc::tls::identity::Identity;
 use crate::sys::Mutex;
+use crate::sys::host_name;
 
 const USERS_WITHOUT_TLS: &str = "without TLS, --users restricts only Redis clients, whose passwords travel in clear \
     text; every process on the host has all rights at the Thrift port";
@@ -265,7 +266,7 @@ impl Endpoint {
         socket.ip().is_loopback()
             && socket.port() == self.location.port()
             && !shares_host
-            && host_name().is_some_and(is_name_of_host)
+            && is_name_of_host(host_name())
     }
 
     /// Returns true if the advertised address is an IPv4 address.
@@ -402,16 +403,10 @@ pub(crate) fn is_own_address(address: IpAddr) -> bool {
     UdpSocket::bind((address, 0)).is_ok()
 }
 
-/// Returns the name of this host. It is known only on Linux.
-fn host_name() -> Option<String> {
-    let name = std::fs::read_to_string("/proc/sys/kernel/hostname").ok()?;
-    Some(name.trim().to_owned())
-}
-
 /// Returns a local IPv4 address that the host name resolves to. Loopback addresses are skipped, because
 /// many systems resolve their own name to 127.0.1.1.
 fn host_name_address() -> Option<IpAddr> {
-    let sockets = (host_name()?, 0).to_socket_addrs().ok()?;
+    let sockets = (host_name(), 0).to_socket_addrs().ok()?;
     sockets
         .map(|socket| socket.ip())
         .find(|ip| ip.is_ipv4() && !ip.is_loopback() && is_own_address(*ip))
@@ -458,9 +453,7 @@ mod tests {
         assert!(endpoint.is_reached_at(at([127, 0, 0, 1])));
         assert!(!endpoint.is_reached_at(at([127, 0, 1, 1])));
         assert!(!endpoint.is_host_alias("another-host", at([127, 0, 1, 1])));
-        if let Some(name) = host_name() {
-            assert!(endpoint.is_host_alias(&name, at([127, 0, 1, 1])));
-        }
+        assert!(endpoint.is_host_alias(&host_name(), at([127, 0, 1, 1])));
     }
 
     #[test]

@@ -1,16 +1,14 @@
 //! Provides the name and the size of this host.
 
-/// Returns the name of this host, for messages to people. All simulated hosts have the same name, so that a seed
+/// Returns the name of this host. All simulated hosts have the same name, so that a seed
 /// gives the same run on every machine.
 pub(crate) fn host_name() -> String {
     #[cfg(feature = "testing")]
     if crate::sys::simulated::kernel::KERNEL.get().is_some() {
         return "a simulated host".into();
     }
-    match std::fs::read_to_string("/proc/sys/kernel/hostname") {
-        Ok(name) => name.trim().into(),
-        Err(_) => "an unknown host".into(),
-    }
+    let name = nix::unistd::gethostname().unwrap_or_default();
+    name.to_string_lossy().into()
 }
 
 /// Returns the number of processors that this process may use. All simulated hosts have the same number.

@@ -11,7 +11,6 @@
 pub(crate) mod attributes;
 pub mod dump;
 pub(crate) mod format;
-mod gzip;
 pub(crate) mod json;
 pub mod keys;
 mod lines;

@@ -7,9 +7,9 @@
 use std::io::{self, BufRead, BufReader, Cursor, ErrorKind, Read};
 
 use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8, UTF_16BE, UTF_16LE};
+use flate2::bufread::MultiGzDecoder;
 
 use super::format::invalid;
-use super::gzip::Unzipped;
 use super::redis_files::RedisFile;
 
 /// The maximum number of bytes that are inspected to detect compression and encoding.
@@ -40,6 +40,20 @@ const UNSUPPORTED: [(&[u8], &str); 6] = [
     (b"\0\0\xfe\xff", "encoded in UTF-32: save it as UTF-8 first"),
 ];
 
+/// Reports a failure to decompress as an error in the content of the file, and not as one of the disk.
+struct Unzipped<R>(MultiGzDecoder<R>);
+
+impl<R: BufRead> Read for Unzipped<R> {
+    fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
+        self.0.read(bytes).map_err(|e| match e.raw_os_error() {
+            Some(_) => e,
+            None => invalid(format!(
+                "the gzip file is truncated, corrupt or padded: {e}; try it through zcat"
+            )),
+        })
+    }
+}
+
 /// The decompressed and decoded content of a file.
 pub(super) struct Text<'a> {
     pub bytes: Box<dyn BufRead + 'a>,
@@ -58,7 +72,7 @@ impl<'a> Text<'a> {
         let is_gzipped = head.starts_with(GZIP);
         if is_gzipped {
             let zipped = BufReader::with_capacity(BUFFER, Cursor::new(head).chain(rest));
-            rest = Box::new(Unzipped::new(zipped));
+            rest = Box::new(Unzipped(MultiGzDecoder::new(zipped)));
             head = read_head(&mut rest)?;
         }
         let redis_file = RedisFile::of(&head);

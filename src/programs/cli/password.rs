@@ -3,7 +3,7 @@
 use std::io::{self, IsTerminal, Read, Write};
 
 use ::log::warn;
-use encoding_rs::Encoding;
+use encoding_rs::UTF_8;
 use nix::sys::termios::{LocalFlags, SetArg, tcgetattr, tcsetattr};
 
 use crate::auth::{MAX_PASSWORD, hash_password};
@@ -61,10 +61,8 @@ pub(super) fn read(input: impl Read) -> io::Result<Vec<u8>> {
 /// # Errors
 /// [`Error::Usage`] if the password is empty or too long.
 pub(crate) fn decode(input: &[u8], source: &str) -> Result<Vec<u8>, Error> {
-    let text = Encoding::for_bom(input).and_then(|(encoding, mark)| {
-        encoding.decode_without_bom_handling_and_without_replacement(&input[mark..])
-    });
-    let password = without_line_ending(text.as_deref().map_or(input, str::as_bytes));
+    let (text, _, is_malformed) = UTF_8.decode(input);
+    let password = without_line_ending(if is_malformed { input } else { text.as_bytes() });
     if password.is_empty() || password.len() > MAX_PASSWORD {
         return Err(Error::Usage(format!(
             "{source} must have 1 to {MAX_PASSWORD} bytes"

@@ -7,8 +7,15 @@
 //! and otherwise in `store/thrift_port/monitoring.rs`. Check its value in `tests/network/http.rs`, and list it in
 //! `guide/monitoring.md`.
 
-use std::fmt::Display;
+use std::fmt;
 use std::sync::atomic::Ordering::Relaxed;
+
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::{
+    DescriptorEncoder, MetricEncoder, NoLabelSet, prometheus_text, text,
+};
+use prometheus_client::metrics::MetricType;
+use prometheus_client::registry::{Registry, Unit};
 
 use super::Source;
 use crate::auth::Gate;
@@ -53,7 +60,7 @@ impl Format {
 
     pub fn content_type(self) -> &'static str {
         match self {
-            Format::Text => "text/plain; version=0.0.4; charset=utf-8",
+            Format::Text => prometheus_text::CONTENT_TYPE,
             Format::OpenMetrics => "application/openmetrics-text; version=1.0.0; charset=utf-8",
         }
     }
@@ -125,75 +132,101 @@ store_disk_waiting_bytes gauge Size of the entries that are waiting to be writte
 store_disk_reserve_bytes gauge Free disk space below which this node refuses to store values
 store_disk_free_bytes gauge Free space on the file system that holds the data directory";
 
-/// Collects the metrics for one response.
-#[derive(Default)]
-pub struct Metrics {
-    text: String,
-    format: Format,
+type Labels = Vec<(&'static str, String)>;
+
+#[derive(Debug)]
+enum Value {
+    Count(u64),
+    Seconds(f64),
+    /// The total time of some calls, and their number in each bucket.
+    Durations(f64, Vec<(f64, u64)>),
+}
+
+/// The metrics for one response: each name with its samples.
+#[derive(Debug, Default)]
+pub struct Metrics(Vec<(&'static str, Vec<(Labels, Value)>)>);
+
+impl Collector for Metrics {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        for (name, samples) in &self.0 {
+            let (kind, help) = description(name);
+            // The encoder appends the unit to the name.
+            let (stem, unit) = match name.rsplit_once('_') {
+                Some((stem, "seconds")) => (stem, Some(Unit::Seconds)),
+                Some((stem, "bytes")) => (stem, Some(Unit::Bytes)),
+                _ => (*name, None),
+            };
+            let stem = format!("thrifty_{stem}");
+            let mut family = encoder.encode_descriptor(&stem, help, unit.as_ref(), kind)?;
+            for (labels, value) in samples {
+                if labels.is_empty() {
+                    value.encode(kind, &mut family)?;
+                } else {
+                    value.encode(kind, &mut family.encode_family(labels)?)?;
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns the type and the HELP text of a metric.
+fn description(name: &str) -> (MetricType, &'static str) {
+    let mut lines = DESCRIPTIONS.lines();
+    let found = lines.find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.split_once(' '));
+    match found.expect("every metric has a description") {
+        ("counter", help) => (MetricType::Counter, help),
+        ("histogram", help) => (MetricType::Histogram, help),
+        (_, help) => (MetricType::Gauge, help),
+    }
+}
+
+impl Value {
+    fn count(count: impl TryInto<u64>) -> Value {
+        Value::Count(count.try_into().unwrap_or(0))
+    }
+
+    fn encode(&self, kind: MetricType, encoder: &mut MetricEncoder<'_>) -> fmt::Result {
+        match (self, kind) {
+            (Value::Count(count), MetricType::Counter) => {
+                encoder.encode_counter::<NoLabelSet, _, u64>(count, None)
+            }
+            (Value::Count(count), _) => encoder.encode_gauge(count),
+            (Value::Seconds(total), _) => encoder.encode_counter::<NoLabelSet, _, u64>(total, None),
+            (Value::Durations(total, buckets), _) => {
+                let calls = buckets.iter().map(|(_, calls)| calls).sum();
+                encoder.encode_histogram::<NoLabelSet>(*total, calls, buckets, None)
+            }
+        }
+    }
 }
 
 impl Metrics {
-    /// Adds the value of a metric. The prefix `thrifty_` is added to `name`. A metric that is not built in is
-    /// exported without a type or a HELP text.
-    pub fn add(&mut self, name: &str, value: impl Display) {
-        self.add_all(name, "", [("", value)]);
+    /// Adds the value of a metric. `name` lacks the prefix `thrifty_`.
+    pub fn add(&mut self, name: &'static str, count: impl TryInto<u64>) {
+        self.0
+            .push((name, vec![(Labels::new(), Value::count(count))]));
     }
 
-    /// Adds a metric that has one label. Each item of `values` is a value of the label and the metric's value
-    /// for it.
+    /// Adds a counter of the time that something has taken.
+    pub fn add_nanos(&mut self, name: &'static str, nanos: u64) {
+        self.0.push((
+            name,
+            vec![(Labels::new(), Value::Seconds(nanos as f64 / 1e9))],
+        ));
+    }
+
+    /// Adds a metric that has one label. Each item of `counts` is a value of the label and the metric's value for it.
     fn add_all<'a>(
         &mut self,
-        name: &str,
-        label: &str,
-        values: impl IntoIterator<Item = (&'a str, impl Display)>,
+        name: &'static str,
+        label: &'static str,
+        counts: impl IntoIterator<Item = (&'a str, impl TryInto<u64>)>,
     ) {
-        let end = match self.describe(name) {
-            "counter" => "_total",
-            _ => "",
-        };
-        for (of, value) in values {
-            self.add_line(&format!("{name}{end}"), &[(label, of)], value);
-        }
-    }
-
-    /// Writes the comment lines that describe a metric, and returns the metric's type.
-    fn describe(&mut self, name: &str) -> &'static str {
-        let mut lines = DESCRIPTIONS.lines();
-        let found = lines.find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-        let (kind, help) = found
-            .and_then(|rest| rest.split_once(' '))
-            .unwrap_or(("unknown", ""));
-        let (name, kind) = match (self.format, kind) {
-            (Format::Text, "counter") => (format!("{name}_total"), kind),
-            (Format::Text, "unknown") => (name.into(), "untyped"),
-            _ => (name.into(), kind),
-        };
-        self.text += &format!("# HELP thrifty_{name} {help}\n# TYPE thrifty_{name} {kind}\n");
-        for unit in ["seconds", "bytes"] {
-            if self.format == Format::OpenMetrics && name.ends_with(unit) {
-                self.text += &format!("# UNIT thrifty_{name} {unit}\n");
-            }
-        }
-        kind
-    }
-
-    /// Writes the line for one sample. Labels with an empty name are left out.
-    fn add_line(&mut self, name: &str, labels: &[(&str, &str)], value: impl Display) {
-        let labels = labels.iter().filter(|(label, _)| !label.is_empty());
-        let escaped = |value: &str| {
-            value
-                .replace('\\', "\\\\")
-                .replace('"', "\\\"")
-                .replace('\n', "\\n")
-        };
-        let labels: Vec<String> = labels
-            .map(|(label, of)| format!("{label}=\"{}\"", escaped(of)))
-            .collect();
-        let labels = match labels.is_empty() {
-            true => String::new(),
-            false => format!("{{{}}}", labels.join(",")),
-        };
-        self.text += &format!("thrifty_{name}{labels} {value}\n");
+        let samples = counts
+            .into_iter()
+            .map(|(of, count)| (vec![(label, of.into())], Value::count(count)));
+        self.0.push((name, samples.collect()));
     }
 
     fn add_server(&mut self, node: &Node) {
@@ -218,14 +251,18 @@ impl Metrics {
         let lookups = &endpoint.redis_lookups;
         self.add("redis_keyspace_hits", lookups.hits.load(Relaxed));
         self.add("redis_keyspace_misses", lookups.misses.load(Relaxed));
-        self.describe("redis_refused_commands");
-        for (reason, command, count) in endpoint.redis_errors.refusals() {
-            self.add_line(
-                "redis_refused_commands_total",
-                &[("command", &command), ("reason", reason)],
-                count,
-            );
-        }
+        let refusals =
+            endpoint
+                .redis_errors
+                .refusals()
+                .into_iter()
+                .map(|(reason, command, count)| {
+                    (
+                        vec![("command", command), ("reason", reason.into())],
+                        Value::count(count),
+                    )
+                });
+        self.0.push(("redis_refused_commands", refusals.collect()));
     }
 
     /// Adds the number of failed calls and the histogram of call durations for each method of a server, under
@@ -233,26 +270,24 @@ impl Metrics {
     fn add_methods(
         &mut self,
         server: &ServerHandle,
-        label: &str,
-        [failures, durations]: [&str; 2],
+        label: &'static str,
+        [failures, durations]: [&'static str; 2],
     ) {
         let methods = server.methods();
         let failed = |times: &Times| times.failed.load(Relaxed);
         let failed = methods.iter().map(|(name, times)| (&**name, failed(times)));
         self.add_all(failures, label, failed);
-        self.describe(durations);
-        for (name, times) in &methods {
-            let (method, mut count) = ((label, &**name), 0);
-            let bounds = BOUNDS.map(|bound| format!("{bound:?}")).into_iter();
-            for (bound, bucket) in bounds.chain(["+Inf".into()]).zip(&times.buckets) {
-                count += bucket.load(Relaxed);
-                let labels = [method, ("le", &bound)];
-                self.add_line(&format!("{durations}_bucket"), &labels, count);
-            }
-            let seconds = times.nanos.load(Relaxed) as f64 / 1e9;
-            self.add_line(&format!("{durations}_sum"), &[method], seconds);
-            self.add_line(&format!("{durations}_count"), &[method], count);
-        }
+        let histograms = methods.iter().map(|(name, times)| {
+            // The encoder writes the largest number as `+Inf`.
+            let bounds = BOUNDS.into_iter().chain([f64::MAX]);
+            let buckets = bounds.zip(times.buckets.iter().map(|calls| calls.load(Relaxed)));
+            let total = times.nanos.load(Relaxed) as f64 / 1e9;
+            (
+                vec![(label, name.to_string())],
+                Value::Durations(total, buckets.collect()),
+            )
+        });
+        self.0.push((durations, histograms.collect()));
     }
 
     fn add_health(&mut self, node: &Node) {
@@ -260,14 +295,13 @@ impl Metrics {
         self.add("members_out_of_service", faults.len());
         faults.extend(node.fault().map(|fault| (node.location().clone(), fault)));
         if !faults.is_empty() {
-            self.describe("member_fault");
-        }
-        for (member, fault) in &faults {
-            self.add_line(
-                "member_fault",
-                &[("member", member.name()), ("reason", fault)],
-                1,
-            );
+            let samples = faults.into_iter().map(|(member, fault)| {
+                (
+                    vec![("member", member.to_string()), ("reason", fault)],
+                    Value::Count(1),
+                )
+            });
+            self.0.push(("member_fault", samples.collect()));
         }
     }
 
@@ -302,7 +336,7 @@ impl Metrics {
             let of_it = members.iter().filter(|member| member.status == state);
             (state.to_string(), of_it.count())
         });
-        let states = states.iter().map(|(state, count)| (&**state, count));
+        let states = states.iter().map(|(state, count)| (&**state, *count));
         self.add_all("members", "state", states);
         let by_direction = |sent, received| {
             let counts = [sent, received].map(|count| node.count(count));
@@ -321,7 +355,6 @@ impl Metrics {
 /// Returns all metrics of `source` as text in the given format.
 pub(super) fn encode(source: &dyn Source, format: Format) -> String {
     let (mut metrics, node) = (Metrics::default(), source.node());
-    metrics.format = format;
     let version = [(env!("CARGO_PKG_VERSION"), 1)];
     metrics.add_all("build_info", "version", version);
     metrics.add_server(node);
@@ -337,10 +370,14 @@ pub(super) fn encode(source: &dyn Source, format: Format) -> String {
     }
     metrics.add_access(&node.endpoint().gate);
     source.add_metrics(&mut metrics);
-    match format {
-        Format::Text => metrics.text,
-        Format::OpenMetrics => metrics.text + "# EOF\n",
-    }
+    let (mut registry, mut encoded) = (Registry::default(), String::new());
+    registry.register_collector(Box::new(metrics));
+    let written = match format {
+        Format::Text => prometheus_text::encode(&mut encoded, &registry),
+        Format::OpenMetrics => text::encode(&mut encoded, &registry),
+    };
+    written.expect("a string has room for any text");
+    encoded
 }
 
 #[cfg(test)]

@@ -121,7 +121,7 @@ impl Source for VisibleStore {
         metrics.add("store_watch_calls", store.watches.waiting_calls());
         if let Some(disk) = store.storage.disk().stats() {
             metrics.add("store_disk_syncs", disk.syncs);
-            metrics.add("store_disk_sync_seconds", disk.sync_nanos as f64 / 1e9);
+            metrics.add_nanos("store_disk_sync_seconds", disk.sync_nanos);
             metrics.add("store_disk_written_bytes", disk.written);
             metrics.add("store_disk_waiting_bytes", disk.waiting);
             metrics.add("store_disk_free_bytes", disk.free);
