@@ -11,7 +11,7 @@
  *
  * Each key is stored on several replicas, the first of which is its primary. A placement is a set
  * of members, from which consistent hashing derives the replicas of every key. A legacy node runs
- * the Python program of 2009 and knows only `get` and `put`. Some released names use older words:
+ * the Python program of 2009 and knows only `get` and `put`. Some names use other words:
  * an "owner" is a replica, a "copy" is a replicated write, "finished" means committed, an "undo" is
  * a rollback, a "split" is a network partition, and a "network" is a cluster.
  */
@@ -23,9 +23,6 @@ include "locator.thrift"
  * The kind of a refusal. OUTCOME_UNKNOWN is the only kind after which a write may have taken
  * effect. Every other kind, including any added later, means that the attempt has not taken effect
  * and never will.
- *
- * Nodes of version 0.1.0 send no kind. If the kind is absent, the outcome is unknown exactly when
- * the reason contains the words "may have taken effect".
  */
 enum RefusalKind {
     /**
@@ -165,9 +162,8 @@ struct LinkedWrite {
 }
 
 /**
- * A write that may depend on the key's current entry. Updates have methods of their own, so that an older
- * node cannot mistake one for a plain write or a deletion. All kinds but PLAIN are refused as UNSUPPORTED
- * while the cluster has legacy nodes or nodes with a feature level below 1.
+ * A write that may depend on the key's current entry. All kinds but PLAIN are refused as UNSUPPORTED
+ * while the cluster has legacy nodes.
  */
 struct Update {
     1: UpdateKind kind,
@@ -179,7 +175,7 @@ struct Update {
     /** Narrows a `Write.if_version` of 0: the key must not even have a tombstone. Only nodes send it. */
     5: optional bool if_no_entry,
     6: optional Round round,
-    /** Takes the place of `request` if its value is a link, which an older node would store. Only nodes send it. */
+    /** Takes the place of `request` if its value is a link. Only nodes send it. */
     7: optional LinkedWrite linked,
 }
 
@@ -288,10 +284,7 @@ struct Topology {
     3: list<NodeId> read_members,
     /** The service type, followed by a slash and the cluster's id if it has one. */
     4: string network,
-    /**
-     * The lowest feature level among the members (see `RebalanceStatus.feature_level`). It is 0 if it
-     * is absent, and while the ring has legacy nodes.
-     */
+    /** 5, or 0 if the cluster has legacy nodes, beside which it refuses updates, watches, locks and transactions. */
     5: optional i32 feature_level,
 }
 
@@ -520,7 +513,7 @@ struct NodeStats {
     1: i64 keys,
     /**
      * How many of these keys have this node as their primary. It is set only on request, and is an
-     * estimate if an older node has many keys.
+     * estimate if the node has many keys.
      */
     2: optional i64 primary_keys,
     /** The estimated memory for keys and values, in bytes. */
@@ -666,7 +659,7 @@ struct Copy {
      * version and the result, and take effect together or not at all.
      */
     12: optional list<Sum> sums,
-    /** Takes the place of `key` if the value has links, so that an older node rejects the write. */
+    /** Takes the place of `key` if the value has links. */
     13: optional binary linked_key,
     /** The patch that leads to the value's last link. */
     14: optional binary patch,
@@ -714,14 +707,6 @@ struct Saved {
     2: list<NodeId> placement,
     /** The sequence number of that placement, as in `RebalanceStatus.settlement`. */
     3: i64 settlement,
-}
-
-/** A data directory that has been in the cluster, but that no present member uses. */
-struct MissingDirectory {
-    /** Its `NodeStats.node_id`, or 0 for directories whose ids are not known. */
-    1: i64 id,
-    /** For how many more milliseconds it may offer its keys. It is absent if that time has not begun to run. */
-    2: optional i64 time_left,
 }
 
 /** The members that a placement has lost before their keys were copied. */
@@ -844,12 +829,8 @@ struct RebalanceStatus {
     14: optional bool is_forced,
     /** Sent instead of `saved` if the directory has no placement yet. */
     15: optional Saved saved_in_join,
-    /**
-     * Says which operations the sender supports. It is 4 in version 0.1.3, and nodes refuse a peer with less. Level 1
-     * has updates, watches and locks, level 2 databases and lock queues, 4 collections, and 5 transactions and
-     * large values.
-     */
-    16: optional i32 feature_level,
+    /** As in `locator.Gossip`. */
+    16: optional i32 protocol,
     /**
      * False if the sender has no keys yet, or has missed writes while it was out of service. It counts as
      * true if it is absent.
@@ -859,13 +840,7 @@ struct RebalanceStatus {
     18: optional bool brings_writes,
     /** The latest processes whose keys the sender holds. They include the sender once it is synced. */
     19: optional list<NodeId> synced_as,
-    /** Unused since version 0.1.4. */
-    20: optional i64 node_id,
-    /** Unused since version 0.1.4. */
-    21: optional list<MissingDirectory> missing_directories,
     22: optional LineageReport report,
-    /** Unused since version 0.1.4. */
-    23: optional list<NodeId> older_members,
     /**
      * A logical clock that advances when an earlier placement returns. A receiver whose clock is behind adopts this
      * value and restarts its phases.
@@ -873,8 +848,6 @@ struct RebalanceStatus {
     24: optional i64 recurrences,
     /** The sender's `--cluster-size`, or 0. */
     25: optional i32 cluster_size,
-    /** True if the sender has paused transactions for a node of version 0.1.3. A joining receiver does so too. */
-    26: optional bool pauses_transactions,
 }
 
 /** How far a node has finished the writes that it coordinates. */
@@ -937,12 +910,8 @@ struct Pull {
     /** The processes that the puller considers down. */
     4: list<NodeId> down,
     5: Cursor cursor,
-    /** Unused since version 0.1.4. */
-    6: optional list<i64> digests,
     /** The digests of the puller's entries. The page ends at `end_bucket` at the latest. */
     7: optional RangeDigests range_digests,
-    /** True if large values may be returned as links. */
-    8: optional bool accepts_links,
 }
 
 /** One page of the keys that the puller replicates. */
@@ -952,8 +921,6 @@ struct Page {
     2: optional Cursor next_page,
     /** True if the source is busy with clients. The puller should pause between pages. */
     3: bool busy,
-    /** Unused since version 0.1.4. */
-    4: optional list<i32> same,
     /** The buckets of `range_digests` that were left out because their digests match. */
     5: optional list<i32> same_in_range,
 }
@@ -1102,9 +1069,9 @@ struct Report {
     18: optional bool is_out_of_service,
     /** True if the sender does not use consensus, and has keys of the store and enough members to serve them. */
     19: optional bool holds_store,
-    /** As in `RebalanceStatus`. Nodes send it since version 0.1.4. */
-    20: optional i32 feature_level,
-    /** The sender's `--cluster-size`, or 0. It is absent if the sender's release lacks that option. */
+    /** As in `locator.Gossip`. */
+    20: optional i32 protocol,
+    /** The sender's `--cluster-size`, or 0. */
     21: optional i32 cluster_size,
 }
 
@@ -1247,7 +1214,7 @@ service Store extends locator.Locator {
     void take_snapshot(1: i64 placement_id, 2: i64 id, 3: SnapshotStep step) throws (1: Refused refused),
     /**
      * Works like `scan`, but returns the first keys of `range` in byte order, at most `limit` of them.
-     * To continue, set `range.first` to the page's `next_key`. Older nodes lack this method.
+     * To continue, set `range.first` to the page's `next_key`.
      */
     SortedKeys scan_sorted(1: i64 placement_id, 2: KeyRange range, 3: i32 limit, 4: bool with_values)
         throws (1: Refused refused),
@@ -1320,11 +1287,6 @@ service Store extends locator.Locator {
      * node keeps a log of these keys for as long as the calls continue. `log` is 0 in the first call.
      */
     CommittedKeys wait_for_commits(1: binary prefix, 2: i64 log, 3: i64 position) throws (1: Refused refused),
-    /**
-     * Returns true if this node has the given placement, counts on `member`, and may serve without consensus.
-     * Only version 0.1.3 calls this method, with `--on-split stop` and before the consensus has started.
-     */
-    bool confirm(1: NodeId member, 2: i64 placement_id) throws (1: Refused refused),
     /** Exchanges votes and leases in a cluster that runs with `--on-split stop`. */
     Report report(1: Report report) throws (1: Refused refused),
     /** Exchanges the progress of the rebalance. */
@@ -1391,9 +1353,4 @@ service Store extends locator.Locator {
     list<i64> idle_times(1: list<binary> keys),
     /** Reports commits in the same way as `replicate`, for a primary that has no further writes to send. */
     void mark_committed(1: NodeId primary, 2: i64 finished),
-    /**
-     * Stops transactions on several keys for some seconds, because a node that does not know them wants to join.
-     * Returns true if this node holds no intent, commit record, receipt or value of more than 16 MiB.
-     */
-    bool pause_transactions(),
 }

@@ -75,12 +75,13 @@ struct Gossip {
      * through which the sender is trying to join. Other nodes do not join through such a sender. */
     7: optional Location joins,
     /** In the reply to `exchange`: asks the caller to have the health of this member reviewed. The
-     * member is the sender of the reply. Version 0.1.1 may also name the caller. */
+     * member is the sender of the reply. */
     8: optional Location review,
     /** In a reply, the fault for which the examiners want the caller to go out of service (see `health_verdict`). */
     9: optional string verdict,
-    /** The lowest feature level among the sender and its peers. Store nodes send it since version 0.1.4. */
-    10: optional i32 feature_level,
+    /** The number of the protocol between the nodes of the sender's service, if it has one. Nodes with different
+     * numbers refuse each other. */
+    10: optional i32 protocol,
 }
 
 /** The kinds of membership events that `events` returns, as seen by the node that was called. */
@@ -168,8 +169,7 @@ struct HealthProbeReply {
     4: bool is_transferring,
     /** True if the node refuses values because its disk is full. */
     5: optional bool is_disk_full,
-    /** True if the node has the disk space to take over from a member whose disk is full. Version 0.1.3 and
-     * earlier do not say. */
+    /** True if the node has the disk space to take over from a member whose disk is full. */
     6: optional bool has_spare_room,
 }
 
@@ -236,14 +236,13 @@ service Locator extends Base {
      * already waiting.
      */
     Events events(1: i64 after, 2: i32 timeout_ms),
-    /** Returns the node's clocks. Nodes of earlier releases may not know this method. */
+    /** Returns the node's clocks. */
     NetworkTime network_time(),
     /** Does nothing, but needs the same right as `die`, which has no reply that could report a denial. */
     void check_admin(),
 
     /*
      * The health checks, with which nodes take a member out of service when they cannot use it.
-     * Nodes of version 0.1.0 do not know these methods.
      */
 
     /** Measures the node. The padding shows whether large messages get through in both directions. */

@@ -168,8 +168,7 @@ impl Error {
             return None;
         };
         let refused = exception.downcast_ref::<Refused>()?;
-        let reason = refused.reason.as_deref().unwrap_or_default();
-        Some(RefusalKind::from_wire(refused.kind, reason))
+        Some(RefusalKind::from_wire(refused.kind))
     }
 
     /// Returns true if the failed call may still have taken effect, so that repeating a write could apply it
@@ -241,12 +240,6 @@ impl Error {
     /// port. A firewall can refuse them too, so this does not prove that the peer has exited.
     pub fn refuses_connections(&self) -> bool {
         matches!(self, Error::Refused(_, e) if e.kind() == io::ErrorKind::ConnectionRefused)
-    }
-
-    /// The former name of [`refuses_connections`](Error::refuses_connections).
-    #[deprecated = "a refused connection does not prove that the process has exited"]
-    pub fn has_ended(&self) -> bool {
-        self.refuses_connections()
     }
 
     /// Returns true if no reply was received, for example because the peer is down or its name does not

@@ -5,17 +5,11 @@ use std::fmt::Display;
 
 use crate::diststore as wire;
 
-// Version 0.1.0 has no kinds. Its nodes and clients tell refusals apart by the three fragments below, so the
-// reasons that we send must keep them. `RefusalKind::from_old_reason` is the only code that matches on them.
-
 /// Part of every reason that leaves the outcome of a write unknown.
 pub(crate) const MAY_HAVE_TAKEN_EFFECT: &str = "may have taken effect";
 
 /// Part of the reason for a write whose replicas did not reply before its deadline.
 pub(crate) const NOT_IN_TIME: &str = "could not be reached in time";
-
-/// Part of the reason for a write that was refused because a disk is full.
-pub const IS_FULL: &str = "is full: writes are refused";
 
 /// The start of every denial. The interface fixes these words, because many methods declare no exception that could
 /// carry a kind.
@@ -80,12 +74,11 @@ impl RefusalKind {
         }
     }
 
-    /// Decodes the kind that a peer sent. The reason is consulted only if the peer sent no kind.
-    pub(crate) fn from_wire(kind: Option<wire::RefusalKind>, reason: &str) -> RefusalKind {
-        let Some(kind) = kind else {
-            return RefusalKind::from_old_reason(reason);
-        };
-        let known = WIRE_KINDS.iter().find(|(_, on_wire)| *on_wire == kind);
+    /// Decodes the kind that a peer sent.
+    pub(crate) fn from_wire(kind: Option<wire::RefusalKind>) -> RefusalKind {
+        let known = WIRE_KINDS
+            .iter()
+            .find(|(_, on_wire)| Some(*on_wire) == kind);
         known.map_or(RefusalKind::Other, |(kind, _)| *kind)
     }
 
@@ -93,20 +86,6 @@ impl RefusalKind {
     pub(crate) fn to_wire(self) -> Option<wire::RefusalKind> {
         let known = WIRE_KINDS.iter().find(|(kind, _)| *kind == self);
         known.map(|(_, on_wire)| *on_wire)
-    }
-
-    /// Classifies a refusal that came from, or passed through, a node of version 0.1.0.
-    fn from_old_reason(reason: &str) -> RefusalKind {
-        // The reason for an unknown outcome also contains `NOT_IN_TIME`, so it must be tested first.
-        if reason.contains(MAY_HAVE_TAKEN_EFFECT) {
-            RefusalKind::OutcomeUnknown
-        } else if reason.contains(NOT_IN_TIME) {
-            RefusalKind::Unavailable
-        } else if reason.contains(IS_FULL) {
-            RefusalKind::OutOfSpace
-        } else {
-            RefusalKind::Other
-        }
     }
 }
 
@@ -156,7 +135,7 @@ impl StoreError {
 
     /// Decodes a refusal from the two fields in which it travels.
     pub(crate) fn from_wire(kind: Option<wire::RefusalKind>, reason: String) -> StoreError {
-        RefusalKind::from_wire(kind, &reason).because(reason)
+        RefusalKind::from_wire(kind).because(reason)
     }
 }
 
@@ -185,33 +164,15 @@ mod tests {
     #[test]
     fn every_kind_of_the_interface_survives_the_wire() {
         for on_wire in wire::RefusalKind::ENUM_VALUES {
-            let kind = RefusalKind::from_wire(Some(*on_wire), "");
+            let kind = RefusalKind::from_wire(Some(*on_wire));
             assert_eq!(kind.to_wire(), Some(*on_wire));
         }
     }
 
     #[test]
-    fn the_reason_is_ignored_when_the_peer_sends_a_kind() {
-        let reason = "the disk of /data/may have taken effect is full: writes are refused";
-        let full = RefusalKind::from_wire(Some(wire::RefusalKind::OUT_OF_SPACE), reason);
-        assert_eq!(full, RefusalKind::OutOfSpace);
-        let future = RefusalKind::from_wire(Some(wire::RefusalKind(99)), reason);
-        assert_eq!(future, RefusalKind::Other);
-    }
-
-    #[test]
-    fn the_reasons_of_released_nodes_are_classified() {
-        let kind_of = |reason| RefusalKind::from_wire(None, reason);
-        let unknown = "the primary and all owners of the key could not be reached in time; the write may \
-                       have taken effect";
-        assert_eq!(kind_of(unknown), RefusalKind::OutcomeUnknown);
-        let rolled_back =
-            "the owners of the key could not be reached in time; the write was undone";
-        assert_eq!(kind_of(rolled_back), RefusalKind::Unavailable);
-        let full = "the disk of /data is full: writes are refused until there is room (3 MiB more)";
-        assert_eq!(kind_of(full), RefusalKind::OutOfSpace);
+    fn an_unknown_kind_counts_as_other() {
         assert_eq!(
-            kind_of("an earlier attempt was given up"),
+            RefusalKind::from_wire(Some(wire::RefusalKind(99))),
             RefusalKind::Other
         );
     }

@@ -12,13 +12,8 @@ use crate::sys::Instant;
 /// The maximum total size of the keys in one page of a listing, in bytes.
 const MAX_LISTED_BYTES: usize = 256 * 1024 * 1024;
 
-/// The page size of a command that reads all pages. Small pages let its output start at once, but they are only
-/// affordable if the members can look up keys in order.
-const PAGE_OF_MANY: PageLimits = PageLimits {
-    keys: 10_000,
-    keys_if_unsorted: 2_000_000,
-    bytes: MAX_LISTED_BYTES,
-};
+/// The page size of a command that reads all pages. Small pages let its output start at once.
+const PAGE_OF_MANY: usize = 10_000;
 
 impl RingClient {
     /// Returns one page of the keys that start with `prefix`, in byte order. A page holds at most `max_keys`
@@ -26,34 +21,25 @@ impl RingClient {
     /// previous page after that.
     ///
     /// A key that has a value during the whole listing appears in exactly one page. The cost of a call
-    /// depends on the size of its page, unless a member is so old that it must scan all its keys for each page.
-    /// During a rebalance, the call waits for up to two minutes.
+    /// depends on the size of its page. During a rebalance, the call waits for up to two minutes.
     ///
     /// # Errors
     /// Fails if a member does not reply or does not finish rebalancing in time, or if some keys may be on the
     /// other side of a network partition.
     pub fn list(&self, prefix: &[u8], cursor: &[u8], max_keys: usize) -> Result<KeyPage, Error> {
-        self.list_within(prefix, cursor, PageLimits::new(max_keys, MAX_LISTED_BYTES))
+        let limits = PageLimits::new(max_keys, MAX_LISTED_BYTES);
+        let deadline = || Instant::now() + SETTLE_TIMEOUT;
+        match list(self, (prefix, cursor), limits, deadline) {
+            Err(Error::NoPeer(_)) if self.router.is_relayed() => {
+                list_through_node(self, prefix, cursor, max_keys)
+            }
+            page => page,
+        }
     }
 
     /// Works like [`list`](RingClient::list), with the page size that suits a caller that reads all pages.
     pub(crate) fn list_next(&self, prefix: &[u8], cursor: &[u8]) -> Result<KeyPage, Error> {
-        self.list_within(prefix, cursor, PAGE_OF_MANY)
-    }
-
-    fn list_within(
-        &self,
-        prefix: &[u8],
-        cursor: &[u8],
-        limits: PageLimits,
-    ) -> Result<KeyPage, Error> {
-        let deadline = || Instant::now() + SETTLE_TIMEOUT;
-        match list(self, (prefix, cursor), limits, deadline) {
-            Err(Error::NoPeer(_)) if self.router.is_relayed() => {
-                list_through_node(self, prefix, cursor, limits.keys_if_unsorted)
-            }
-            page => page,
-        }
+        self.list(prefix, cursor, PAGE_OF_MANY)
     }
 
     /// Counts the keys that start with `prefix`. Like [`list`](RingClient::list), it waits during a rebalance.

@@ -180,14 +180,13 @@ impl RingClient {
         results.pop().flatten().unwrap_or_else(late)
     }
 
-    /// Executes one update, which older nodes do not support.
+    /// Executes one update, which legacy nodes do not support.
     pub(super) fn execute_update(
         &self,
         key: &[u8],
         value: Option<&[u8]>,
         terms: Terms,
     ) -> Result<Executed, Error> {
-        // An older primary would refuse the call, but the client could not rule out that it was executed.
         self.require(Feature::Updates)?;
         self.execute(key, value.map(Into::into), terms)
     }
@@ -195,15 +194,15 @@ impl RingClient {
     /// Checks that all members support `feature`. It makes a call only if the cached topology says that they
     /// do not.
     pub(crate) fn require(&self, feature: Feature) -> Result<(), Error> {
-        if feature.is_in(self.router.topology().feature_level) {
+        if !self.router.topology().has_legacy {
             return Ok(());
         }
         let topology = self.router.refresh();
-        if feature.is_in(topology.feature_level) {
+        if !topology.has_legacy {
             return Ok(());
         }
         let node = topology.nodes()[0].clone();
-        Err(Error::Remote(node, feature.refusal_by_cluster().into()))
+        Err(Error::Remote(node, feature.refusal().into()))
     }
 
     /// Returns the node that an error names if no particular call has caused it.

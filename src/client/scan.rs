@@ -2,7 +2,7 @@
 //! a prefix, it reads the keys of all databases.
 //!
 //! A [`SortedScan`] reads only the keys with the prefix. A [`NetworkScan`] walks through all keys, which is cheaper
-//! if there is no prefix, and which older members support too. Both call every member. If the client relays, it
+//! if there is no prefix. Both call every member. If the client relays, it
 //! lets its node collect pages of keys instead, and then reads their values.
 //!
 //! A scan can change to the next of these three ways at any point. It then skips the keys and the stripes that it
@@ -19,7 +19,7 @@ use super::topology::{Access, KeyBatch, MAX_BATCH_SIZE};
 use crate::base::batches::fitting;
 use crate::base::error::Error;
 use crate::diststore::{KeyPage, KeyRange, ListedKey, TStoreSyncClient};
-use crate::protocol::databases::{MARKER, is_listed};
+use crate::protocol::databases::MARKER;
 use crate::protocol::limits::MAX_VALUE;
 use crate::protocol::placement::Key;
 use crate::protocol::scan::network_scan::{Chunk, NetworkScan, RETRY, SETTLE_TIMEOUT, WARN_AFTER};
@@ -71,7 +71,8 @@ impl<'a> Scan<'a> {
     pub fn by_stripes(client: &'a RingClient, prefix: &'a [u8], with_values: bool) -> Scan<'a> {
         let range = KeyRange {
             accepts_links: with_values.then_some(true),
-            ..KeyRange::new(prefix.to_vec(), None, None)
+            prefix: Some(prefix.to_vec()),
+            ..KeyRange::default()
         };
         let direct = NetworkScan::new(client, range, with_values);
         Scan {
@@ -110,7 +111,6 @@ impl<'a> Scan<'a> {
                     return Ok(keys.map(|keys| Chunk { keys, stripes }));
                 }
                 Err(Error::NoPeer(_)) if self.client.router.is_relayed() => (),
-                Err(e) if e.is_unknown_method() => (),
                 Err(e) => return Err(e),
             }
             self.direct.range.first = sorted.next.take();
@@ -133,9 +133,6 @@ impl<'a> Scan<'a> {
                 return Ok(None);
             };
             let mut page = list_through_node(self.client, listing.prefix, cursor, usize::MAX)?;
-            // An older node does not tell the databases apart.
-            page.keys
-                .retain(|listed| is_listed(&listed.key, listing.prefix));
             page.keys
                 .retain(|listed| stripe_of(Key::new(&listed.key)) >= first_stripe);
             (listing.keys, listing.cursor) = (page.keys.into(), page.cursor);

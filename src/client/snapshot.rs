@@ -31,7 +31,7 @@ impl<'a> Snapshot<'a> {
     /// Takes a snapshot, which holds up the writes of the whole store for a moment.
     ///
     /// # Errors
-    /// Fails if the cluster does not settle within two minutes, or if a member is of an earlier release.
+    /// Fails if the cluster does not settle within two minutes.
     pub fn take(client: &'a RingClient) -> Result<Snapshot<'a>, Error> {
         let deadline = Instant::now() + SETTLE_TIMEOUT;
         loop {
@@ -54,11 +54,6 @@ impl<'a> Snapshot<'a> {
                 Err(error) => error,
             };
             drop(snapshot);
-            if error.is_unknown_method() {
-                let reason =
-                    "cannot take a snapshot while the cluster has nodes of an earlier version";
-                return Err(Error::Usage(reason.into()));
-            }
             let is_final =
                 error.is_denied() || (matches!(error, Error::Remote(..)) && !error.is_refused());
             if is_final || Instant::now() >= deadline {
@@ -78,7 +73,8 @@ impl<'a> Snapshot<'a> {
         let range = KeyRange {
             snapshot: Some(self.id),
             accepts_links: Some(true),
-            ..KeyRange::new(prefix.to_vec(), None, None)
+            prefix: Some(prefix.to_vec()),
+            ..KeyRange::default()
         };
         let mut scan = NetworkScan::new(self.client, range, true);
         while let Some(mut chunk) = scan.next_chunk(Instant::now() + SETTLE_TIMEOUT)? {

@@ -208,7 +208,7 @@ impl StoreClient {
         result.map_err(|error| Error::Remote(self.node().clone(), error.into()))
     }
 
-    /// Executes one update, which older nodes do not support.
+    /// Executes one update, which legacy nodes do not support.
     pub(super) fn execute_update(
         &self,
         key: &[u8],
@@ -218,7 +218,7 @@ impl StoreClient {
         check_size(key, value)?;
         match self.execute(key, value.map(Into::into), terms) {
             Err(error) if error.is_unknown_method() => {
-                let refusal = Feature::Updates.refusal_by_cluster();
+                let refusal = Feature::Updates.refusal();
                 Err(Error::Remote(self.peer(), refusal.into()))
             }
             result => result,

@@ -35,8 +35,8 @@ pub struct Topology {
     is_routed_by_nodes: bool,
     /// The cluster's service type and id. Empty until a node has replied.
     network: String,
-    /// The lowest [feature level](crate::protocol::features) among the members.
-    pub feature_level: i32,
+    /// True if the cluster has legacy nodes, beside which it refuses some [features](crate::protocol::features).
+    pub has_legacy: bool,
 }
 
 /// Whether a call reads or writes its keys.
@@ -79,7 +79,7 @@ impl Topology {
             is_relayed: false,
             is_routed_by_nodes: true,
             network: String::new(),
-            feature_level: 0,
+            has_legacy: true,
         }
     }
 
@@ -100,7 +100,7 @@ impl Topology {
             is_relayed: false,
             is_routed_by_nodes: reply.has_legacy.unwrap_or(false),
             network: reply.network.unwrap_or_default(),
-            feature_level: reply.feature_level.unwrap_or(0),
+            has_legacy: reply.has_legacy == Some(true),
         }
     }
 
@@ -231,6 +231,7 @@ mod tests {
             has_legacy,
             wire_nodes(readers),
             "".to_owned(),
+            None,
         );
         Topology::from_wire(reply, &Topology::unknown(location(1)))
     }

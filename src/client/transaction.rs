@@ -200,10 +200,7 @@ fn check_sizes<'a>(pairs: impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)>) ->
 /// Turns the reply of a node that does not know the method into a refusal.
 fn unless_unknown(client: &impl Coordinated, error: Error) -> Error {
     if error.is_unknown_method() {
-        return Error::Remote(
-            client.any_node(),
-            Feature::Transactions.refusal_by_cluster().into(),
-        );
+        return Error::Remote(client.any_node(), Feature::Transactions.refusal().into());
     }
     error
 }

@@ -100,7 +100,7 @@ impl RingClient {
             match self.router.long_polls.call(node, &body) {
                 Ok(reply) => Ok(vec![Some(reply)]),
                 Err(error) if error.is_unknown_method() => {
-                    let refusal = Feature::Watches.refusal_by_cluster();
+                    let refusal = Feature::Watches.refusal();
                     Err(Error::Remote(node.clone(), refusal.into()))
                 }
                 Err(error) => Err(error),

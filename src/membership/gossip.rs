@@ -101,14 +101,15 @@ impl From<&Gossip> for locator::Gossip {
             }
         };
         let members: Vec<locator::Member> = gossip.members.iter().map(member).collect();
-        locator::Gossip::new(
-            locator::Location::from(&gossip.sender),
-            gossip.network.to_string(),
-            gossip.digest as i64,
-            members,
-            gossip.full,
-            gossip.learned,
-            gossip.joins.as_ref().map(locator::Location::from),
-        )
+        locator::Gossip {
+            sender: Some((&gossip.sender).into()),
+            network: Some(gossip.network.to_string()),
+            membership_digest: Some(gossip.digest as i64),
+            members: Some(members),
+            full: Some(gossip.full),
+            learned: gossip.learned.into(),
+            joins: gossip.joins.as_ref().map(Into::into),
+            ..locator::Gossip::default()
+        }
     }
 }

@@ -140,15 +140,14 @@ impl Member {
 
 impl From<&Member> for locator::Member {
     fn from(member: &Member) -> locator::Member {
-        locator::Member::new(
-            locator::Location::from(&member.location),
-            member.incarnation,
-            locator::Status::from(member.status),
-            member.generation,
-            Some((*member.tags).clone()).filter(|tags| !tags.is_empty()),
-            None,
-            None,
-        )
+        locator::Member {
+            location: Some((&member.location).into()),
+            incarnation: Some(member.incarnation),
+            status: Some(member.status.into()),
+            generation: Some(member.generation),
+            tags: Some((*member.tags).clone()).filter(|tags| !tags.is_empty()),
+            ..locator::Member::default()
+        }
     }
 }
 

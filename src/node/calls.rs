@@ -101,7 +101,7 @@ impl Node {
     ///
     /// # Errors
     /// Fails without a call unless `location` is a known member or may be a joining caller. An answer of false would
-    /// keep a joiner of an earlier release out, whereas an error only makes it skip its check.
+    /// keep a joiner out, whereas an error only makes it skip its check.
     pub(crate) fn ping_for_caller(&self, location: &Location) -> Result<bool, StoreError> {
         if self
             .read(|membership| membership.status_of(location))

@@ -162,7 +162,7 @@ impl Node {
                 let reply = client.exchange(gossip)?;
                 activity.add_received(&reply);
                 let health = HealthNews::of_reply(&reply);
-                let reply = self.decode_gossip(reply)?;
+                let (reply, _) = self.decode_gossip(reply)?;
                 *news = health;
                 Ok(Reply::Gossip(reply))
             }

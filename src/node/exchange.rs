@@ -12,21 +12,22 @@ impl Node {
     /// the sender for it, which blocks for one call.
     ///
     /// # Errors
-    /// Fails if the gossip is malformed or refused, or if the request for the time fails.
+    /// Fails if the gossip is malformed, or if the request for the time fails.
     pub(crate) fn on_exchange(&self, gossip: locator::Gossip) -> thrift::Result<locator::Gossip> {
         let activity = &self.shared.activity;
         activity.add_received(&gossip);
         let news = HealthNews::of(&gossip);
-        let gossip = self.decode_gossip(gossip)?;
+        let (gossip, refusal) = self.decode_gossip(gossip)?;
         let sender = gossip.sender.clone();
         self.take_time(&gossip.sender).map_err(|e| e.to_string())?;
         let reply =
             self.merge_with_news(news, |membership, now| membership.on_exchange(now, gossip));
-        let reply = locator::Gossip {
+        let mut reply = locator::Gossip {
             review: self.review_hint().map(Into::into),
             verdict: self.verdict_for(&sender),
             ..self.encode_gossip(&reply)
         };
+        reply.network = refusal.or(reply.network);
         activity.add_sent(&reply);
         Ok(reply)
     }

@@ -84,7 +84,6 @@ impl Node {
             self.check_certificates(slice::from_ref(peer))?;
             // If this fails, the first exchange asks again.
             let _ = self.take_time(peer);
-            self.check_clock(peer)?;
             self.check_callback(peer)?;
         }
         let state = self.shared.state.lock();
@@ -114,7 +113,6 @@ impl Node {
         info!("Joining the network...");
         self.decide(|membership, now| membership.seed(now, peer.clone()));
         self.wait_for_member(&peer)?;
-        self.check_clock(&peer)?;
         self.set_joined();
         Ok(false)
     }

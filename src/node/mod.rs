@@ -35,9 +35,9 @@ mod history;
 mod join;
 mod local_peers;
 mod log;
+mod protocol;
 pub(crate) mod redis_errors;
 mod reports;
-mod screen;
 mod seeds;
 mod shared;
 mod time;
@@ -48,7 +48,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-pub(crate) use self::screen::Screen;
 use self::shared::{Shared, State};
 use crate::base::error::Error;
 use crate::base::location::Location;

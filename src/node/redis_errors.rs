@@ -36,7 +36,7 @@ pub(crate) enum Refusal {
     Transaction,
     OverLimit,
     OutOfSpace,
-    OlderNodes,
+    LegacyNodes,
 }
 
 impl Refusal {
@@ -54,10 +54,7 @@ impl Refusal {
             ),
             Refusal::OverLimit => ("over_limit", "it exceeds a limit on size or time"),
             Refusal::OutOfSpace => ("out_of_space", "a node's memory or disk is full (OOM)"),
-            Refusal::OlderNodes => (
-                "older_nodes",
-                "a node of an earlier version is a member or wants to join",
-            ),
+            Refusal::LegacyNodes => ("older_nodes", "a legacy node is a member"),
         }
     }
 }

@@ -46,13 +46,6 @@ impl Node {
             .map(drop)
     }
 
-    /// Returns the seeds that are not live members.
-    pub(crate) fn missing_seeds(&self) -> Vec<Location> {
-        let (mut seeds, ring) = (self.read(|membership| membership.seeds()), self.ring());
-        seeds.retain(|seed| !ring.contains(seed));
-        seeds
-    }
-
     fn follow_names(&self, names: &[Location], mut seeds: BTreeSet<Location>) {
         while seeds.len() < MAX_SEEDS && !self.endpoint().shutdown().wait_for(LOOKUP_PAUSE) {
             let (addresses, failure) = self.resolve_peers(names);

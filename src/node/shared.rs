@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering::Acquire, Ord
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use super::Node;
 use super::activity::Activity;
 use super::clock::{Clock, SAMPLE};
 use super::denials::Denials;
@@ -14,7 +15,6 @@ use super::events::PendingEvents;
 use super::hangups::Hangups;
 use super::health::Health;
 use super::local_peers::LocalPeers;
-use super::{Node, Screen};
 use crate::base::error::Error;
 use crate::base::location::Location;
 use crate::hashing::hash_ring::HashRing;
@@ -55,7 +55,7 @@ pub(super) struct Shared {
     pub local_peers: LocalPeers,
     pub hangups: Hangups,
     pub denials: Denials,
-    pub screen: OnceLock<Arc<dyn Screen>>,
+    pub protocol: OnceLock<i32>,
     /// True if a member only counts as exited when there is proof (see `Node::require_proof`).
     pub requires_proof: AtomicBool,
     /// The state of the health checks.
@@ -211,7 +211,7 @@ impl Shared {
             local_peers,
             hangups: Hangups::default(),
             denials: Denials::default(),
-            screen: OnceLock::new(),
+            protocol: OnceLock::new(),
             requires_proof: AtomicBool::new(false),
             health: Health::default(),
             activity: Activity::new(now.unix_millis),

@@ -35,10 +35,8 @@ pub mod versions;
 pub mod wire;
 pub(crate) mod write_queue;
 
-/// The store's service type. It also identifies version 1 of the protocol between nodes.
-///
-/// The protocol can be extended with optional fields, and with new methods as long as callers cope with peers
-/// that lack them (`Error::is_unknown_method`). A change that older nodes cannot ignore needs a new service
-/// type, `diststore.Store.v2`. All released nodes refuse to join a cluster of that type, so a cluster may
-/// switch to it only after its last older node has left.
+/// The number of the protocol between store nodes. Raise it for any change that other nodes cannot ignore.
+pub const PROTOCOL: i32 = 6;
+
+/// The store's service type, which nodes and clients check.
 pub const SERVICE: &str = "diststore.Store";

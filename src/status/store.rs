@@ -123,17 +123,10 @@ impl StoreStatus {
     /// tombstones have to be kept for them.
     ///
     /// # Errors
-    /// Fails if a node cannot be called, is not settled, or runs an older release.
+    /// Fails if a node cannot be called, or is not settled.
     pub fn forget_directories(dialer: &Dialer, peer: &Location) -> Result<(), Error> {
         for location in ring(dialer, peer)?.nodes() {
-            match call(dialer, location, |node| node.forget_directories()) {
-                Err(e) if e.is_unknown_method() => {
-                    return Err(Error::Usage(format!(
-                        "{location} runs an older release; upgrade all nodes first"
-                    )));
-                }
-                forgotten => forgotten?,
-            }
+            call(dialer, location, |node| node.forget_directories())?;
         }
         Ok(())
     }
@@ -221,11 +214,7 @@ impl StoreStatus {
     /// Returns the members that are currently holding up the writes of other nodes.
     pub fn stalling(&self) -> BTreeSet<String> {
         let names = |node: &NodeStatus| node.names(|stats| &stats.stalled_by);
-        // A node of an older release reports a member that is out of service as silent if it waits for the member.
-        let out_of_service = self.out_of_service();
-        let silent = self.nodes.iter().flat_map(NodeStatus::silent);
-        let needed = silent.filter(|member| out_of_service.contains_key(member));
-        self.nodes.iter().flat_map(names).chain(needed).collect()
+        self.nodes.iter().flat_map(names).collect()
     }
 
     /// Returns the nodes that refuse to store values because their disks are full.
@@ -259,7 +248,7 @@ impl StoreStatus {
         counts.sum::<i64>().max(fullest) as u64
     }
 
-    /// Returns true if the number of keys is an estimate. That has two possible causes. An older node with many
+    /// Returns true if the number of keys is an estimate. That has two possible causes. A node with many
     /// keys only estimates for how many it is the primary, and during a rebalance a primary may not have all its keys.
     pub fn are_keys_estimated(&self) -> bool {
         let has_many = self.stats().any(|stats| stats.keys > Some(COUNTED as i64));

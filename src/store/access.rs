@@ -18,7 +18,6 @@ use crate::base::collector::Collector;
 use crate::base::refusal::{RefusalKind, StoreError};
 use crate::diststore::{KeyPage, RingKeys};
 use crate::node::Node;
-use crate::protocol::collections::Kind;
 use crate::protocol::databases::DATABASES;
 use crate::protocol::features::Feature;
 use crate::protocol::large::{Attachment, sizes};
@@ -153,11 +152,6 @@ impl Store {
         Situation::of(&self.view)
     }
 
-    /// Returns true if all members answer a [request for a notice](super::bus::Bus::request_notice).
-    pub(crate) fn has_notices(&self) -> bool {
-        Feature::Notices.is_in(self.view.feature_level())
-    }
-
     /// Returns true if the cluster is known to run with `--on-split continue`.
     pub(crate) fn continues_on_split(&self) -> bool {
         let routing = self.view.routing();
@@ -199,16 +193,9 @@ impl Store {
         self.storage.limits.value
     }
 
-    /// Returns the size up to which a collection of this size may grow at present, and whether an upgrade of the other
-    /// members would raise that limit.
-    pub(crate) fn max_collection(&self, size: usize) -> (usize, bool) {
-        let max = self.storage.max_collection();
-        // A collection that exceeds a message keeps the previous release out, so it need not shrink for that release.
-        if size > self.view.max_stored() || self.large_values.are_supported() {
-            (max, false)
-        } else {
-            (max.min(self.max_value()), max > self.max_value())
-        }
+    /// Returns the size up to which a collection may grow.
+    pub(crate) fn max_collection(&self) -> usize {
+        self.storage.max_collection()
     }
 
     /// Returns true if a changed value of this size should be written as a large value. `is_large` says whether it is
@@ -217,7 +204,7 @@ impl Store {
         if size > self.max_value() {
             true
         } else if is_large {
-            size >= sizes().large_value / 2 && self.large_values.are_supported()
+            size >= sizes().large_value / 2
         } else {
             self.large_values.should_convert(size)
         }
@@ -442,11 +429,8 @@ impl Store {
         self.view.require(Feature::Databases)
     }
 
-    /// Checks that all members know this kind of collection. Never blocks.
-    pub(crate) fn require_kind(&self, kind: Kind) -> Result<(), StoreError> {
-        self.view.require(match kind {
-            Kind::Stream => Feature::Streams,
-            _ => Feature::Collections,
-        })
+    /// Checks that collections can be created. Never blocks.
+    pub(crate) fn require_collections(&self) -> Result<(), StoreError> {
+        self.view.require(Feature::Collections)
     }
 }

@@ -15,7 +15,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::cluster::peers::Peers;
-use super::cluster::survey::{Answer, check_releases, survey};
+use super::cluster::survey::{Answer, check_protocols, survey};
 use super::cluster::view::View;
 use super::durable::directory::Directory;
 use super::durable::provenance::Origin;
@@ -113,7 +113,7 @@ impl DirectoryClaim {
             self.check_cluster(answer)?;
         }
         answers.retain(|answer| *answer.gossip.network == self.network);
-        check_releases(&answers)?;
+        check_protocols(node, &answers)?;
         let is_twin = |answer: &&Answer| answer.stats.as_ref().is_some_and(|it| self.is_in(it));
         if let Some(twin) = answers.iter().find(is_twin) {
             return Err(self.already_runs_at(&twin.gossip.sender));

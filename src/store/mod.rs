@@ -23,7 +23,6 @@
 //!
 //! | part | what it does |
 //! |---|---|
-//! | `released_paths` | Keeps the released paths of renamed modules and types working. |
 //! | `thrift_port` | Decodes Thrift calls, and reports this node's metrics and health. |
 //! | `threads`, `access` | Run the store's background threads, and offer its operations to the Redis port. |
 //! | `store` | Creates the parts and connects them. |
@@ -91,7 +90,6 @@ pub mod peer_wire;
 #[doc(hidden)]
 pub mod rebalance;
 mod rebalance_driver;
-mod released_paths;
 mod replica_reads;
 #[doc(hidden)]
 pub mod replicated_write;
@@ -113,8 +111,7 @@ pub(crate) mod work_memory;
 #[doc(hidden)]
 pub mod writing;
 
-// What the methods of a store and of its clients take and return. The hidden modules may move, but the
-// paths that `tests/released/interface.rs` imports stay.
+// What the methods of a store and of its clients take and return.
 #[doc(inline)]
 pub use {
     crate::protocol::limits,
@@ -133,6 +130,3 @@ pub mod handler {
     pub use crate::protocol::SERVICE;
     pub use crate::store::thrift_port::StoreHandler;
 }
-
-#[doc(hidden)]
-pub use released_paths::*;

@@ -10,14 +10,11 @@
 //!   acknowledged writes on their disks. Those nodes load all recovered entries into their tables. This
 //!   restart of a whole cluster from its disks is called a *restore*.
 //!
-//! A node exits instead of sharing its recovered parts of transactions with a member of version 0.1.3.
-//!
 //! This module also saves each step of a rebalance before the node announces that step to others. After a
 //! power failure, a disk therefore holds at least what the other nodes were told.
 
 use std::collections::BTreeSet;
 use std::io;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 
 use log::{info, warn};
@@ -36,7 +33,6 @@ use crate::base::location::Location;
 use crate::base::parallel::parallel_map;
 use crate::base::plural::counted;
 use crate::protocol::placement::{Key, Placement};
-use crate::protocol::transactions::is_internal;
 use crate::protocol::updates::parse_number;
 use crate::protocol::versions::{Entry, written_at};
 use crate::store::durable::provenance::Origin;
@@ -368,32 +364,12 @@ impl Restart {
     /// Loads the recovered entries that `wanted` selects. Returns the number that the table accepted.
     ///
     /// # Errors
-    /// Fails if the disk cannot be read, or if a node of version 0.1.3 could now get entries that it cannot hold.
+    /// Fails if the disk cannot be read.
     fn reload(&self, wanted: impl Fn(Key<'_>, &Entry) -> bool + Sync) -> Result<usize, Error> {
         let Some(recovered) = self.storage.recovered.load_full() else {
             return Ok(0);
         };
-        let (now, excludes_earlier) = (self.view.node.time(), AtomicBool::new(false));
-        let accepted = recovered.restore(&self.storage, |key, entry| {
-            let is_wanted = wanted(key, entry);
-            let value = entry.value.as_deref().filter(|_| !entry.has_expired(now));
-            let is_new = |value: &[u8]| {
-                is_internal(key.bytes, value) || entry.size() > self.view.max_stored()
-            };
-            if is_wanted && value.is_some_and(is_new) {
-                excludes_earlier.store(true, Relaxed);
-            }
-            is_wanted
-        });
-        // This comes last, because a node that joins later is refused for what the table holds.
-        if excludes_earlier.into_inner() && self.view.finds_earlier_member() {
-            return Err(Error::Usage(format!(
-                "the data directory holds parts of transactions or a collection of more than 16 MiB, but the cluster \
-                 has a node of version 0.1.3; stop such nodes or upgrade them to version {}, and start this node again",
-                env!("CARGO_PKG_VERSION")
-            )));
-        }
-        accepted.map_err(unreadable)
+        recovered.restore(&self.storage, wanted).map_err(unreadable)
     }
 
     /// Removes from the disk the recovered entries that the running cluster did not send, except for

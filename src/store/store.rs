@@ -10,7 +10,6 @@ use super::client_reads::flat::{read_flat, read_one_flat};
 use super::client_reads::scan::Scanner;
 use super::client_reads::turn_taker::TurnTaker;
 use super::cluster::peers::Peers;
-use super::cluster::releases::Releases;
 use super::cluster::throttle::Throttle;
 use super::cluster::view::View;
 use super::consensus::Consensus;
@@ -51,6 +50,7 @@ use crate::base::refusal::StoreError;
 use crate::base::shutdown::Shutdown;
 use crate::diststore::KeyPage;
 use crate::node::Node;
+use crate::protocol::PROTOCOL;
 use crate::protocol::limits::StoreLimits;
 use crate::protocol::request::{Terms, WriteOutcome};
 use crate::protocol::types::{Mutation, Refusal, call_deadline};
@@ -138,11 +138,7 @@ impl Store {
         let expiry = Expiry::new(&view, &storage, &writer);
         let resolver = Resolver::new(&view, &guard, &lookup, &writer);
         let cleaner = Arc::new(Cleaner::new(&view, &storage, &resolver));
-        // The reference is weak, because the cleaner holds the node, which holds the screen.
-        let weak = Arc::downgrade(&cleaner);
-        let pause_here = move || weak.upgrade().is_some_and(|it| it.pause_transactions());
-        let releases = Arc::new(Releases::new(&view, pause_here));
-        node.set_screen(releases.clone());
+        node.set_protocol(PROTOCOL);
         let fetcher = Fetcher::new(&view, &throttle, &guard, &lookup, &expiry, &resolver);
         let turn_taker = TurnTaker::new(
             &view,
@@ -175,7 +171,7 @@ impl Store {
             bus: Bus::new(&view, &peers, &storage, &guard),
             vetting: Vetting::new(&view, &peers, &storage),
             lister: Lister::new(&view, &peers, &guard),
-            exchange: StatusExchange::new(&view, &peers, &members, releases),
+            exchange: StatusExchange::new(&view, &peers, &members),
             puller: Puller::new(
                 &view,
                 &peers,

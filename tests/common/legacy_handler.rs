@@ -35,6 +35,7 @@ use thrifty_p2p::locator::{
 use thrifty_p2p::sys::simulated::net::{TcpListener, TcpStream};
 use thrifty_p2p::sys::simulated::thread;
 
+use super::later_methods::{later_locator_methods, later_store_methods, unknown};
 use super::legacy_messages::{connect, send_oneway, send_unknown_method};
 
 /// The service types of a store of the original.
@@ -282,15 +283,6 @@ impl Handler {
     }
 }
 
-/// Methods of our interfaces whose calls `serve_connection` does not pass on.
-macro_rules! unknown {
-    ($($name:ident($($argument:ty),*) -> $result:ty;)*) => {
-        $(fn $name(&self, $(_: $argument),*) -> thrift::Result<$result> {
-            unreachable!("not a method of the original")
-        })*
-    };
-}
-
 impl BaseSyncHandler for Handler {
     fn handle_ping(&self) -> thrift::Result<()> {
         Ok(())
@@ -361,15 +353,7 @@ impl LocatorSyncHandler for Handler {
         Ok((&self.owner(&key)).into())
     }
 
-    unknown! {
-        handle_exchange(locator::Gossip) -> locator::Gossip;
-        handle_members() -> locator::Gossip;
-        handle_ping_req(locator::Location) -> bool;
-        handle_tunnel(locator::Location) -> bool;
-        handle_network_time() -> locator::NetworkTime;
-        handle_declare_gone(locator::Location) -> bool;
-        handle_events(i64, i32) -> locator::Events;
-    }
+    later_locator_methods!();
 }
 
 impl StoreSyncHandler for Handler {
@@ -402,30 +386,7 @@ impl StoreSyncHandler for Handler {
         }
     }
 
-    unknown! {
-        handle_write(Vec<u8>, Vec<u8>) -> i64;
-        handle_fetch(Vec<u8>) -> diststore::ReadResult;
-        handle_unset(Vec<u8>) -> bool;
-        handle_write_if(Vec<u8>, Vec<u8>, i64) -> diststore::WriteResult;
-        handle_unset_if(Vec<u8>, i64) -> diststore::WriteResult;
-        handle_write_many(Vec<diststore::Write>) -> Vec<diststore::WriteResult>;
-        handle_fetch_many(Vec<Vec<u8>>) -> Vec<diststore::ReadResult>;
-        handle_topology() -> diststore::Topology;
-        handle_list_keys(Vec<u8>, Vec<u8>, i32) -> diststore::KeyPage;
-        handle_scan(i64, diststore::Cursor, diststore::KeyRange, bool) -> diststore::ScannedKeys;
-        handle_write_as_primary(Vec<diststore::Write>, i64) -> diststore::PrimaryReply;
-        handle_replicate(diststore::NodeId, Vec<diststore::Copy>, i64, i64) -> diststore::ReplicateResult;
-        handle_wait_until_finished(i64, i64) -> bool;
-        handle_report(diststore::Report) -> diststore::Report;
-        handle_confirm(diststore::NodeId, i64) -> bool;
-        handle_recall_writes(Vec<diststore::WriteId>) -> Vec<diststore::WriteResult>;
-        handle_fetch_as_owner(Vec<Vec<u8>>, i64) -> Vec<diststore::ReadResult>;
-        handle_rebalance_status(diststore::RebalanceStatus, bool) -> diststore::StatusReply;
-        handle_pull(diststore::Pull) -> diststore::Page;
-        handle_pull_writes(diststore::Pull, i64) -> diststore::RecentWrites;
-        handle_stats(bool) -> diststore::NodeStats;
-        handle_held_copy(Vec<u8>) -> diststore::HeldCopy;
-    }
+    later_store_methods!();
 }
 
 fn to_locations(authorities: &[locator::Location]) -> Vec<Location> {

@@ -31,6 +31,7 @@ pub mod hosts;
 pub mod http;
 pub mod isolation;
 pub mod large_list;
+pub mod later_methods;
 pub mod legacy;
 mod legacy_handler;
 mod legacy_messages;

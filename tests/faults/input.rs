@@ -344,11 +344,23 @@ fn implausible_gossip_adds_no_member() {
             None,
             None,
             None,
+            None,
         )
     };
     let gossip = |network: &str, members| {
         let sender = locator::Location::new("127.0.0.1".to_owned(), 1);
-        locator::Gossip::new(sender, network.to_owned(), 0, members, false, None, None)
+        locator::Gossip::new(
+            sender,
+            network.to_owned(),
+            0,
+            members,
+            false,
+            None,
+            None,
+            None,
+            None,
+            None,
+        )
     };
     let exchange = |gossip: locator::Gossip| {
         call(LocatorSyncClient::new, &node.location, |peer| {

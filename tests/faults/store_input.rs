@@ -17,7 +17,7 @@ use thrifty_p2p::endpoint::BindOptions;
 use thrifty_p2p::error::Error;
 use thrifty_p2p::locator::Location;
 use thrifty_p2p::node::Node;
-use thrifty_p2p::protocol::features::FEATURE_LEVEL;
+use thrifty_p2p::protocol::PROTOCOL;
 use thrifty_p2p::rpc::dialer::{self, Input, call};
 use thrifty_p2p::store::handler::{SERVICE, StoreHandler};
 use thrifty_p2p::store::limits::StoreLimits;
@@ -154,9 +154,16 @@ fn status_of(sender: impl Into<Option<NodeId>>, placement_ids: Vec<i64>) -> Reba
         None,
         None,
         None,
+        None,
+        None,
+        None,
+        None,
+        None,
+        None,
+        None,
     );
     RebalanceStatus {
-        feature_level: Some(FEATURE_LEVEL),
+        protocol: Some(PROTOCOL),
         ..status
     }
 }

@@ -82,7 +82,7 @@ fn locations() -> impl Iterator<Item = Location> {
 }
 
 fn members() -> impl Iterator<Item = Member> {
-    locations().map(|location| Member::new(location, 1, Status::ALIVE, 1, None, None, None))
+    locations().map(|location| Member::new(location, 1, Status::ALIVE, 1, None, None, None, None))
 }
 
 fn processes() -> impl Iterator<Item = NodeId> {

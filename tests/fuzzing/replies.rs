@@ -156,7 +156,6 @@ impl Replies {
                 .map(drop),
             "write_piece" => client.write_piece(Vec::new(), Vec::new(), 0, Vec::new()),
             "write_link" => client.write_link(Default::default()).map(drop),
-            "pause_transactions" => client.pause_transactions().map(drop),
             "take_snapshot" => client.take_snapshot(0, 0, 0.into()),
             "fetch_atomically" => client.fetch_atomically(Vec::new()).map(drop),
             "write_atomically" => client
@@ -196,7 +195,6 @@ impl Replies {
                 Ok(())
             }
             "held_copy" => client.held_copy(Vec::new()).map(drop),
-            "confirm" => client.confirm(Default::default(), 0).map(drop),
             "report" => client.report(Default::default()).map(drop),
             "stats" => client.stats(true).map(drop),
             _ => client.ping(),

@@ -21,6 +21,7 @@ use thrifty_p2p::locator::{
     Event, EventKind, Events, Gossip, HealthFinding, HealthProbeReply, Location, Member,
     NetworkTime, Status, TBaseSyncClient, TLocatorSyncClient, TimeSource,
 };
+use thrifty_p2p::protocol::PROTOCOL;
 use thrifty_p2p::protocol::placement;
 use thrifty_p2p::protocol::stripes::stripe_of;
 
@@ -88,6 +89,7 @@ fn gossip(network: &str) -> Gossip {
             tags(),
             60_000,
             status == Status::DOWN,
+            None,
         )
     };
     let members: Vec<_> = (9901..).zip(statuses).map(member).collect();
@@ -98,6 +100,9 @@ fn gossip(network: &str) -> Gossip {
         PLACEMENT_ID,
         members,
         true,
+        None,
+        None,
+        None,
         None,
         None,
     )
@@ -129,9 +134,15 @@ fn status() -> RebalanceStatus {
         saved(),
         true,
         saved(),
+        PROTOCOL,
+        None,
+        None,
+        None,
+        None,
+        None,
+        None,
     );
     status.report = Some(LineageReport::new(true, 2, 3, 4, lineage(), true));
-    status.older_members = Some(vec![process(9902)]);
     status
 }
 
@@ -146,7 +157,7 @@ fn lineage() -> Lineage {
         UNIX_MILLIS,
         UNIX_MILLIS,
     )];
-    let gaps = vec![Gap::new(members(), members(), members(), UNIX_MILLIS)];
+    let gaps = vec![Gap::new(members(), members(), members(), UNIX_MILLIS, None)];
     Lineage::new(
         BaseTerm::new(id(), members(), process(9901), 3),
         terms.clone(),
@@ -155,6 +166,9 @@ fn lineage() -> Lineage {
         members(),
         vec![Branch::new(terms, gaps)],
         true,
+        None,
+        None,
+        None,
     )
 }
 
@@ -169,7 +183,15 @@ fn report() -> Report {
         let members = vec![member(9901), member(9902)];
         Configuration {
             tie_breaker: Some(member(9903)),
-            ..Configuration::new(Stamp::new(1, epoch, 9901), members, vec![member(9903)])
+            ..Configuration::new(
+                Stamp::new(1, epoch, 9901),
+                members,
+                vec![member(9903)],
+                None,
+                None,
+                None,
+                None,
+            )
         }
     };
     let ballot = || Ballot::new(2, 9901);
@@ -193,7 +215,7 @@ fn report() -> Report {
         relayed: Some(Relayed::new(vec![9902], 100, 500)),
         grants_covered: Some(true),
         is_out_of_service: Some(false),
-        feature_level: None,
+        protocol: Some(PROTOCOL),
         holds_store: Some(true),
     }
 }
@@ -231,9 +253,25 @@ fn updates() -> Vec<Update> {
         ..write(None)
     };
     vec![
-        Update::new(UpdateKind::INCREMENT, unconditional, -7),
-        Update::new(UpdateKind::TOUCH, write(None), None),
-        Update::new(UpdateKind::KEEP_TTL, write(Some(b"value".to_vec())), None),
+        Update::new(
+            UpdateKind::INCREMENT,
+            unconditional,
+            -7,
+            None,
+            None,
+            None,
+            None,
+        ),
+        Update::new(UpdateKind::TOUCH, write(None), None, None, None, None, None),
+        Update::new(
+            UpdateKind::KEEP_TTL,
+            write(Some(b"value".to_vec())),
+            None,
+            None,
+            None,
+            None,
+            None,
+        ),
     ]
 }
 
@@ -251,6 +289,9 @@ fn replicated_write(value: Option<Vec<u8>>) -> Copy {
         false,
         EXPIRES_AT,
         VERSION - 1,
+        None,
+        None,
+        None,
     )
 }
 
@@ -284,7 +325,7 @@ fn requests() -> Vec<Seed> {
             0,
             vec![process(9902)],
             cursor(),
-            vec![1, -2],
+            None,
         )
     };
     let several: Vec<u8> = ["ping", "get_all", "members"]
@@ -367,11 +408,11 @@ fn requests() -> Vec<Seed> {
         request("wait_for_commits", |c| c.wait_for_commits(key(), 7, 7)),
         request("topology", |c| c.topology()),
         request("scan", |c| {
-            let range = KeyRange::new(key(), key(), value());
+            let range = KeyRange::new(key(), key(), value(), None, None);
             c.scan(PLACEMENT_ID, cursor(), range, true)
         }),
         request("scan_sorted", |c| {
-            let range = KeyRange::new(key(), key(), value());
+            let range = KeyRange::new(key(), key(), value(), None, None);
             c.scan_sorted(PLACEMENT_ID, range, 10, true)
         }),
         request("write_as_primary", |c| {
@@ -418,7 +459,7 @@ fn requests() -> Vec<Seed> {
             c.write_link(write(Some(large_list::link())))
         }),
         request("update_many with a link", |c| {
-            let mut update = Update::new(UpdateKind::PLAIN, None, None);
+            let mut update = Update::new(UpdateKind::PLAIN, None, None, None, None, None, None);
             let write = Write {
                 if_version: None,
                 ..write(Some(large_list::link()))
@@ -430,7 +471,6 @@ fn requests() -> Vec<Seed> {
             ));
             c.update_many(vec![update])
         }),
-        request("pause_transactions", |c| c.pause_transactions()),
         request("take_snapshot", |c| {
             c.take_snapshot(PLACEMENT_ID, 7, SnapshotStep::HOLD)
         }),
@@ -463,7 +503,6 @@ fn requests() -> Vec<Seed> {
                 vec![BusMessage::new(BusTopic::PUBLISH, key(), key())],
             )
         }),
-        request("confirm", |c| c.confirm(process(9902), PLACEMENT_ID)),
         request("report", |c| c.report(report())),
         request("rebalance_status", |c| c.rebalance_status(status(), true)),
         request("pull", |c| c.pull(pull())),
@@ -543,9 +582,11 @@ fn replies() -> Vec<Seed> {
         vec![process(9901)],
         7,
         UNIX_MILLIS,
+        None,
+        None,
     );
     let lost = || vec![process(9901)];
-    history.gaps = Some(vec![Gap::new(lost(), lost(), lost(), UNIX_MILLIS)]);
+    history.gaps = Some(vec![Gap::new(lost(), lost(), lost(), UNIX_MILLIS, None)]);
     let event = Event {
         sequence: Some(UNIX_MILLIS << 10),
         at: Some(UNIX_MILLIS),
@@ -571,6 +612,7 @@ fn replies() -> Vec<Seed> {
             false,
             false,
             true,
+            None,
         )],
         1 << 50,
         700,
@@ -601,10 +643,11 @@ fn replies() -> Vec<Seed> {
     let result = ReplicateResult::new(
         PLACEMENT_ID,
         vec![
-            Rejection::new(1, "full".to_owned(), None, None),
-            Rejection::new(2, "older".to_owned(), VERSION, None),
+            Rejection::new(1, "full".to_owned(), None, None, None, None, None, None),
+            Rejection::new(2, "older".to_owned(), VERSION, None, None, None, None, None),
         ],
         false,
+        None,
     );
     let time = NetworkTime::new(
         CLUSTER.to_owned(),
@@ -615,7 +658,7 @@ fn replies() -> Vec<Seed> {
     );
     let sum = || WriteResult {
         number: Some(-7),
-        ..WriteResult::new(VERSION, true, None, false)
+        ..WriteResult::new(VERSION, true, None, false, None, None)
     };
     let exception = reply_or_call(
         "get",
@@ -627,7 +670,7 @@ fn replies() -> Vec<Seed> {
         "fetch",
         TMessageType::Reply,
         Some((TType::Struct, 1)),
-        &|o| Refused::new("not ready".to_owned()).write_to_out_protocol(o),
+        &|o| Refused::new("not ready".to_owned(), None).write_to_out_protocol(o),
     );
     vec![
         empty_reply("ping"),
@@ -644,8 +687,10 @@ fn replies() -> Vec<Seed> {
         }),
         reply("read_chunk", TType::String, &|o| o.write_bytes(b"\0\x02bc")),
         empty_reply("write_piece"),
-        record("write_link", &WriteResult::new(VERSION, true, None, false)),
-        reply("pause_transactions", TType::Bool, &|o| o.write_bool(true)),
+        record(
+            "write_link",
+            &WriteResult::new(VERSION, true, None, false, None, None),
+        ),
         record("write_atomically", &TransactionResult::new(true, value())),
         records(
             "fetch_atomically",
@@ -690,7 +735,7 @@ fn replies() -> Vec<Seed> {
         record("network_time", &time),
         record(
             "health_probe",
-            &HealthProbeReply::new(vec![0; 12], 900, false, true),
+            &HealthProbeReply::new(vec![0; 12], 900, false, true, None, None),
         ),
         record(
             "health_examine",
@@ -701,13 +746,19 @@ fn replies() -> Vec<Seed> {
         reply("write", TType::I64, &|o| o.write_i64(VERSION)),
         record("fetch", &ReadResult::new(value(), VERSION, EXPIRES_AT)),
         reply("unset", TType::Bool, &|o| o.write_bool(true)),
-        record("write_if", &WriteResult::new(VERSION, true, None, true)),
-        record("unset_if", &WriteResult::new(VERSION, true, None, false)),
+        record(
+            "write_if",
+            &WriteResult::new(VERSION, true, None, true, None, None),
+        ),
+        record(
+            "unset_if",
+            &WriteResult::new(VERSION, true, None, false, None, None),
+        ),
         records(
             "write_many",
             &[
-                WriteResult::new(VERSION, true, None, true),
-                WriteResult::new(0, false, "full".to_owned(), false),
+                WriteResult::new(VERSION, true, None, true, None, None),
+                WriteResult::new(0, false, "full".to_owned(), false, None, None),
             ],
         ),
         records(
@@ -724,6 +775,7 @@ fn replies() -> Vec<Seed> {
                 false,
                 vec![process(9900)],
                 "diststore.Store/7".to_owned(),
+                None,
             ),
         ),
         record(
@@ -747,14 +799,17 @@ fn replies() -> Vec<Seed> {
             "write_as_primary",
             &PrimaryReply::new(
                 vec![
-                    WriteResult::new(VERSION, true, None, false),
-                    WriteResult::new(-1, false, None, false),
+                    WriteResult::new(VERSION, true, None, false, None, None),
+                    WriteResult::new(-1, false, None, false, None, None),
                 ],
                 77,
             ),
         ),
         reply("wait_until_finished", TType::Bool, &|o| o.write_bool(true)),
-        records("recall_writes", &[WriteResult::new(-2, false, None, false)]),
+        records(
+            "recall_writes",
+            &[WriteResult::new(-2, false, None, false, None, None)],
+        ),
         records("count_keys", &[KeyCount::new(2, 1, EXPIRES_AT)]),
         record(
             "scan_from",
@@ -776,8 +831,7 @@ fn replies() -> Vec<Seed> {
         record("wait_for_change", &ReadResult::new(value(), VERSION, None)),
         reply("wait_for_lock", TType::Bool, &|o| o.write_bool(true)),
         record("wait_as_owner", &ReadResult::new(None, VERSION, None)),
-        record("held_copy", &HeldCopy::new(VERSION, 5, true)),
-        reply("confirm", TType::Bool, &|o| o.write_bool(true)),
+        record("held_copy", &HeldCopy::new(VERSION, 5, true, None, None)),
         record("report", &report()),
         ("an exception".to_owned(), exception),
         ("a refusal".to_owned(), refused),

@@ -10,17 +10,17 @@ use std::thread;
 use std::time::Duration;
 
 use thrifty_p2p::diststore::{
-    self, Copy, Cursor, NodeId, NodeStats, Page, PrimaryReply, Pull, ReadResult, RebalanceStatus,
-    ReplicateResult, StatusReply, StoreSyncClient, StoreSyncHandler, StoreSyncProcessor,
-    TStoreSyncClient, Topology, WriteId, WriteResult,
+    self, StoreSyncClient, StoreSyncHandler, StoreSyncProcessor, TStoreSyncClient,
 };
 use thrifty_p2p::location::Location;
-use thrifty_p2p::locator::{self, BaseSyncHandler, Gossip, LocatorSyncHandler};
+use thrifty_p2p::locator::{self, BaseSyncHandler, LocatorSyncHandler};
 use thrifty_p2p::locator::{TBaseSyncClient, TLocatorSyncClient};
 use thrifty_p2p::rpc::dialer::{Input, Output, call};
 use thrifty_p2p::rpc::dispatch::Methods;
 use thrifty_p2p::rpc::limits::ServerLimits;
 use thrifty_p2p::rpc::server::Server;
+
+use crate::common::later_methods::{later_locator_methods, later_store_methods, unknown};
 
 struct Row {
     header: String,
@@ -123,27 +123,7 @@ impl LocatorSyncHandler for Recorded {
         assert_eq!(key, b"c");
         Ok(location(9901))
     }
-    fn handle_exchange(&self, _: Gossip) -> thrift::Result<Gossip> {
-        Err("not recorded".into())
-    }
-    fn handle_members(&self) -> thrift::Result<Gossip> {
-        Err("not recorded".into())
-    }
-    fn handle_ping_req(&self, _: locator::Location) -> thrift::Result<bool> {
-        Err("not recorded".into())
-    }
-    fn handle_tunnel(&self, _: locator::Location) -> thrift::Result<bool> {
-        Err("not recorded".into())
-    }
-    fn handle_network_time(&self) -> thrift::Result<locator::NetworkTime> {
-        Err("not recorded".into())
-    }
-    fn handle_declare_gone(&self, _: locator::Location) -> thrift::Result<bool> {
-        Err("not recorded".into())
-    }
-    fn handle_events(&self, _: i64, _: i32) -> thrift::Result<locator::Events> {
-        Err("not recorded".into())
-    }
+    later_locator_methods!();
 }
 
 impl StoreSyncHandler for Recorded {
@@ -161,93 +141,7 @@ impl StoreSyncHandler for Recorded {
         let text = |bytes| String::from_utf8(bytes).unwrap();
         self.record(format!("put {} {}", text(key), text(value)))
     }
-    fn handle_write(&self, _: Vec<u8>, _: Vec<u8>) -> thrift::Result<i64> {
-        Err("not recorded".into())
-    }
-    fn handle_fetch(&self, _: Vec<u8>) -> thrift::Result<ReadResult> {
-        Err("not recorded".into())
-    }
-    fn handle_unset(&self, _: Vec<u8>) -> thrift::Result<bool> {
-        Err("not recorded".into())
-    }
-    fn handle_write_if(&self, _: Vec<u8>, _: Vec<u8>, _: i64) -> thrift::Result<WriteResult> {
-        Err("not recorded".into())
-    }
-    fn handle_unset_if(&self, _: Vec<u8>, _: i64) -> thrift::Result<WriteResult> {
-        Err("not recorded".into())
-    }
-    fn handle_write_many(&self, _: Vec<diststore::Write>) -> thrift::Result<Vec<WriteResult>> {
-        Err("not recorded".into())
-    }
-    fn handle_fetch_many(&self, _: Vec<Vec<u8>>) -> thrift::Result<Vec<ReadResult>> {
-        Err("not recorded".into())
-    }
-    fn handle_topology(&self) -> thrift::Result<Topology> {
-        Err("not recorded".into())
-    }
-    fn handle_list_keys(
-        &self,
-        _: Vec<u8>,
-        _: Vec<u8>,
-        _: i32,
-    ) -> thrift::Result<diststore::KeyPage> {
-        Err("not recorded".into())
-    }
-    fn handle_scan(
-        &self,
-        _: i64,
-        _: Cursor,
-        _: diststore::KeyRange,
-        _: bool,
-    ) -> thrift::Result<diststore::ScannedKeys> {
-        Err("not recorded".into())
-    }
-    fn handle_write_as_primary(
-        &self,
-        _: Vec<diststore::Write>,
-        _: i64,
-    ) -> thrift::Result<PrimaryReply> {
-        Err("not recorded".into())
-    }
-    fn handle_replicate(
-        &self,
-        _: NodeId,
-        _: Vec<Copy>,
-        _: i64,
-        _: i64,
-    ) -> thrift::Result<ReplicateResult> {
-        Err("not recorded".into())
-    }
-    fn handle_wait_until_finished(&self, _: i64, _: i64) -> thrift::Result<bool> {
-        Err("not recorded".into())
-    }
-    fn handle_report(&self, _: diststore::Report) -> thrift::Result<diststore::Report> {
-        Err("not recorded".into())
-    }
-    fn handle_confirm(&self, _: NodeId, _: i64) -> thrift::Result<bool> {
-        Err("not recorded".into())
-    }
-    fn handle_recall_writes(&self, _: Vec<WriteId>) -> thrift::Result<Vec<WriteResult>> {
-        Err("not recorded".into())
-    }
-    fn handle_fetch_as_owner(&self, _: Vec<Vec<u8>>, _: i64) -> thrift::Result<Vec<ReadResult>> {
-        Err("not recorded".into())
-    }
-    fn handle_rebalance_status(&self, _: RebalanceStatus, _: bool) -> thrift::Result<StatusReply> {
-        Err("not recorded".into())
-    }
-    fn handle_pull(&self, _: Pull) -> thrift::Result<Page> {
-        Err("not recorded".into())
-    }
-    fn handle_pull_writes(&self, _: Pull, _: i64) -> thrift::Result<diststore::RecentWrites> {
-        Err("not recorded".into())
-    }
-    fn handle_stats(&self, _: bool) -> thrift::Result<NodeStats> {
-        Err("not recorded".into())
-    }
-    fn handle_held_copy(&self, _: Vec<u8>) -> thrift::Result<diststore::HeldCopy> {
-        Err("not recorded".into())
-    }
+    later_store_methods!();
 }
 
 fn connect(port: u16) -> TcpStream {

@@ -208,7 +208,7 @@ fn the_page_opens_with_earlier_redis_traffic_and_says_which_nodes_it_covers() {
     browser.sees(&is_new, now(), SOON);
     assert_eq!(browser.eval(&has_reads), true);
 
-    // Like a node of an older release, this node reports no history.
+    // This node reports no history.
     let _plain = NodeProcess::start("storeserver", &["-h", stores.nodes[0].at()]);
     browser.sees(&text("Redis traffic of 2 of 3 nodes"), now(), SOON);
     browser.sees(&text("No figures from node 3 (neither"), now(), SOON);

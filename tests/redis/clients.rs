@@ -1,6 +1,6 @@
 //! Tests the Redis port with real clients, libraries and tools in their default settings. `THRIFTY_PYTHON` names a
 //! Python with the packages of `requirements.txt`, and `THRIFTY_NODE` a directory in which npm has installed those
-//! of `npm-packages.txt`.
+//! of `package.json`.
 
 use std::env;
 use std::io::{BufRead, BufReader};
@@ -418,7 +418,7 @@ fn ioredis_and_node_redis_work() {
 
 #[test]
 fn express_shares_sessions_between_nodes() {
-    run("clients.js", "connect-redis", "connectRedis", DEFAULT);
+    run("clients.js", "express-session", "connectRedis", DEFAULT);
 }
 
 #[test]
@@ -460,7 +460,7 @@ fn redis_semaphore_admits_as_many_holders_as_its_limit() {
 fn the_cache_handler_for_next_js_drops_only_the_pages_with_a_tag() {
     run(
         "clients.js",
-        "@neshca/cache-handler",
+        "@fortedigital/nextjs-cache-handler/redis-strings",
         "nextCacheHandler",
         DEFAULT,
     );

@@ -31,8 +31,6 @@ pub struct Ledger {
     opened: Instant,
     history: Mutex<Vec<serializable::Transaction>>,
     last_number: AtomicU64,
-    /// True if nodes of 0.1.3 may be members. `MGET`, `MSET` and `DEL` are then atomic only within `MULTI`.
-    pub is_for_upgrade: bool,
 }
 
 /// The lists that a transaction reads, and those to which it appends.
@@ -113,7 +111,6 @@ impl Ledger {
             opened: Instant::now(),
             history: Mutex::default(),
             last_number: AtomicU64::default(),
-            is_for_upgrade: false,
         }
     }
 
@@ -142,13 +139,10 @@ impl Ledger {
             1 => in_script(&transfer, random.below(3)),
             2 => return self.transfer_watching(redis, [from, to]),
             3 => vec![format!("RENAME {}", some(random, &NAMES, 2).join(" "))],
-            4 => self.atomic(format!("MSET {} {amount} {} {amount}", TWINS[0], TWINS[1])),
-            5 => self.atomic(format!("DEL {}", TWINS.join(" "))),
+            4 => vec![format!("MSET {} {amount} {} {amount}", TWINS[0], TWINS[1])],
+            5 => vec![format!("DEL {}", TWINS.join(" "))],
             6 | 7 => {
-                let reply = send(
-                    redis,
-                    &self.atomic(format!("MGET {}", audited_keys().join(" "))),
-                )?;
+                let reply = send(redis, &vec![format!("MGET {}", audited_keys().join(" "))])?;
                 if !reply.starts_with('-') {
                     audit(&strings(&reply));
                 }
@@ -157,14 +151,6 @@ impl Ledger {
             _ => return self.use_lists(redis, random),
         };
         send(redis, &commands).map(drop)
-    }
-
-    fn atomic(&self, command: String) -> Vec<String> {
-        if self.is_for_upgrade {
-            in_multi(vec![command])
-        } else {
-            vec![command]
-        }
     }
 
     fn transfer_watching<S: Read + Write>(
@@ -246,12 +232,7 @@ impl Ledger {
             }
             return;
         }
-        let mut plan = self.plan(random);
-        // A receipt keeps nodes of 0.1.3 out for a minute, after which their join would meet no round any more.
-        if self.is_for_upgrade {
-            plan.appends.clear();
-        }
-        self.run_natively(client, plan);
+        self.run_natively(client, self.plan(random));
     }
 
     fn run_natively(&self, client: &StoreClient, plan: Plan) {

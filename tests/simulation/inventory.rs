@@ -153,7 +153,7 @@ fn audit(reply: &str) -> Vec<usize> {
 }
 
 impl Inventory {
-    /// Fills the keys. Each gets a command of its own, because nodes of 0.1.3 may be members.
+    /// Fills the keys.
     pub fn open(host: Host) -> Inventory {
         let (inventory, stream) = (Inventory::default(), connect(host).unwrap());
         let numbers = FIRST_NUMBER + 1..=FIRST_NUMBER + FIRST_ITEMS;

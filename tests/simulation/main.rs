@@ -6,7 +6,7 @@
 //! | `rows` | a database in memory, which is faster than the real one |
 //! | `cluster` | hosts that run `storeserver`, and their faults |
 //! | `defect` | faults that leave a node running but hard to use |
-//! | `legacy_handler`, `legacy_messages` | the stand-in for a node of the original |
+//! | `legacy_handler`, `legacy_messages`, `later_methods` | the stand-in for a node of the original |
 //! | `judge`, `workload` | what clients were told, and clients that make many calls |
 //! | `counters` | what increments were told, and whether each counts once |
 //! | `watcher` | a client that watches a key or a prefix |
@@ -43,6 +43,8 @@ mod defect;
 mod inventory;
 mod judge;
 mod kernel;
+#[path = "../common/later_methods.rs"]
+mod later_methods;
 #[path = "../common/legacy_handler.rs"]
 mod legacy_handler;
 #[path = "../common/legacy_messages.rs"]

@@ -102,11 +102,8 @@ pub fn transact(
 impl Workload {
     /// Writes some keys and starts the clients. `skew` is by how much clocks will differ.
     pub fn start(cluster: &Cluster, skew: Duration) -> Workload {
-        let (first, mut ledger) = (cluster.running()[0], None);
-        if cluster.has_redis() {
-            let ledger = ledger.insert(Ledger::open(&client(first)));
-            ledger.is_for_upgrade = kernel::is_outdated(first);
-        }
+        let first = cluster.running()[0];
+        let ledger = cluster.has_redis().then(|| Ledger::open(&client(first)));
         // A time to live is rounded to milliseconds at each hop.
         let workload = Workload(Arc::new(Shared {
             skew: skew.saturating_add(ms(5)),

@@ -140,7 +140,7 @@ pub fn dump(client: &RingClient, output: impl Write, progress: &Progress) -> Res
 /// less than a second.
 ///
 /// # Errors
-/// Fails in the same cases as [`dump`], if the members change meanwhile, and if one is of an earlier release.
+/// Fails in the same cases as [`dump`], and if the members change meanwhile.
 pub fn dump_snapshot(
     client: &RingClient,
     output: impl Write,

@@ -68,7 +68,7 @@ impl Wait {
     }
 
     fn in_queue(&self, store: &RingClient, name: &[u8]) -> Result<bool, Error> {
-        store.require(Feature::LockQueues)?;
+        store.require(Feature::Locks)?;
         store.long_poll(name, |node| {
             let waited = self.began.elapsed().as_millis() as i64;
             poll_for(self.time_left(), |millis| {

@@ -23,11 +23,6 @@ impl Membership {
         self.reconnect_at = now.monotonic;
     }
 
-    /// Returns the addresses that [`seed`](Self::seed) has added.
-    pub(crate) fn seeds(&self) -> Vec<Location> {
-        self.seeds.keys().cloned().collect()
-    }
-
     /// Does everything that is due and returns the calls to make. An early tick does nothing.
     pub fn tick(&mut self, now: Now) -> Vec<Action> {
         self.advance_to(now);
@@ -193,14 +188,6 @@ impl Membership {
             self.declared_gone.insert(location.clone(), ignored);
             self.forget(location);
             self.push_event(location, EventKind::DeclaredGone);
-        } else if let Some(member) = self.table.get(location).filter(|it| !it.status.is_live()) {
-            // Stop reporting this member in probes. They would give its record back to
-            // nodes of older releases, which ignore the proof of its exit.
-            let untold = (
-                member.incarnation,
-                now.monotonic + self.config.down_retention,
-            );
-            self.declared_gone.insert(location.clone(), untold);
         }
         is_out_of_reach
     }

@@ -51,12 +51,6 @@
 //! the second of two members is only spared by examiners that count the first one as absent, or that have since
 //! seen it pass every probe of an examination. An accuser probes once more before it sends a verdict, so it drops the
 //! verdict on a member that has recovered. If that member relapses just then, its own check in step 5 remains.
-//!
-//! # Older nodes
-//!
-//! A node of version 0.1.0 does not know the methods, so it neither votes nor can be taken out of service.
-//! It treats a member that is out of service like any other member that is down.
-//! A node of version 0.1.3 does not report its disk space, and counts as having none to spare.
 
 mod diagnosis;
 mod examiner;

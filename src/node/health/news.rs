@@ -74,7 +74,7 @@ impl Node {
     /// Converts a gossip message for sending, and adds the faults of the members that are out of service.
     pub(in crate::node) fn encode_gossip(&self, gossip: &Gossip) -> locator::Gossip {
         let mut encoded = locator::Gossip::from(gossip);
-        encoded.feature_level = self.shared.screen.get().and_then(|it| it.feature_level());
+        encoded.protocol = self.protocol();
         self.read(|membership| {
             for (record, member) in encoded.members.iter_mut().flatten().zip(&gossip.members) {
                 record.fault = membership

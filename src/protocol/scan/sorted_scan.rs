@@ -9,7 +9,6 @@
 use super::network_scan::{Members, Network};
 use crate::base::error::Error;
 use crate::diststore::{KeyRange, ListedKey, SortedKeys, TStoreSyncClient};
-use crate::protocol::databases::is_listed;
 use crate::protocol::scan::pages::{Priority, SMALL_PAGE, size, yield_to_clients};
 use crate::protocol::types::Client;
 use crate::sys::{Instant, processor_time};
@@ -48,8 +47,7 @@ impl<'a, N: Network> SortedScan<'a, N> {
     /// keys, or fewer, or none. Waits until the cluster is settled.
     ///
     /// # Errors
-    /// Fails like [`NetworkScan::next_chunk`](super::network_scan::NetworkScan::next_chunk). If a member is too
-    /// old to list its keys in order, the error [is an unknown method](Error::is_unknown_method).
+    /// Fails like [`NetworkScan::next_chunk`](super::network_scan::NetworkScan::next_chunk).
     pub fn next_keys(
         &mut self,
         wanted: usize,
@@ -61,7 +59,9 @@ impl<'a, N: Network> SortedScan<'a, N> {
         let processor_time_before = processor_time();
         let range = KeyRange {
             accepts_links: self.with_values.then_some(true),
-            ..KeyRange::new(self.prefix.to_vec(), first.clone(), None)
+            prefix: Some(self.prefix.to_vec()),
+            first: Some(first.clone()),
+            ..KeyRange::default()
         };
         let with_values = self.with_values;
         let pages = self.members.ask(deadline, |network, member, placement| {
@@ -79,9 +79,7 @@ impl<'a, N: Network> SortedScan<'a, N> {
             })
         })?;
         let must_yield = self.priority == Priority::Low && pages.iter().any(|page| page.busy);
-        let (mut keys, next) = merge(pages);
-        // An older member does not tell the databases apart.
-        keys.retain(|listed| is_listed(&listed.key, self.prefix));
+        let (keys, next) = merge(pages);
         self.next = next;
         if must_yield && self.next.is_some() && keys.iter().map(size).sum::<usize>() >= LARGE_STEP {
             yield_to_clients(processor_time_before);

@@ -66,7 +66,9 @@ pub fn to_updates(
             expires_at: exact_expiry(request),
             if_no_entry: wants_no_entry(request).then_some(true),
             round: round.map(from_round),
-            ..wire::Update::new(kind, write, request.amount())
+            kind: Some(kind),
+            request: write,
+            amount: request.amount(),
         }
     };
     requests

@@ -76,8 +76,7 @@ pub(crate) fn request_decoder(
             Some(before) => clock.checked_sub(before),
             None => by_clock(write.started),
         };
-        // Ignore a start time in the future. Older clients keep using the clock of the previous process at
-        // this address.
+        // Ignore a start time in the future. A client may still use the clock of the previous process at this address.
         let began = began.filter(|began| *began <= now + MAX_DRIFT);
         let until = by_clock(write.deadline);
         let ttl = write.ttl.filter(|ttl| *ttl != 0);
@@ -123,11 +122,18 @@ pub(super) fn if_version_of(request: &WriteRequest) -> Option<i64> {
 
 impl From<WriteReply> for wire::WriteResult {
     fn from(reply: WriteReply) -> wire::WriteResult {
-        let code = |version| wire::WriteResult::new(version, false, None, false);
+        let code = |version| wire::WriteResult {
+            version: Some(version),
+            existed: Some(false),
+            differs: Some(false),
+            ..wire::WriteResult::default()
+        };
         match reply {
-            WriteReply::Done(done) => {
-                wire::WriteResult::new(done.version, done.existed, None, done.is_unmet)
-            }
+            WriteReply::Done(done) => wire::WriteResult {
+                existed: Some(done.existed),
+                differs: Some(done.is_unmet),
+                ..code(done.version)
+            },
             WriteReply::Counted(done, number) => wire::WriteResult {
                 number: Some(number),
                 ..WriteReply::Done(done).into()
@@ -136,7 +142,8 @@ impl From<WriteReply> for wire::WriteResult {
             WriteReply::Pending => code(PENDING),
             WriteReply::Refused(error) => wire::WriteResult {
                 refusal_kind: error.kind().to_wire(),
-                ..wire::WriteResult::new(0, false, String::from(error), false)
+                refused: Some(error.into()),
+                ..code(0)
             },
         }
     }

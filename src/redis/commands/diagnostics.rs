@@ -58,7 +58,7 @@ fn monitor(client: &mut Client, _: &[&[u8]]) -> Outcome {
     Ok(OK)
 }
 
-/// Released programs read the slow log without any right, so it is filtered instead of denied.
+/// Monitoring tools read the slow log without any right, so it is filtered instead of denied.
 fn slow_log_right<'a>(rights: &Rights<'_>, arguments: &[&'a [u8]]) -> Option<Right<'a>> {
     if is(arguments[0], "reset") {
         rights.need(Right::Admin)

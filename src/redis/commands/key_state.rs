@@ -94,8 +94,6 @@ pub(crate) struct KeyState {
     /// The limit for a string or an item, and the limit for a collection.
     pub max_value: usize,
     pub max_collection: usize,
-    /// True if an older member keeps `max_collection` low.
-    needs_upgrade: bool,
     /// The content that was read, if its chunks are at another node.
     remote: Option<Arc<Content>>,
 }
@@ -104,13 +102,11 @@ impl KeyState {
     pub fn new(entry: Option<Entry>, now: i64, store: &Store) -> KeyState {
         let entry = entry.unwrap_or_default();
         let content = entry.value.as_ref().and_then(Value::large);
-        let (max_collection, needs_upgrade) = store.max_collection(entry.size());
         KeyState {
             remote: content.filter(|content| !content.is_whole()).cloned(),
             expiry: entry.expires_at().map_or(Expiry::Never, Expiry::At),
             version: entry.version,
-            max_collection,
-            needs_upgrade,
+            max_collection: store.max_collection(),
             value: entry.value.map(Form::of),
             is_changed: false,
             computed_bytes: 0,
@@ -363,7 +359,7 @@ impl KeyState {
             }
             if length > max && (growth > 0 || length > before.encoded_len()) {
                 *collection = before;
-                return Err(self.too_large_collection(kind, max));
+                return Err(too_large(kind.name(), max, SEE_OPTION));
             }
             if collection.longest_added() > max_item {
                 *collection = before;
@@ -418,20 +414,11 @@ impl KeyState {
         Ok(())
     }
 
-    fn too_large_collection(&self, kind: Kind, max: usize) -> Reply {
-        let advice = if self.needs_upgrade {
-            "until all nodes run version 0.1.4 or later"
-        } else {
-            SEE_OPTION
-        };
-        too_large(kind.name(), max, advice)
-    }
-
     /// Checks that the value is within the limit for its type.
     pub fn check_size(&self) -> Result<(), Reply> {
         match self.kind() {
             Some(kind) if self.len() > self.max_collection => {
-                Err(self.too_large_collection(kind, self.max_collection))
+                Err(too_large(kind.name(), self.max_collection, SEE_OPTION))
             }
             Some(_) => Ok(()),
             None => self.check_length(self.len()),

@@ -303,7 +303,7 @@ impl Operation {
             Self::Update(.., change) | Self::Deletion(change) => change(state)?,
             Self::Addition(kind, growth, edit) => {
                 if !state.exists() {
-                    store.require_kind(*kind)?;
+                    store.require_collections()?;
                 }
                 state.computed_bytes += EDIT_BYTES + growth;
                 state.edit(*kind, *growth, |collection| edit(collection, meter))?

@@ -131,16 +131,9 @@ impl Sentinel {
         }
     }
 
-    /// Returns this node's answer to a member's survey. A member of 0.1.3 sends an empty body.
-    pub fn answer(&self, store: &Store, name: &[u8], body: &[u8]) -> Option<String> {
-        if name != self.name.as_bytes() {
-            return None;
-        }
-        let report = self.report(store);
-        if body.is_empty() {
-            return (!report.is_down()).then(|| self.address.to_string());
-        }
-        Some(report.to_string())
+    /// Returns this node's answer to a member's survey.
+    pub fn answer(&self, store: &Store, name: &[u8]) -> Option<String> {
+        (name == self.name.as_bytes()).then(|| self.report(store).to_string())
     }
 
     fn report(&self, store: &Store) -> Report {
@@ -246,7 +239,7 @@ impl Sentinel {
 
     /// Returns None if this node is cut off from the majority.
     fn collect_reports(&self, store: &Store) -> Option<Vec<Report>> {
-        let question = broadcast::message(BusTopic::FIND_SENTINEL, self.name.as_bytes(), b"report");
+        let question = broadcast::message(BusTopic::FIND_SENTINEL, self.name.as_bytes(), b"");
         let answers = store.bus.try_send(&[question])?.wait();
         let answers = answers.into_iter().flatten();
         let reports =

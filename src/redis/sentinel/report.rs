@@ -22,8 +22,6 @@ pub(crate) enum State {
     /// The node serves, but more members may be serving on the other side of a partition.
     Minority,
     Down,
-    /// A node of 0.1.3 always names itself as the master, and reports only its address.
-    Older,
 }
 
 impl State {
@@ -33,7 +31,6 @@ impl State {
             State::Replica => "replica",
             State::Minority => "minority",
             State::Down => "down",
-            State::Older => "older",
         }
     }
 }
@@ -50,13 +47,6 @@ impl Report {
                 epoch: epoch.parse().ok()?,
                 run_id: run_id.into(),
                 sentinel_port: sentinel_port.parse().ok().filter(|port| *port != 0),
-            }),
-            [address] => Some(Report {
-                address: address.parse().ok()?,
-                state: State::Older,
-                epoch: 0,
-                run_id: address.into(),
-                sentinel_port: None,
             }),
             _ => None,
         }

@@ -54,8 +54,7 @@ impl Topology {
     }
 
     pub fn replicas(&self) -> impl Iterator<Item = &Report> {
-        let is_replica =
-            |node: &&Report| node.address != self.master.address && node.state != State::Older;
+        let is_replica = |node: &&Report| node.address != self.master.address;
         self.nodes.iter().filter(is_replica)
     }
 

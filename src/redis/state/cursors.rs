@@ -8,7 +8,7 @@
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::protocol::placement::Key;
-use crate::protocol::stripes::{STRIPES, stripe_of};
+use crate::protocol::stripes::stripe_of;
 use crate::redis::recent::Recent;
 use crate::sys::Mutex;
 
@@ -62,9 +62,8 @@ pub(crate) fn point_of(cursor: u64) -> Option<u32> {
     if stands_for_key(cursor) {
         return start_of_stripe((cursor - KEY) >> HASH_BITS);
     }
-    // A scan begins at stripe 0. Version 0.1.3 also hands out the other stripes beside legacy nodes.
-    if cursor < STRIPES as u64 {
-        return start_of_stripe(cursor);
+    if cursor == 0 {
+        return Some(0);
     }
     cursor.checked_sub(POINT)?.try_into().ok()
 }

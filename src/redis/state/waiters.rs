@@ -19,7 +19,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::time::Duration;
 
 use log::warn;
 
@@ -32,9 +31,6 @@ use crate::redis::wire::reply::Reply;
 use crate::store::access::{NOTICE_RENEWAL, OPERATION_TIMEOUT, Situation};
 use crate::store::store::Store;
 use crate::sys::{Instant, Mutex};
-
-/// How often the waiters look at their keys while a member runs an earlier release, which sends no notices.
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What a waiter wants of a key. Only waiters that want the same compete, and so share a queue.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -292,7 +288,7 @@ impl Waiters {
             return;
         }
         let (is_serving, situation) = (store.serves_clients(), store.situation());
-        let (has_notices, now) = (store.has_notices(), Instant::now());
+        let now = Instant::now();
         let mut queues = self.queues.lock();
         if is_serving {
             queues.unable_since = None;
@@ -303,14 +299,9 @@ impl Waiters {
             waiters.for_each(|waiter| waiter.raise(Signal::Disconnect));
             queues.unable_since = None;
         }
-        let interval = if has_notices {
-            NOTICE_RENEWAL
-        } else {
-            POLL_INTERVAL
-        };
         if let Some((before, at)) = &queues.renewed
             && *before == situation
-            && now - *at < interval
+            && now - *at < NOTICE_RENEWAL
         {
             return;
         }
@@ -318,8 +309,8 @@ impl Waiters {
         let mut requests = Vec::new();
         for ((key, _), queue) in &mut queues.by_key {
             match queue.requested {
-                Some(version) if has_notices => requests.push((key.clone(), version)),
-                _ => queue.recheck(),
+                Some(version) => requests.push((key.clone(), version)),
+                None => queue.recheck(),
             }
         }
         drop(queues);

@@ -231,7 +231,7 @@ impl From<StoreError> for Reply {
         let refusal = match error.kind() {
             RefusalKind::OutOfSpace => Some(Refusal::OutOfSpace),
             RefusalKind::OverLimit => Some(Refusal::OverLimit),
-            RefusalKind::Unsupported => Some(Refusal::OlderNodes),
+            RefusalKind::Unsupported => Some(Refusal::LegacyNodes),
             _ => None,
         };
         Reply::Error(format!("{code} {error}").into(), refusal)

@@ -8,7 +8,7 @@ use crate::status::table::list;
 impl StoreStatus {
     /// Returns a sentence for each problem with the users, such as nodes whose files differ.
     pub fn access_warnings(&self) -> Vec<String> {
-        let (mut older, mut open) = (Vec::new(), Vec::new());
+        let (mut legacy, mut open) = (Vec::new(), Vec::new());
         let mut by_warning: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
         let mut by_file: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
         for node in self
@@ -18,7 +18,7 @@ impl StoreStatus {
         {
             let name = node.location.name();
             match node.users_digest() {
-                None => older.push(name),
+                None => legacy.push(name),
                 Some("") => open.push(name),
                 Some(digest) => by_file.entry(digest).or_default().push(name),
             }
@@ -39,11 +39,10 @@ impl StoreStatus {
         let has_tls = self
             .stats()
             .any(|stats| stats.certificate_expires_at > Some(0));
-        if !older.is_empty() && (has_tls || !by_file.is_empty()) {
+        if !legacy.is_empty() && (has_tls || !by_file.is_empty()) {
             warnings.push(format!(
-                "every client has the rights of a node at {}, because older releases enforce nothing; upgrade all \
-                 nodes",
-                list(&older)
+                "every client has the rights of a node at {}, because legacy nodes enforce nothing; stop them",
+                list(&legacy)
             ));
         }
         if !open.is_empty() && !by_file.is_empty() {
@@ -66,7 +65,7 @@ impl StoreStatus {
 }
 
 impl NodeStatus {
-    /// Returns the digest of the node's file of users. It is empty without users, and None for an older release.
+    /// Returns the digest of the node's file of users. It is empty without users, and None for a legacy node.
     pub(super) fn users_digest(&self) -> Option<&str> {
         self.stats.as_ref()?.users_digest.as_deref()
     }

@@ -94,8 +94,8 @@ impl StoreStatus {
             .filter_map(|node| node.stat(|stats| stats.keeps_tombstones_for));
         times.filter(|millis| *millis > 0).max().map_or_else(String::new, |millis| {
             format!(
-                "tombstones pile up for another {}, because a legacy node or an older release may return with old \
-                 keys; see --forget-directories\n",
+                "tombstones pile up for another {}, because a legacy node may return with old keys; \
+                 see --forget-directories\n",
                 counted(millis / 60_000 + 1, "minute")
             )
         })

@@ -27,7 +27,11 @@ impl<'a> Walk<'a> {
         }
         let mut scan = NetworkScan::new(
             lister,
-            KeyRange::new(prefix.to_vec(), Vec::new(), None),
+            KeyRange {
+                prefix: Some(prefix.to_vec()),
+                first: Some(Vec::new()),
+                ..KeyRange::default()
+            },
             false,
         );
         scan.priority = priority;

@@ -3,18 +3,15 @@
 //! * [`view`] publishes the routing snapshot, decides whether this node may serve with it, and lets threads
 //!   wait for the next snapshot. A [`situation`] is the part of it that concerns the waits for keys.
 //! * [`peers`] holds the connections to other nodes, and the [`watchdog`] detects calls that hang on them.
-//! * [`releases`] and `other_store` recognize the nodes with which this node must not form a cluster, and a [`survey`]
+//! * `other_store` recognizes the nodes with which this node must not form a cluster, and a [`survey`]
 //!   asks the members before the join.
-//! * `levels` knows whether all members understand transactions.
 //! * [`throttle`] detects whether clients are keeping this node busy, so that a rebalance can slow down.
 //!
 //! This module calls `rebalance`, and reads the state of `storage` and `consensus`.
 
-mod levels;
 mod lineage_file;
 mod other_store;
 pub(super) mod peers;
-pub(super) mod releases;
 pub(super) mod situation;
 pub(super) mod survey;
 pub(super) mod throttle;

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use super::releases::{is_retired, refusal_of};
 use crate::base::error::Error;
 use crate::base::location::Location;
 use crate::base::parallel::parallel_map;
@@ -24,6 +23,7 @@ pub(crate) struct Answer {
     /// The address that was called.
     pub address: Location,
     pub gossip: Gossip,
+    protocol: Option<i32>,
     pub stats: Option<NodeStats>,
 }
 
@@ -65,20 +65,21 @@ fn ask(node: &Node, address: &Location) -> Option<Answer> {
     let (gossip, stats) = replies.ok()?;
     Some(Answer {
         address: address.clone(),
+        protocol: gossip.protocol,
         gossip: Gossip::try_from(gossip).ok()?,
         stats,
     })
 }
 
-/// Fails if the cluster runs a retired release. A retired node that waits in vain beside newer ones is no obstacle.
-pub(crate) fn check_releases(answers: &[Answer]) -> Result<(), Error> {
-    let are_all_retired = answers.iter().flat_map(|it| &it.stats).all(is_retired);
+/// Fails if the cluster runs another version. A node of that version which waits in vain beside ours is no obstacle.
+pub(crate) fn check_protocols(node: &Node, answers: &[Answer]) -> Result<(), Error> {
+    let has_own_kind = answers.iter().any(|it| it.protocol == node.protocol());
     for answer in answers {
         if let Some(stats) = &answer.stats
-            && is_retired(stats)
-            && (are_all_retired || stats.serving == Some(true))
+            && (stats.serving == Some(true) || !has_own_kind)
         {
-            return Err(refusal_of(&answer.gossip.sender));
+            node.check_protocol(&answer.gossip.sender, answer.protocol)
+                .map_err(Error::Usage)?;
         }
     }
     Ok(())

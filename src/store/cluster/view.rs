@@ -18,14 +18,13 @@ use std::time::Duration;
 
 use arc_swap::Guard;
 
-use super::levels::{Levels, PAUSE};
 use crate::base::error::Error;
 use crate::base::location::Location;
 use crate::base::refusal::StoreError;
 use crate::base::retry::jittered;
 use crate::base::shutdown::Shutdown;
 use crate::node::Node;
-use crate::protocol::features::{Feature, OLDEST_LEVEL};
+use crate::protocol::features::Feature;
 use crate::protocol::limits::max_stored;
 use crate::protocol::placement::{Key, ProcessId};
 use crate::protocol::types::ATTEMPT_LIFETIME_MS;
@@ -46,7 +45,6 @@ const SERVICE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 pub(crate) struct View {
     pub node: Node,
     pub agreement: Arc<Agreement>,
-    pub levels: Levels,
     /// The instant from which [`clock_ms`](View::clock_ms) counts.
     pub started: Instant,
     /// The number of times that calls have been retried.
@@ -83,7 +81,6 @@ impl View {
         Arc::new(View {
             node,
             agreement: Arc::default(),
-            levels: Levels::default(),
             started: Instant::now(),
             retries: AtomicU64::new(0),
             tombstone_holds: AtomicU64::new(0),
@@ -138,59 +135,12 @@ impl View {
         }
     }
 
-    /// Checks that all members support `feature`. Never blocks.
-    ///
-    /// # Errors
-    /// Fails if the cluster has legacy nodes, or has or is about to get a member of a release without the feature.
+    /// Checks that the cluster has no legacy nodes, which lack `feature`. Never blocks.
     pub fn require(&self, feature: Feature) -> Result<(), StoreError> {
         if self.node.has_legacy() {
-            return Err(feature.refusal("the cluster has legacy nodes"));
-        }
-        if feature.is_in(OLDEST_LEVEL) {
-            return Ok(());
-        }
-        if !feature.is_in(self.lowest_level()) {
-            return Err(feature.refusal("the cluster has nodes of version 0.1.3"));
-        }
-        if self.are_transactions_paused() {
-            return Err(feature.refusal("a node of version 0.1.3 is joining or has just left"));
+            return Err(feature.refusal());
         }
         Ok(())
-    }
-
-    /// Returns the cluster's feature level. Never blocks.
-    pub fn feature_level(&self) -> i32 {
-        if self.node.has_legacy() {
-            0
-        } else {
-            self.lowest_level()
-        }
-    }
-
-    /// Returns the lowest feature level among the members that are not legacy nodes.
-    pub(super) fn lowest_level(&self) -> i32 {
-        self.levels.lowest(&self.routing)
-    }
-
-    /// Returns true if a node of version 0.1.3 is a member. During a pause of transactions, such a node may have been
-    /// let in elsewhere, so this call blocks for as long as it has to appear.
-    pub fn finds_earlier_member(&self) -> bool {
-        let deadline = Instant::now() + PAUSE;
-        while !self.has_earlier_member() {
-            if !self.are_transactions_paused() || Instant::now() >= deadline || self.is_stopped() {
-                return false;
-            }
-            self.pause();
-        }
-        true
-    }
-
-    pub fn are_transactions_paused(&self) -> bool {
-        self.levels.are_transactions_paused(&self.routing)
-    }
-
-    pub(super) fn has_earlier_member(&self) -> bool {
-        self.levels.has_earlier_member(&self.routing)
     }
 
     /// Returns true if a replica may hold a write that this node has never seen, and whose client may still ask for it.

@@ -172,23 +172,10 @@ impl Consensus {
 
     /// Decodes another node's report. An error says why the core must not get it.
     fn receive(&self, report: wire::Report, network: &str) -> Result<Report, String> {
-        let level = report.feature_level;
+        let protocol = report.protocol;
         let report = from_report(report, network)?;
-        let (peer, generation) = (&report.sender.node.location, report.gossip_generation);
-        if level.is_none() {
-            self.node.screen(peer, Some(generation))?;
-        }
-        let lacks_sender = |own: Arc<LeaseStatus>| {
-            let mut members = own.configuration.members.iter();
-            members.all(|member| member.node != report.sender.node)
-        };
-        if self.agreement.lease_status().is_some_and(lacks_sender) {
-            self.node.screen_voter(peer, level)?;
-        } else {
-            let sender = (peer, generation);
-            self.node
-                .screen_newcomers(sender, level, [sender].into_iter())?;
-        }
+        self.node
+            .check_protocol(&report.sender.node.location, protocol)?;
         // The era of a new store ranks above the saved era, and would replace the votes of this node's own store.
         let is_other_era =
             |own: Arc<LeaseStatus>| own.configuration.id.founder != report.configuration_id.founder;

@@ -131,10 +131,3 @@ pub use leases::LEASE_MS;
 pub use paxos::{Ballot, PaxosState};
 pub use report::{Relayed, Report};
 pub use state::{LeaseStatus, LocalView, Promises};
-
-// The names under which these types were released.
-#[doc(hidden)]
-pub use self::{
-    ConfigurationId as Stamp, ExitStatus as Fate, ExitStatuses as Fates, LeaseStatus as Standing,
-    LocalView as Sight, PaxosState as Synod, VotingMember as Seat,
-};

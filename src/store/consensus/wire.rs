@@ -8,7 +8,7 @@ use super::paxos::{Ballot, PaxosState};
 use super::report::{Relayed, Report};
 use super::state::Promises;
 use crate::diststore as wire;
-use crate::protocol::features::own_level;
+use crate::protocol::PROTOCOL;
 use crate::protocol::placement::ProcessId;
 
 /// A decoded value, or a message that says why the input is invalid.
@@ -189,7 +189,7 @@ pub(super) fn to_report(report: &Report, network: String) -> wire::Report {
         grants_covered: Some(report.grants_covered),
         is_out_of_service: Some(report.is_out_of_service),
         holds_store: Some(report.holds_store),
-        feature_level: Some(own_level()),
+        protocol: Some(PROTOCOL),
         cluster_size: report.cluster_size.map(|size| size as i32),
     }
 }

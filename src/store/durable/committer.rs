@@ -27,7 +27,6 @@ use super::engine::{Engine, SyncMode};
 use super::room::{Budget, Need, Room};
 use super::row::RowWrite;
 use super::sync_timer::SyncTimer;
-pub use crate::base::refusal::IS_FULL;
 use crate::base::refusal::StoreError;
 use crate::protocol::placement::Key;
 use crate::sys::{Condvar, Instant, Mutex, MutexGuard, thread, wait_while};
@@ -492,7 +491,7 @@ impl Committer {
         let (path, lack) = (self.path.display(), self.budget.lock().room.lack());
         let lack = lack.max(self.waiting.load(Relaxed)).div_ceil(1 << 20);
         StoreError::disk_full(format!(
-            "the disk of {path} {IS_FULL} until another {lack} MiB are free"
+            "the disk of {path} is full: writes are refused until another {lack} MiB are free"
         ))
     }
 }

@@ -7,7 +7,7 @@
 //! | `promises` | With `--on-split stop`, the agreed members and this node's vote on the next change. |
 //! | `lineage` | Which writes the entries reflect, and which members are away (`lineage`). |
 //! | `legacy` | Empty. It exists while tombstones are kept for a legacy node (`legacy::retention`). |
-//! | `roster` | Only versions 0.1.2 and 0.1.3 use this file. It stays for a downgrade. |
+//! | `roster` | Versions 0.1.2 and 0.1.3 wrote this file. It is ignored. |
 //! | `rows` | The database that holds the entries. |
 //! | `rows.synced` | With `--sync interval`, how much of the database's journal has been synced. |
 

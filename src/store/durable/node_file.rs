@@ -7,15 +7,15 @@
 //! | 3 | Rows with the [intents, commit records and receipts](crate::protocol::transactions) of transactions. |
 //! | 4 | Rows with links to large values, and the rows of the [archive](super::archive). |
 //!
-//! The file states the lowest format that fits, so that earlier releases can open the directory as long as possible.
+//! The file states the lowest format that covers all that the directory has ever held.
 //!
 //! # Changing the format
 //!
 //! Older versions ignore unknown files and unknown fields in `node.json`, and they drop those fields when they
 //! save. An addition that is safe to ignore and drop does not need a new format.
 //!
-//! For any other change, including a new [row](super::row) flag, raise `FORMAT`. Save the new number just
-//! before the feature is first used, so that users can downgrade until then. Keep reading all older formats,
+//! For any other change, including a new [row](super::row) flag, raise `FORMAT`. Save the new number
+//! before the feature is first used. Keep reading all older formats,
 //! and add a sample directory for each format to `tests/data/released`.
 
 use std::fs::{self, File};
@@ -109,23 +109,10 @@ impl NodeFile {
         Ok(())
     }
 
-    pub fn rows(&self) -> Rows {
-        self.contents.lock().rows
-    }
-
     /// Raises the format unless it is high enough. Blocks for two syncs if that is a change.
     pub fn allow(&self, rows: Rows) -> io::Result<()> {
-        self.change(|allowed| allowed.max(rows))
-    }
-
-    /// Lowers the format in the same way.
-    pub fn restrict(&self, rows: Rows) -> io::Result<()> {
-        self.change(|allowed| allowed.min(rows))
-    }
-
-    fn change(&self, change: impl FnOnce(Rows) -> Rows) -> io::Result<()> {
         let mut contents = self.contents.lock();
-        let rows = change(contents.rows);
+        let rows = rows.max(contents.rows);
         if contents.rows != rows
             && let Some((state, provenance)) = &contents.saved
         {

@@ -12,10 +12,6 @@ use crate::protocol::request::{WriteId, WriteOutcome};
 use crate::protocol::transactions::{Intent, is_record};
 use crate::protocol::versions::{Entry, Value};
 
-// A released name.
-#[doc(hidden)]
-pub use RowWrite as Change;
-
 /// The size of a point, in bytes.
 const POINT: usize = 4;
 

@@ -3,15 +3,12 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use log::debug;
 
 use super::resolver::{Asker, Held, OVERDUE, READ_AT_ONCE, Resolver};
-use crate::base::log_limit::LogLimiter;
 use crate::base::refusal::StoreError;
-use crate::protocol::features::Feature;
 use crate::protocol::placement::{Key, KeyBytes};
 use crate::protocol::transactions::{Intent, Record, RecordId, Round};
 use crate::protocol::types::call_deadline;
@@ -27,9 +24,6 @@ const INTENT_LIFE: Duration = Duration::from_secs(15);
 /// The age at which a commit record is deleted. Its coordinator has stopped using it by then.
 pub(crate) const RECORD_LIFE: Duration = Duration::from_secs(30);
 
-/// How long [`Cleaner::pause_transactions`] may take. It is below the timeout of its caller.
-const PAUSE_TIMEOUT: Duration = Duration::from_millis(300);
-
 /// How long the cleaning of one round may take, so that an unreachable key leaves time for the other rounds.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -41,7 +35,6 @@ pub(crate) struct Cleaner {
     /// For the records that are due, how many of their keys are known to hold no intent. Reading all keys of a large
     /// round can take several passes. The lock is held only briefly.
     cleared: Mutex<BTreeMap<Round, usize>>,
-    log: LogLimiter,
 }
 
 impl Cleaner {
@@ -51,7 +44,6 @@ impl Cleaner {
             storage: storage.clone(),
             resolver: resolver.clone(),
             cleared: Mutex::default(),
-            log: LogLimiter::default(),
         }
     }
 
@@ -62,48 +54,9 @@ impl Cleaner {
         }
     }
 
-    /// Stops transactions for a while, and ends those that have begun. Returns true if none has left anything here,
-    /// and if version 0.1.3 could also copy all large values.
-    pub fn pause_transactions(&self) -> bool {
-        self.view.levels.pause_transactions();
-        let deadline = Instant::now() + PAUSE_TIMEOUT;
-        // An intent that is being replicated is not in the table of its primary yet. Later writes are not waited for,
-        // because they may themselves be waiting for the node that wants to join.
-        let has_begun_steps = &self.view.levels.has_begun_steps;
-        if has_begun_steps.load(SeqCst) {
-            if self
-                .view
-                .routing()
-                .sequence()
-                .finish_begun(deadline)
-                .is_none()
-            {
-                return false;
-            }
-            has_begun_steps.store(false, SeqCst);
-        }
-        while self.storage.table.internal.len() > 0 {
-            self.clean_until(deadline);
-            if self.storage.table.internal.len() > 0 && !self.view.pause_until(deadline) {
-                return false;
-            }
-        }
-        let table = &self.storage.table;
-        if let Some((size, key)) = table.large.above(self.view.max_stored()).first() {
-            let key = Key::new(key);
-            self.log.warn(format_args!(
-                "a node of version 0.1.3 cannot join while {key} has {size} bytes; shrink it to 16 MiB or delete it"
-            ));
-            return false;
-        }
-        table.internal.are_gone(self.view.node.time())
-    }
-
     fn clean_until(&self, deadline: Instant) {
-        let is_all_due = self.view.require(Feature::Transactions).is_err();
-        let unless_due = |age| if is_all_due { Duration::ZERO } else { age };
         let awaited = Vec::from_iter(self.storage.awaited.take());
-        log_failure(self.free_awaited(&awaited, unless_due(OVERDUE), deadline));
+        log_failure(self.free_awaited(&awaited, OVERDUE, deadline));
 
         let (mut intents, mut records) = (Vec::new(), Vec::new());
         let keys = self.storage.table.internal.keys();
@@ -117,26 +70,16 @@ impl Cleaner {
                 continue;
             };
             if let Some(id) = RecordId::of(key.bytes) {
-                if self
-                    .resolver
-                    .is_abandoned(id, entry.version, unless_due(RECORD_LIFE))
-                {
+                if self.resolver.is_abandoned(id, entry.version, RECORD_LIFE) {
                     records.push(id);
                 }
             } else if let Some(held) = Held::of(key, Some(&entry))
-                && self.resolver.is_older(&held, unless_due(INTENT_LIFE))
+                && self.resolver.is_older(&held, INTENT_LIFE)
             {
                 intents.push(held);
             }
         }
-        // A reader keeps aborted intents while a member is silent. If that member runs 0.1.3, it cannot return until
-        // they are gone.
-        let asker = if is_all_due {
-            Asker::Writer
-        } else {
-            Asker::Reader
-        };
-        self.end_each_round(intents, Duration::ZERO, asker, deadline);
+        self.end_each_round(intents, Duration::ZERO, Asker::Reader, deadline);
         // The records come last, because they wait for the intents.
         for id in records
             .into_iter()

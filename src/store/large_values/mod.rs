@@ -13,9 +13,6 @@
 //! No write is acknowledged until every replica has its whole content, except for a *newcomer* (`replication`). A
 //! replica that is still copying asks for the write again, so only the writes of that key wait.
 //!
-//! A node of version 0.1.3 knows no links. Beside such a node, values that fit into a message travel in their flat
-//! form, and it cannot join while there are any others (`cluster::releases`).
-//!
 //! - `transfers` copies, saves and patches contents on background threads.
 //! - `remote` calls the node that has a content.
 //! - `loans` keeps contents in memory for other nodes and for clients.
@@ -42,8 +39,7 @@ use super::cluster::view::View;
 use super::storage::Storage;
 use crate::base::location::Location;
 use crate::base::refusal::{RefusalKind, StoreError};
-use crate::protocol::collections::{to_flat, to_large};
-use crate::protocol::features::Feature;
+use crate::protocol::collections::to_large;
 use crate::protocol::large::{Attachment, Content, ContentId, Link, sizes};
 use crate::protocol::placement::Key;
 use crate::protocol::transactions::{has_links, links_in};
@@ -79,17 +75,10 @@ impl LargeValues {
         })
     }
 
-    /// Returns true if all members understand links. Never blocks.
-    pub fn are_supported(&self) -> bool {
-        self.view.require(Feature::LargeValues).is_ok()
-    }
-
     /// Returns true if a flat value of this length should become large now. The large form of a collection takes more
     /// memory, and a full node must still let its clients remove items.
     pub fn should_convert(&self, length: usize) -> bool {
-        length >= sizes().large_value
-            && self.are_supported()
-            && self.storage.full_memory().is_none()
+        length >= sizes().large_value && self.storage.full_memory().is_none()
     }
 
     /// Returns the form in which a primary should write a stored value again, so that the next write need not send it.
@@ -217,27 +206,12 @@ impl LargeValues {
         }
     }
 
-    /// Returns an entry of the table in the form in which it answers another node's read.
-    pub fn for_peer(&self, key: &[u8], mut entry: Entry) -> Entry {
-        if entry.attachment().is_some() {
-            self.flatten_if_needed(&mut entry);
-            entry
-                .value
-                .iter()
-                .for_each(|value| self.lend(key, value, Term::Read));
+    /// Lends the contents of an entry that answers another node's read.
+    pub fn for_peer(&self, key: &[u8], entry: Entry) -> Entry {
+        if let Some(value) = &entry.value {
+            self.lend(key, value, Term::Read);
         }
         entry
-    }
-
-    /// Gives a whole large value its flat form if some member needs that, and if it fits into a message.
-    pub fn flatten_if_needed(&self, entry: &mut Entry) {
-        if let Some(value) = &mut entry.value
-            && value.attachment().is_some()
-            && !self.are_supported()
-            && let Ok(flat) = to_flat(value.clone(), self.view.max_stored())
-        {
-            *value = flat;
-        }
     }
 
     /// Attaches contents to the links in an entry that `holder` has returned. Never blocks.

@@ -116,7 +116,6 @@ impl From<Page> for wire::Page {
             pairs: Some(pairs),
             next_page: page.next.as_ref().map(Into::into),
             busy: Some(false),
-            same: Some(Vec::new()),
             same_in_range: Some(to_buckets(page.same)),
         }
     }

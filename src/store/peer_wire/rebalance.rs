@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::diststore as wire;
-use crate::protocol::features::{Feature, own_level};
+use crate::protocol::PROTOCOL;
 use crate::protocol::placement::{Placement, ProcessId};
 use crate::protocol::stripes::{Cursor, STRIPES};
 use crate::protocol::wire::{DecodeError, MAX_LISTED_NODES, members};
@@ -93,16 +93,12 @@ impl From<&RebalanceStatus> for wire::RebalanceStatus {
             saved: saved(true),
             saved_in_join: saved(false),
             is_forced: Some(status.is_forced),
-            feature_level: Some(own_level()),
-            pauses_transactions: None,
+            protocol: Some(PROTOCOL),
             holds_store: Some(status.holds_store),
             brings_writes: Some(status.brings_writes),
             recurrences: Some(status.recurrences),
             cluster_size: Some(status.cluster_size as i32),
-            node_id: None,
-            older_members: None,
             report: Some((&status.report).into()),
-            missing_directories: None,
             synced_as: Some(status.synced_as.iter().map(Into::into).collect()),
         }
     }
@@ -244,10 +240,8 @@ impl From<&Gap> for wire::Gap {
     fn from(gap: &Gap) -> wire::Gap {
         let lost: Vec<wire::NodeId> = gap.lost.iter().map(Into::into).collect();
         let awaited: Vec<wire::NodeId> = gap.awaited.iter().map(Into::into).collect();
-        wire::Gap {
-            term: gap.term.map(|number| number as i64),
-            ..wire::Gap::new(members(&gap.placement), lost, awaited, gap.noticed_at)
-        }
+        let term = gap.term.map(|number| number as i64);
+        wire::Gap::new(members(&gap.placement), lost, awaited, gap.noticed_at, term)
     }
 }
 
@@ -297,9 +291,7 @@ impl From<&Pull> for wire::Pull {
             read_placement_id: pull.read_placement_id.map(|id| id as i64),
             down: Some(pull.down.iter().map(Into::into).collect()),
             cursor: Some((&pull.cursor).into()),
-            digests: Some(Vec::new()),
             range_digests: pull.range_digests.as_ref().map(to_range_digests),
-            accepts_links: Feature::LargeValues.is_in(own_level()).then_some(true),
         }
     }
 }

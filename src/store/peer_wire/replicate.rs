@@ -233,7 +233,33 @@ mod tests {
     use crate::diststore::{Rejection, ReplicateResult, StoreSyncClient, TStoreSyncClient};
     use crate::protocol::request::WriteId;
     use crate::rpc::binary::put_reply;
-    use crate::store::released_paths::wire::to_copy;
+
+    fn to_copy(key: Vec<u8>, write: &PendingWrite) -> crate::diststore::Copy {
+        let encode = |sum: &Sum| {
+            crate::diststore::Sum::new(crate::diststore::WriteId::from(sum.id), sum.number)
+        };
+        let attachment = write.entry.attachment();
+        let (key, linked_key) = match attachment {
+            Some(_) => (None, Some(key)),
+            None => (Some(key), None),
+        };
+        crate::diststore::Copy {
+            key,
+            linked_key,
+            patch: attachment.and_then(|it| Some(it.patch.as_ref()?.bytes().into())),
+            value: write.entry.value.as_ref().map(|value| value.to_vec()),
+            version: Some(write.entry.version),
+            sequence: Some(write.sequence),
+            id: write.id.map(Into::into),
+            existed: Some(write.outcome.existed),
+            is_undo: Some(write.outcome.is_undone),
+            must_keep: Some(write.must_keep),
+            differs: Some(write.outcome.is_unmet),
+            expires_at: write.entry.expires_at(),
+            replaces: write.replaces,
+            sums: (!write.sums.is_empty()).then(|| write.sums.iter().map(encode).collect()),
+        }
+    }
 
     fn ids() -> impl Strategy<Value = WriteId> {
         any::<(i64, i64)>().prop_map(|(origin, number)| WriteId { origin, number })
@@ -263,7 +289,8 @@ mod tests {
         ) {
             let sender = ProcessId { location: Location::new("::1", port).unwrap(), generation, zone };
             let copies = Vec::from_iter(writes.iter().map(|(key, write)| to_copy(key.clone(), write)));
-            let result = ReplicateResult::new(7, vec![Rejection::new(1, "no".to_owned(), 5, None)], false);
+            let rejection = Rejection { index: Some(1), reason: Some("no".into()), newer: Some(5), ..Rejection::default() };
+            let result = ReplicateResult::new(7, vec![rejection], false, None);
             let (mut generated, mut reply) = (Vec::new(), Vec::new());
             put_reply(METHOD, 1i32.to_be_bytes(), &result, &mut reply);
             let output = TBinaryOutputProtocol::new(&mut generated, true);

@@ -296,10 +296,8 @@ fn a_placement_is_drained_when_the_writes_that_started_before_have_ended() {
     let before = first.routing();
     let names: Vec<String> = (0..100).map(|number| number.to_string()).collect();
     let keys = names.iter().map(|name| Key::new(name.as_bytes()));
-    let ticket = keys
-        .clone()
-        .find_map(|key| before.begin_write(key))
-        .unwrap();
+    assert!(keys.clone().any(|key| before.may_write(key)));
+    let ticket = before.issue_ticket();
 
     let guest = node(3, 1);
     let live = [&one, &other, &guest].map(Clone::clone).into();
@@ -320,10 +318,8 @@ fn a_placement_is_drained_when_the_writes_that_started_before_have_ended() {
         "an earlier write is still in progress"
     );
     assert!(first.routing().is_later_than(&ticket));
-    let later = keys
-        .clone()
-        .find_map(|key| first.routing().begin_write(key));
-    assert!(later.is_some());
+    assert!(keys.clone().any(|key| first.routing().may_write(key)));
+    let _later = first.routing().issue_ticket();
     drop(ticket);
     first.advance();
     assert_eq!(first.phase(), Phase::Drained);
@@ -360,10 +356,12 @@ fn a_write_that_outlasts_its_rebalance_does_not_wait_for_a_node_that_died() {
     });
     // When the write starts, the list still contains the placement with the dead node.
     let key = Key::new(b"key");
-    let ticket = stays.routing().begin_write(key).unwrap();
+    let ticket = stays.routing().issue_ticket();
     stays.on_published();
     assert!(stays.is_settled());
-    assert_eq!(stays.routing().targets(&ticket, key), []);
+    stays.routing().visit_targets(&ticket, key, |target| {
+        panic!("the write waits for {target:?}")
+    });
 }
 
 /// Three nodes run with `--on-split stop`. One node is cut off from the other two and declares them down.

@@ -4,9 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
-use crate::base::log_limit::LogLimiter;
 use crate::diststore as wire;
-use crate::protocol::collections::to_flat;
 use crate::protocol::placement::Key;
 use crate::protocol::scan::pages::{PAGE, SMALL_PAGE};
 use crate::protocol::stripes::STRIPES;
@@ -27,7 +25,6 @@ pub(crate) struct PageSource {
     lookup: Arc<Lookup>,
     /// The number of keys sent to other nodes.
     pub sent: AtomicU64,
-    log: LogLimiter,
 }
 
 impl PageSource {
@@ -43,12 +40,11 @@ impl PageSource {
             throttle: throttle.clone(),
             lookup: lookup.clone(),
             sent: AtomicU64::default(),
-            log: LogLimiter::default(),
         }
     }
 
     /// Returns the next page of the keys that the puller needs, or None if this node is not ready to send it.
-    pub fn page_for(&self, pull: &Pull, accepts_links: bool) -> Option<wire::Page> {
+    pub fn page_for(&self, pull: &Pull) -> Option<wire::Page> {
         let routing = self.view.routing().clone();
         let (filter, shared) = {
             let rebalance = self.view.rebalance();
@@ -82,25 +78,10 @@ impl PageSource {
         if !self.view.is_current(&routing) || !self.lookup.are_committed(&page.pending) {
             return None;
         }
-        for (key, entry) in &mut page.entries {
-            let Some(value) = entry
-                .value
-                .as_mut()
-                .filter(|value| value.attachment().is_some())
-            else {
-                continue;
-            };
-            if accepts_links {
+        for (key, entry) in &page.entries {
+            if let Some(value) = &entry.value {
                 self.lookup.large_values.lend(key, value, Term::Copy);
-                continue;
             }
-            let too_large = |_: &_| {
-                let (key, puller) = (Key::new(key), &pull.puller.location);
-                self.log.warn(format_args!("{puller} runs version 0.1.3 and cannot copy {key}, which is too large for it; upgrade or stop that node"));
-            };
-            *value = to_flat(value.clone(), self.view.max_stored())
-                .inspect_err(too_large)
-                .ok()?;
         }
         self.throttle.record_page(&page);
         self.sent.fetch_add(page.entries.len() as u64, Relaxed);

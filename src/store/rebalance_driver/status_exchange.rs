@@ -17,11 +17,9 @@ use crate::base::plural::counted;
 use crate::base::retry::jittered;
 use crate::diststore::{self as wire, TStoreSyncClient};
 use crate::membership::Member;
-use crate::protocol::features::OLDEST_LEVEL;
 use crate::protocol::placement::ProcessId;
 use crate::protocol::wire::{invalid, refused};
 use crate::store::cluster::peers::Peers;
-use crate::store::cluster::releases::{self, Releases, dismissal, refusal_of};
 use crate::store::cluster::view::View;
 use crate::store::rebalance::{Phase, PlacementHistory, RebalanceStatus, Role};
 use crate::sys::Instant;
@@ -55,21 +53,14 @@ pub(crate) struct StatusExchange {
     view: Arc<View>,
     peers: Arc<Peers>,
     members: Arc<Members>,
-    releases: Arc<Releases>,
 }
 
 impl StatusExchange {
-    pub fn new(
-        view: &Arc<View>,
-        peers: &Arc<Peers>,
-        members: &Arc<Members>,
-        releases: Arc<Releases>,
-    ) -> StatusExchange {
+    pub fn new(view: &Arc<View>, peers: &Arc<Peers>, members: &Arc<Members>) -> StatusExchange {
         StatusExchange {
             view: view.clone(),
             peers: peers.clone(),
             members: members.clone(),
-            releases,
         }
     }
 
@@ -115,13 +106,8 @@ impl StatusExchange {
         status: wire::RebalanceStatus,
         wants_history: bool,
     ) -> thrift::Result<wire::StatusReply> {
-        let (level, is_paused) = (status.feature_level, status.pauses_transactions);
-        let status = RebalanceStatus::try_from(status).map_err(invalid)?;
-        if level < Some(OLDEST_LEVEL) {
-            return self.reply_to_retired(&status);
-        }
+        let status = self.decode(status).map_err(invalid)?;
         let sender = status.sender.clone();
-        self.note_level(&sender, level, is_paused);
         self.view.node.report_call(&sender.location);
         // The rebalance must first catch up with the latest membership changes. Otherwise the reply could
         // confirm a process that this node has already declared down.
@@ -152,43 +138,9 @@ impl StatusExchange {
             reply.seen_generation = None;
         }
         Ok(wire::StatusReply::new(
-            self.encode(&reply),
+            wire::RebalanceStatus::from(&reply),
             history.as_ref().map(Into::into),
         ))
-    }
-
-    fn encode(&self, status: &RebalanceStatus) -> wire::RebalanceStatus {
-        wire::RebalanceStatus {
-            pauses_transactions: self.view.are_transactions_paused().then_some(true),
-            ..status.into()
-        }
-    }
-
-    /// Records what a status says about releases. A node that joins during a pause has not been asked to pause, but it
-    /// needs a status from every member before it serves.
-    fn note_level(&self, peer: &ProcessId, level: Option<i32>, is_paused: Option<bool>) {
-        self.view.levels.on_status(peer, level);
-        if is_paused == Some(true) && !self.view.routing().is_serving() {
-            self.view.levels.pause_transactions();
-        }
-    }
-
-    /// Ends the retired sender of `status` or this node, provided that one of them can exit without losing keys.
-    fn reply_to_retired(&self, status: &RebalanceStatus) -> thrift::Result<wire::StatusReply> {
-        if self.releases.may_end_sender_of(status) {
-            let me = self.view.routing().me().into();
-            return Ok(dismissal(me, status.stops_on_split));
-        }
-        let peer = &status.sender.location;
-        let own = self.view.rebalance().status_for(&status.sender);
-        let members = self.view.node.snapshot();
-        let is_member = members.live.iter().any(|it| it.location == *peer);
-        if is_member && self.releases.may_end_sender_of(&own) {
-            self.view.fail(refusal_of(peer));
-        } else if is_member {
-            self.releases.report_stall(peer);
-        }
-        Err(refused(refusal_of(peer).to_string()))
     }
 
     /// Returns true if this node must check its settings against an unsolicited `status`. A node that waits to be voted
@@ -202,29 +154,15 @@ impl StatusExchange {
             && self.view.node.snapshot().live.iter().any(is_sender)
     }
 
-    /// Returns true if `peer` may run a retired release. A status from this node would admit it.
-    fn may_be_retired(&self, peer: &ProcessId) -> bool {
-        if !self.releases.are_mixed() || self.view.rebalance().participants.status(peer).is_some() {
-            return false;
-        }
-        match self.peers.call(peer, |client| client.stats(false)) {
-            Ok(stats) => releases::is_retired(&stats),
-            Err(_) => true,
-        }
-    }
-
     /// Sends this node's status to `peer` and processes the status in its reply.
     fn exchange_status(&self, peer: &ProcessId) {
-        if self.may_be_retired(peer) {
-            return;
-        }
         let (status, wants_history, asked_at) = {
             let rebalance = self.view.rebalance();
             let status = rebalance.status_for(peer);
             (status, rebalance.wants_history(), rebalance.isolations())
         };
         let reply = self.peers.call(peer, |client| {
-            client.rebalance_status(self.encode(&status), wants_history)
+            client.rebalance_status((&status).into(), wants_history)
         });
         let reply = reply.map_err(|e| e.to_string());
         match reply.and_then(|reply| self.decode_reply(reply)) {
@@ -233,18 +171,20 @@ impl StatusExchange {
         }
     }
 
-    /// Decodes a reply, and records its sender's level.
+    fn decode(&self, status: wire::RebalanceStatus) -> Result<RebalanceStatus, String> {
+        let protocol = status.protocol;
+        let status = RebalanceStatus::try_from(status)?;
+        self.view
+            .node
+            .check_protocol(&status.sender.location, protocol)?;
+        Ok(status)
+    }
+
     fn decode_reply(
         &self,
         reply: wire::StatusReply,
     ) -> Result<(RebalanceStatus, Option<PlacementHistory>), String> {
-        let status = reply.status.unwrap_or_default();
-        let (level, is_paused) = (status.feature_level, status.pauses_transactions);
-        if level < Some(OLDEST_LEVEL) {
-            return Err("the peer runs a retired release".into());
-        }
-        let status = RebalanceStatus::try_from(status)?;
-        self.note_level(&status.sender, level, is_paused);
+        let status = self.decode(reply.status.unwrap_or_default())?;
         let history = reply.history.map(PlacementHistory::try_from);
         Ok((status, history.transpose()?))
     }

@@ -132,9 +132,6 @@ impl Coordinator {
         // A newer primary may have skipped a replayed write since then, which invalidates its result.
         for execution in executions.iter_mut() {
             execution.drop_id_if_skipped(&self.dedup);
-            execution
-                .writes
-                .change_forms(|entry| self.large_values.flatten_if_needed(entry));
         }
         // The local disk syncs while the calls are in flight, so that the two delays overlap.
         let receipt = self.append_to_disk(executions);

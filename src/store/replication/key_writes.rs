@@ -316,13 +316,6 @@ impl KeyWrites {
         }
     }
 
-    /// Lets `change` give the value of each write another form, which clients must not be able to tell from the first.
-    pub(super) fn change_forms(&mut self, change: impl Fn(&mut Entry)) {
-        self.writes
-            .iter_mut()
-            .for_each(|write| change(&mut write.entry));
-    }
-
     /// Returns the ticket that makes a rebalance wait for these writes.
     pub fn ticket(&self) -> &WriteTicket {
         &self.ticket

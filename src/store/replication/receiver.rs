@@ -210,10 +210,8 @@ impl ReplicaReceiver {
         // The placement is read again, so that the coordinator learns of a placement that was installed
         // while the writes were being stored, and sends the writes to the new replicas too.
         let current = self.view.routing().current().id();
-        ReplicateResult {
-            is_making_room: self.storage.is_making_room().then_some(true),
-            ..ReplicateResult::new(current as i64, rejections, !is_durable)
-        }
+        let is_making_room = self.storage.is_making_room().then_some(true);
+        ReplicateResult::new(current as i64, rejections, !is_durable, is_making_room)
     }
 
     /// Marks the writes of `primary` with sequence numbers below `committed_before` as committed. The writes of a
@@ -454,7 +452,12 @@ impl ReplicaReceiver {
             )));
         }
         let reason = "this replica already has a newer version of the key".to_owned();
-        Box::new(Rejection::new(0, reason, newer, committed))
+        Box::new(Rejection {
+            reason: Some(reason),
+            newer: Some(newer),
+            finished: committed,
+            ..Rejection::default()
+        })
     }
 }
 
@@ -465,13 +468,17 @@ fn check_own_write(own_version: i64, version: i64) -> Result<(), Box<Rejection>>
         return Ok(());
     }
     let reason = "this replica is itself writing a newer version of the key".to_owned();
-    Err(Box::new(Rejection::new(0, reason, own_version, None)))
+    Err(Box::new(Rejection {
+        reason: Some(reason),
+        newer: Some(own_version),
+        ..Rejection::default()
+    }))
 }
 
 /// Returns the reply to a coordinator that this node considers gone. `placement_id` is this node's placement.
 fn fenced_reply(placement_id: u64) -> ReplicateResult {
     let is_fenced = true;
-    ReplicateResult::new(placement_id as i64, Vec::new(), is_fenced)
+    ReplicateResult::new(placement_id as i64, Vec::new(), is_fenced, None)
 }
 
 /// Returns the rejection of a write that this replica refuses to keep. The caller fills in the index.
@@ -479,6 +486,7 @@ fn rejected(error: StoreError) -> Box<Rejection> {
     Box::new(Rejection {
         kind: error.kind().to_wire(),
         is_disk_full: Some(error.is_disk_full()),
-        ..Rejection::new(0, String::from(error), None, None)
+        reason: Some(error.into()),
+        ..Rejection::default()
     })
 }

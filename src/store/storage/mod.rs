@@ -19,7 +19,6 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, LazyLock, OnceLock};
 
 use arc_swap::ArcSwapOption;
-use log::warn;
 
 use self::awaited_keys::AwaitedKeys;
 use self::catalog::Catalog;
@@ -161,27 +160,6 @@ impl Storage {
             Some(bytes) => *bytes,
             None if self.limits.value == MAX_VALUE => DEFAULT_COLLECTION,
             None => self.limits.value.min(MAX_COLLECTION),
-        }
-    }
-
-    /// Returns true if the format of the data directory is one that earlier releases cannot open.
-    pub fn has_raised_format(&self) -> bool {
-        self.node_file
-            .get()
-            .is_some_and(|file| file.rows() > Rows::Plain)
-    }
-
-    /// Lets earlier releases open the data directory again, if it holds no large value and nothing of a transaction.
-    /// Call this only when no write is in progress or can begin.
-    pub fn lower_format(&self, now: i64) {
-        if let Some((file, archive)) = self.node_file.get().zip(self.archive())
-            && self.table.internal.are_gone(now)
-            && self.recovered.load().is_none()
-            && self.disk().sync()
-            && archive.is_empty()
-            && let Err(e) = file.restrict(Rows::Plain)
-        {
-            warn!("the data directory keeps a format that earlier versions cannot open: {e}");
         }
     }
 
@@ -407,7 +385,5 @@ mod tests {
         assert!((70_000..90_000).contains(&count), "{count}");
         (0..count).for_each(|number| put(number, 2 << 20, None));
         assert_eq!(storage.table.usage().values, 0);
-        let internal = &storage.table.internal;
-        assert!(!internal.are_gone(59_999) && internal.are_gone(60_000));
     }
 }

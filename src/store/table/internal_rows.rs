@@ -4,12 +4,11 @@
 //! they expire. Users cannot free a receipt, so the first few megabytes of receipts do not count as used memory.
 
 use std::collections::HashSet;
-use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use foldhash::fast::RandomState;
 
 use super::row::Row;
-use crate::protocol::features::{Feature, own_level};
 use crate::protocol::placement::KeyBytes;
 use crate::sys::Mutex;
 
@@ -24,8 +23,6 @@ pub(crate) struct InternalRows {
     /// The number of those keys.
     len: AtomicUsize,
     receipt_bytes: AtomicUsize,
-    /// The cluster time at which the last receipt expires.
-    receipts_until: AtomicI64,
 }
 
 impl InternalRows {
@@ -41,11 +38,6 @@ impl InternalRows {
         keys
     }
 
-    /// Returns true if an earlier release would find nothing of a transaction at the cluster time `now`.
-    pub fn are_gone(&self, now: i64) -> bool {
-        self.len() == 0 && self.receipts_until.load(Relaxed) <= now
-    }
-
     /// Returns the bytes of receipts that count towards the memory limit.
     pub fn counted_bytes(&self) -> usize {
         let bytes = self.receipt_bytes.load(Relaxed);
@@ -56,14 +48,8 @@ impl InternalRows {
     pub(super) fn count_change(&self, added: Option<&Row<'_>>, removed: Option<&Row<'_>>) {
         let added = added.filter(|row| row.is_internal());
         let removed = removed.filter(|row| row.is_internal());
-        debug_assert!(
-            added.is_none() || Feature::Transactions.is_in(own_level()),
-            "a node of version 0.1.3 has received a part of a transaction"
-        );
         if let Some(receipt) = added.filter(|row| row.is_receipt()) {
             self.receipt_bytes.fetch_add(receipt.size(), Relaxed);
-            self.receipts_until
-                .fetch_max(receipt.expires_at().unwrap_or(0), Relaxed);
         }
         if let Some(receipt) = removed.filter(|row| row.is_receipt()) {
             self.receipt_bytes.fetch_sub(receipt.size(), Relaxed);

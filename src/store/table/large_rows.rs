@@ -6,7 +6,6 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use foldhash::fast::RandomState;
 
 use super::row::Row;
-use crate::protocol::features::{Feature, own_level};
 use crate::protocol::placement::KeyBytes;
 use crate::sys::Mutex;
 
@@ -42,10 +41,6 @@ impl LargeRows {
         if let Some(row) = added
             && let Some(attachment) = row.attachment()
         {
-            debug_assert!(
-                Feature::LargeValues.is_in(own_level()),
-                "a node of version 0.1.3 has received a link"
-            );
             let size = attachment.contents.iter().map(|it| it.link.size).max();
             self.sizes
                 .lock()

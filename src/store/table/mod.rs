@@ -23,7 +23,6 @@ mod large_rows;
 mod pages;
 mod point_index;
 mod recency;
-mod released;
 mod row;
 mod rows;
 mod sorted;
@@ -55,7 +54,6 @@ pub(crate) use self::digests::DIGESTED_ROWS;
 pub use self::digests::{BUCKETS, Digests, bucket_at};
 pub(crate) use self::pages::Listed;
 pub use self::pages::Page;
-pub use self::released::Tombstone;
 pub(crate) use self::row::{Row, Usage};
 pub(crate) use self::sorted::Span;
 pub(crate) use self::sweep::Deletion;
@@ -114,8 +112,6 @@ pub struct Table {
     tracks_reads: AtomicBool,
     /// Otherwise a lookup sets this stamp, unless it is 0.
     coarse_stamp: AtomicU32,
-    /// Only [`sweep`](Table::sweep) takes this lock.
-    sweep_ages: Mutex<released::Ages>,
 }
 
 impl Default for Table {
@@ -134,7 +130,6 @@ impl Default for Table {
             created: Instant::now(),
             tracks_reads: AtomicBool::new(false),
             coarse_stamp: AtomicU32::new(0),
-            sweep_ages: Mutex::default(),
         }
     }
 }

@@ -50,23 +50,6 @@ fn the_larger_version_wins_in_any_order() {
 }
 
 #[test]
-fn a_merged_table_has_the_newer_rows_of_both() {
-    let (table, other) = (Table::default(), Table::default());
-    let names: Vec<String> = (0..1000).map(|i| format!("key{i}")).collect();
-    let keys: Vec<Key<'_>> = names.iter().map(|name| Key::new(name.as_bytes())).collect();
-    for (version, key) in (1..).zip(&keys) {
-        other.apply(*key, entry(version, "value"));
-    }
-    table.apply(keys[2], entry(2, "older"));
-    table.apply(keys[3], entry(9, "newer"));
-    table.merge(&other);
-    assert_eq!((table.keys(), other.read(keys[7])), (1000, None));
-    assert_eq!(table.read(keys[2]), Some(entry(3, "value")));
-    assert_eq!(table.read(keys[3]), Some(entry(9, "newer")));
-    assert_eq!(table.read(keys[7]), Some(entry(8, "value")));
-}
-
-#[test]
 fn pages_cover_the_table_however_small_they_are() {
     let table = Table::default();
     let names: Vec<String> = (0..2000).map(|i| format!("key{i}")).collect();
@@ -167,22 +150,6 @@ fn a_replicated_write_is_pending_until_it_is_committed() {
     );
     assert!(!table.apply(key, entry(3, "three")), "it is there already");
     assert!(is_committed(), "and known to be committed now");
-}
-
-#[test]
-fn a_tombstone_becomes_older_with_the_sweeps_that_count() {
-    let table = Table::default();
-    let key = Key::new(b"key");
-    let value = None;
-    table.apply(key, Entry { version: 7, value });
-    let stripe = stripe_of(key);
-    for (counts_age, age) in [(true, 1), (false, 1), (true, 2)] {
-        let keep = |_: Key<'_>, tombstone: Option<Tombstone>| {
-            assert_eq!(tombstone.unwrap().age, age);
-            true
-        };
-        assert_eq!(table.sweep(stripe, counts_age, || true, keep), Some(0));
-    }
 }
 
 #[test]

@@ -317,7 +317,7 @@ mod tests {
             let refused = thrown.downcast_ref::<Refused>();
             let expected = Refused {
                 kind: Some(crate::diststore::RefusalKind::UNAVAILABLE),
-                ..Refused::new("not now".to_owned())
+                reason: Some("not now".into()),
             };
             assert_eq!(refused, Some(&expected));
         }

@@ -14,6 +14,7 @@ use crate::auth::Right;
 use crate::base::refusal::{MAY_HAVE_TAKEN_EFFECT, RefusalKind, StoreError};
 use crate::diststore::{self as wire, StoreSyncHandler};
 use crate::protocol::collections::{Collection, display};
+use crate::protocol::features::FEATURE_LEVEL;
 use crate::protocol::lifetime::Lifetime;
 use crate::protocol::placement::{Key, ProcessId};
 use crate::protocol::request::{Condition, WriteId, WriteReply, WriteRequest};
@@ -348,10 +349,14 @@ impl StoreSyncHandler for StoreHandler {
         let read_members = read.map(|read| members(read)).unwrap_or_default();
         let has_legacy = self.view.node.has_legacy();
         let network = self.view.node.network();
-        Ok(wire::Topology {
-            feature_level: Some(self.view.feature_level()),
-            ..wire::Topology::new(members(current), has_legacy, read_members, network)
-        })
+        let feature_level = if has_legacy { 0 } else { FEATURE_LEVEL };
+        Ok(wire::Topology::new(
+            members(current),
+            has_legacy,
+            read_members,
+            network,
+            feature_level,
+        ))
     }
 
     fn handle_scan(
@@ -606,10 +611,6 @@ impl StoreSyncHandler for StoreHandler {
         Ok(())
     }
 
-    fn handle_pause_transactions(&self) -> thrift::Result<bool> {
-        Ok(self.cleaner.pause_transactions())
-    }
-
     fn handle_deliver(
         &self,
         generation: i64,
@@ -657,13 +658,6 @@ impl StoreSyncHandler for StoreHandler {
             .collect())
     }
 
-    fn handle_confirm(&self, member: wire::NodeId, placement_id: i64) -> thrift::Result<bool> {
-        let member = ProcessId::try_from(member).map_err(invalid)?;
-        let routing = self.view.routing();
-        let is_same = routing.current().id() == placement_id as u64 && !routing.is_gone(&member);
-        Ok(is_same && !routing.is_agreed() && !routing.lacks_founder())
-    }
-
     fn handle_report(&self, report: wire::Report) -> thrift::Result<wire::Report> {
         self.consensus.on_request(report).map_err(refused)
     }
@@ -677,9 +671,8 @@ impl StoreSyncHandler for StoreHandler {
     }
 
     fn handle_pull(&self, pull: wire::Pull) -> thrift::Result<wire::Page> {
-        let accepts_links = pull.accepts_links == Some(true);
         let pull = Pull::try_from(pull).map_err(invalid)?;
-        let page = self.source.page_for(&pull, accepts_links);
+        let page = self.source.page_for(&pull);
         page.ok_or_else(|| refused("this node is not ready to send"))
     }
 

@@ -30,12 +30,11 @@ use crate::protocol::placement::ProcessId;
 use crate::rpc::dispatch::FastPath;
 use crate::service::handler::{BaseHandler, LocatorHandler, service_chain};
 use crate::service::http::Source;
-use crate::store::cluster::survey::{check_releases, survey};
+use crate::store::cluster::survey::{check_protocols, survey};
 use crate::store::consensus::Host;
 use crate::store::rebalance_driver::handoff::leave_and_hand_off;
 use crate::store::store::Store;
 use crate::store::threads::Threads;
-use crate::sys::Instant;
 
 /// The Thrift handler of a store node. Cloning it is cheap, and all clones share the same store.
 #[derive(Clone)]
@@ -94,7 +93,6 @@ impl BaseHandler for StoreHandler {
             "wait_until_finished",
             "recall_writes",
             "fetch_as_owner",
-            "confirm",
             "report",
             "rebalance_status",
             "pull",
@@ -106,7 +104,6 @@ impl BaseHandler for StoreHandler {
             "evict",
             "idle_times",
             "mark_committed",
-            "pause_transactions",
         ])
     }
 
@@ -144,10 +141,10 @@ impl LocatorHandler for StoreHandler {
         let Ok(stats) = stats else {
             return Ok(());
         };
-        // A peer of another release may have members that this release refuses.
-        if stats.program.as_deref() != Some(env!("CARGO_PKG_VERSION")) {
-            check_releases(&survey(&self.view.node, SERVICE, &[peer.clone()].into()))?;
-        }
+        check_protocols(
+            &self.view.node,
+            &survey(&self.view.node, SERVICE, &[peer.clone()].into()),
+        )?;
         // A node without a directory would take over the vote of an absent member, and lose it at its next restart.
         if stats.cluster_size > Some(1) && !self.storage.disk().is_durable() {
             return Err(Error::Usage(format!(
@@ -237,17 +234,6 @@ impl LocatorHandler for StoreHandler {
         self.peers.cancel_pulls();
         self.consensus.say_goodbye();
         self.threads.join();
-        // A write that is still pending may be on the disk without being in the table.
-        if self.storage.has_raised_format()
-            && self
-                .view
-                .routing()
-                .sequence()
-                .finish_begun(Instant::now())
-                .is_some()
-        {
-            self.storage.lower_format(self.view.node.time());
-        }
         self.storage.disk().close();
     }
 }

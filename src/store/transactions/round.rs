@@ -138,7 +138,7 @@ impl Transactions {
         keys: Vec<KeyBytes>,
     ) -> Result<(), StoreError> {
         let written = self.records.write(record, keys);
-        // The write also fails if another node has confirmed the commit first, or if transactions have been paused.
+        // The write also fails if another node has confirmed the commit first.
         let is_confirmed = written.is_ok_and(|outcome| !outcome.is_unmet)
             || self.resolver.verdict(round, false, call_deadline()) == Ok(Some(Verdict::Committed));
         is_confirmed.then_some(()).ok_or_else(outcome_unknown)

@@ -106,7 +106,7 @@ impl Watches {
         timeout: i32,
         is_forwarded: bool,
     ) -> Result<bool, StoreError> {
-        self.view.require(Feature::LockQueues)?;
+        self.view.require(Feature::Locks)?;
         let (_permit, until) = (self.admit(key)?, deadline_after(timeout)?);
         let _share = caller::address()
             .map(|host| self.admission.admit_waiter(host))

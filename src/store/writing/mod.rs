@@ -32,6 +32,3 @@ pub(super) mod oneway_puts;
 pub(super) mod primary;
 pub(crate) mod turns;
 pub(crate) mod writer;
-
-// A released path.
-pub use crate::protocol::primary_clocks;

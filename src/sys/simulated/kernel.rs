@@ -27,8 +27,6 @@ pub trait Kernel: Sync {
 
     /// Returns the id of the caller's process.
     fn process_id(&self) -> u32;
-    /// Returns true if the caller's process stands in for a node of the previous release.
-    fn runs_previous_release(&self) -> bool;
     /// Installs a handler for termination signals. It runs on a thread of the caller's process.
     fn set_signal_handler(&self, handler: Box<dyn FnMut() + Send>);
     /// Terminates the caller's process and all its threads.

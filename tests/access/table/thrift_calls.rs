@@ -10,6 +10,7 @@ use thrifty_p2p::diststore::{
     Write, WriteId, WriteResult,
 };
 use thrifty_p2p::locator::{Gossip, Location, Member, Status, TBaseSyncClient, TLocatorSyncClient};
+use thrifty_p2p::protocol::PROTOCOL;
 use thrifty_p2p::protocol::placement::Key;
 use thrifty_p2p::protocol::stripes::stripe_of;
 use thrifty_p2p::rpc::dialer::{Input, Output, Timeouts};
@@ -37,7 +38,6 @@ pub struct Calls<'a> {
     /// The other member. The calls between nodes are made in its name.
     peer: NodeId,
     network: String,
-    feature_level: Option<i32>,
     placement: i64,
     stops_on_split: bool,
     /// The version of `OLD`.
@@ -65,7 +65,6 @@ impl<'a> Calls<'a> {
             generation: members[0].generation.unwrap(),
             peer: members[1].clone(),
             network: topology.network.unwrap(),
-            feature_level: topology.feature_level,
             placement: stats.placement_id.unwrap(),
             stops_on_split: stats.stops_on_split.unwrap(),
             version: 0,
@@ -83,7 +82,7 @@ impl<'a> Calls<'a> {
             "wait_for_lock" => assert!(self.trusted.unset(KEY.into()).unwrap()),
             // After a denial the member would stay down, and the node would refuse other calls.
             "declare_gone" if is_allowed => {
-                let down = Member::new(self.outsider(), 1, Status::DOWN, 1, None, None, None);
+                let down = Member::new(self.outsider(), 1, Status::DOWN, 1, None, None, None, None);
                 self.trusted.exchange(self.gossip(vec![down])).unwrap();
             }
             "clear_tombstones" if is_allowed => {
@@ -108,9 +107,9 @@ impl<'a> Calls<'a> {
         let Calls { generation, placement, version, .. } = *self;
         let (key, prefix, value) = (KEY.to_vec(), b"a:".to_vec(), NEW.to_vec());
         let database = |rest: &str| format!("@db-k7q2x9vw4m/{rest}").into_bytes();
-        let range = |prefix: Vec<u8>| KeyRange::new(prefix, Vec::new(), None);
+        let range = |prefix: Vec<u8>| KeyRange::new(prefix, Vec::new(), None, None, None);
         let write = |key: Vec<u8>| Write::new(key, NEW.to_vec(), None, false, None, None, None, None);
-        let update = |key| vec![Update::new(UpdateKind::PLAIN, write(key), None)];
+        let update = |key| vec![Update::new(UpdateKind::PLAIN, write(key), None, None, None, None, None)];
         let commit = |node: &mut Client, compared: Vec<u8>, writes| -> thrift::Result<bool> {
             let comparison = Comparison::new(compared.clone(), if compared == KEY { version } else { 0 }, None);
             Ok(node.write_atomically(vec![comparison], writes, WriteId::new(0, 0, None))?.differs == Some(false))
@@ -195,17 +194,16 @@ impl<'a> Calls<'a> {
             "replicate" => {
                 let (key, value, version) = (Some("copy".into()), Some(NEW.into()), Some(version));
                 let copy = Copy { key, value, version, sequence: Some(SEQUENCE), expires_at: None, ..Copy::default() };
-                node.replicate(peer, vec![copy], placement, 0)? == ReplicateResult::new(placement, vec![], false)
+                node.replicate(peer, vec![copy], placement, 0)? == ReplicateResult::new(placement, vec![], false, None)
             }
             // This commits the copy from `replicate`, which comes earlier in the table.
             "mark_committed" => done(node.mark_committed(peer, SEQUENCE + 1))?,
             "wait_until_finished" => node.wait_until_finished(generation, 1)?,
-            "recall_writes" => node.recall_writes(vec![id])? == [WriteResult::new(0, false, None, false)],
+            "recall_writes" => node.recall_writes(vec![id])? == [WriteResult::new(0, false, None, false, None, None)],
             "fetch_as_owner" => node.fetch_as_owner(vec![key], placement)?[0].version == Some(version),
             "wait_as_owner" => node.wait_as_owner(key, 0, 0)?.version == Some(version),
             "wait_for_commits" => node.wait_for_commits(prefix, 0, 0)?.settled_in == Some(placement),
             // A node either confirms placements or runs the consensus, depending on `--on-split`.
-            "confirm" => node.confirm(peer, placement)? != self.stops_on_split,
             "report" => match node.report(self.report()) {
                 Err(e) if is_refusal(&e, "consensus is not running on this node") => !self.stops_on_split,
                 reply => reply?.configuration.is_some(),
@@ -221,14 +219,14 @@ impl<'a> Calls<'a> {
             "end_turns" => done(node.end_turns(vec![key], id))?,
             "update_many with a step" => {
                 let write = Write::new(key, None, None, false, None, None, None, None);
-                let mut release = Update::new(UpdateKind::RELEASE_OLD, write, None);
+                let mut release = Update::new(UpdateKind::RELEASE_OLD, write, None, None, None, None, None);
                 release.round = Some(Round::new(1, 1, 1));
                 node.update_many(vec![release])?[0].differs == Some(true)
             }
             "update_many with a link" => {
                 let link = Write::new(key, large_list::link(), None, false, None, None, None, None);
                 let holder = self.peer.location.clone();
-                let mut update = Update::new(UpdateKind::PLAIN, None, None);
+                let mut update = Update::new(UpdateKind::PLAIN, None, None, None, None, None, None);
                 update.linked = Some(LinkedWrite::new(link, None, holder));
                 format!("{:?}", node.update_many(vec![update])?).contains("could not copy")
             }
@@ -249,7 +247,6 @@ impl<'a> Calls<'a> {
             "vet" => node.vet(generation, self.base(), vec![KeyValue::new(prefix, None, version, None)])? == [0],
             // The cluster has no cache keys.
             "evict" => node.evict(peer, 1)? == -1,
-            "pause_transactions" => done(node.pause_transactions().map(drop))?,
             "idle_times" => node.idle_times(vec![key])? == [-1],
             _ => panic!("{request} has no arguments"),
         })
@@ -281,7 +278,9 @@ impl<'a> Calls<'a> {
 
     fn gossip(&self, members: Vec<Member>) -> Gossip {
         let (sender, network) = (self.peer.location.clone(), self.network.clone());
-        Gossip::new(sender, network, 0, members, false, None, None)
+        Gossip::new(
+            sender, network, 0, members, false, None, None, None, None, None,
+        )
     }
 
     /// Returns the first report of a new node. A report in the peer's name would contradict the peer's own votes.
@@ -300,8 +299,7 @@ impl<'a> Calls<'a> {
     fn status(&self) -> RebalanceStatus {
         RebalanceStatus {
             sender: Some(NodeId::new(self.outsider(), 1, None)),
-            feature_level: self.feature_level,
-            node_id: None,
+            protocol: Some(PROTOCOL),
             replicas: None,
             stops_on_split: None,
             ..RebalanceStatus::default()

@@ -88,10 +88,6 @@ impl Kernel for SystemCalls {
         state().process() as u32
     }
 
-    fn runs_previous_release(&self) -> bool {
-        super::is_outdated(super::host())
-    }
-
     fn set_signal_handler(&self, handler: Box<dyn FnMut() + Send>) {
         state().caller().on_signal = Some(handler);
     }

@@ -44,7 +44,6 @@ pub fn boot(seed: u64) {
         network,
         clocks: Default::default(),
         thread_limits: Default::default(),
-        outdated: Default::default(),
         names: Default::default(),
         disks: Default::default(),
         watchers: Vec::new(),
@@ -161,19 +160,6 @@ pub fn set_swapping(host: Option<Host>) {
 /// Tells the nodes that start on that host how many threads they may have. One thread more fails the scenario.
 pub fn limit_threads(host: Host, threads: usize) {
     state().thread_limits.insert(host, threads);
-}
-
-/// Lets the nodes of a host state the feature level of the previous release, or not. No node may be running there.
-pub fn set_outdated(host: Host, is_outdated: bool) {
-    if is_outdated {
-        state().outdated.insert(host);
-    } else {
-        state().outdated.remove(&host);
-    }
-}
-
-pub fn is_outdated(host: Host) -> bool {
-    state().outdated.contains(&host)
 }
 
 /// Runs `timed` while no packet is late by chance. Two late packets take longer than a short pause in a node.

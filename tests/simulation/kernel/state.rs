@@ -1,6 +1,6 @@
 //! `State`: the state of the simulated kernel, and the switch from one thread to the next.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
@@ -24,8 +24,6 @@ pub struct State {
     /// How far the wall clocks of hosts are ahead, in milliseconds.
     pub clocks: BTreeMap<Host, i64>,
     pub thread_limits: BTreeMap<Host, usize>,
-    /// The hosts whose nodes stand in for the previous release.
-    pub outdated: BTreeSet<Host>,
     pub names: BTreeMap<String, Vec<Host>>,
     pub disks: BTreeMap<Host, Arc<Disk>>,
     /// Threads that wait for a call of a method, with the hosts of the call when it was made.

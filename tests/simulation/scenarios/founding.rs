@@ -257,7 +257,16 @@ fn a_node_that_bootstraps_stays_apart_however_early_its_former_peers_call() {
 fn tell_of_death(host: Host, forget_in: Option<i64>, has_ended: bool) {
     let mut gossip = call(3 - host, |node| node.members()).unwrap();
     let (location, status) = ((&location(9)).into(), Status::DOWN);
-    let dead = Member::new(Some(location), 1, status, 1, None, forget_in, has_ended);
+    let dead = Member::new(
+        Some(location),
+        1,
+        status,
+        1,
+        None,
+        forget_in,
+        has_ended,
+        None,
+    );
     gossip.members = Some(vec![dead]);
     call(host, |node| node.exchange(gossip)).unwrap();
 }

@@ -15,7 +15,7 @@ use super::redis_crowds::{cluster_of, together};
 use super::transactions::{call, key_of};
 use crate::cluster::{self, Cluster, DATABASE, client, location, stats};
 use crate::kernel::{self, Host, Link, eventually, ms, now, sleep, up_to};
-use crate::run::{simulate, simulate_seeds};
+use crate::run::simulate_seeds;
 use crate::scene::{NO_REPLICATION, next_call, owners};
 use crate::trial::assert_nobody_was_removed;
 
@@ -513,57 +513,5 @@ fn a_full_collection_warns_first_and_still_shrinks() {
         }
         assert_eq!(call(outsider, "LTRIM list 30 -1"), "+OK");
         assert!(warnings().is_empty());
-    });
-}
-
-#[test]
-fn a_node_of_the_previous_release_gets_large_values_in_their_flat_form() {
-    simulate(4, || {
-        let mut cluster = Cluster::of(2, OPTIONS);
-        let keys = [[1, 2, 3], [3, 1, 2]].map(|hosts| key_of("list", hosts));
-        keys.iter().for_each(|key| fill_list(1, key, 20));
-        kernel::set_outdated(3, true);
-        cluster.start_with(3, &format!("-h {}", location(1)));
-        let push = |host, key| call(host, &format!("RPUSH {key} x"));
-        for length in 21..=40 {
-            for key in &keys {
-                assert_eq!(push(1 + length % 2, key), format!(":{length}"));
-            }
-            sleep(up_to(30));
-        }
-        cluster.settle();
-        cluster.leave(1);
-        cluster.leave(2);
-        assert!(eventually(ms(10_000), || push(3, &keys[0]) == ":41"));
-        assert_eq!(push(3, &keys[1]), ":41");
-    });
-}
-
-#[test]
-fn a_member_does_not_bring_a_collection_back_that_the_previous_release_cannot_hold() {
-    simulate_seeds(2, |seed| {
-        let mut cluster = cluster_of(3, seed, "--replicas 1 --data --max-message-size 1MiB");
-        let key = key_of("list", [4, 3, 1, 2]);
-        let push = format!("RPUSH {key} {}", "x".repeat(50_000));
-        for length in 1..=25 {
-            assert_eq!(call(3, &push), format!(":{length}"));
-        }
-        cluster.cut_power(3);
-        sleep(ms(60_000));
-        cluster.declare_gone(3);
-        kernel::set_outdated(4, true);
-        cluster.start(4);
-        cluster.settle();
-        cluster.start(3);
-        assert_eq!(cluster.wait_for_end(3), 2);
-        cluster.settle();
-        cluster.leave(4);
-        kernel::set_outdated(4, false);
-        cluster.start(4);
-        cluster.settle();
-        sleep(ms(10_000));
-        cluster.start(3);
-        cluster.settle();
-        assert_eq!(call(4, &format!("LLEN {key}")), ":25");
     });
 }

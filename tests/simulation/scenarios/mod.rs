@@ -69,7 +69,6 @@ mod stalls;
 mod standbys;
 mod tombstones;
 mod transactions;
-mod transactions_mixed;
 mod updates;
 mod verdicts;
 mod waits;

@@ -103,24 +103,6 @@ fn run_with_deletions(seed: u64, options: &str, faults: &[Fault]) {
     workload.finish(&scenario.cluster);
 }
 
-/// The first three nodes begin with the previous release, and are upgraded amid faults. A node of that release then
-/// joins while transactions run, and is upgraded too.
-fn run_with_upgrade(seed: u64, options: &str, faults: &[Fault]) {
-    (1..=3).for_each(|host| kernel::set_outdated(host, true));
-    let mut scenario = run_episodes(seed.min(1), options, &[Slow]);
-    for host in 1..=3 {
-        scenario.upgrade(host, faults);
-    }
-    sleep(ms(10_000));
-    scenario.strike(any(faults));
-    sleep(up_to(any(&[30, 1_500])));
-    with_own_stream(|| scenario.repair());
-    let host = scenario.admit_outdated_node();
-    scenario.upgrade(host, faults);
-    sleep(ms(10_000));
-    scenario.workload.finish(&scenario.cluster);
-}
-
 /// Consumers wait for jobs during two further episodes.
 fn run_with_queues(options: &str, faults: &[Fault]) {
     let mut scenario = run_episodes(0, options, &[Slow]);
@@ -310,18 +292,6 @@ fn transactions_are_serializable_while_anything_happens() {
         let mode = MODES[seed as usize % 4];
         let cache = any(&["", "--evict-prefix cache: --max-memory 1M"]);
         run(seed, &format!("{OPTIONS} {mode} {cache}"), &faults_of(mode))
-    });
-}
-
-#[test]
-fn transactions_are_serializable_during_a_rolling_upgrade() {
-    simulate_seeds(amount(2, 8), |seed| {
-        let mode = MODES[seed as usize % 4];
-        let mut faults = vec![Kill, Hang, Sleep, Swap, Join, Slow, Break, LateClient];
-        if mode.contains("--data") {
-            faults.push(PowerOff);
-        }
-        run_with_upgrade(seed, &format!("{OPTIONS} {mode}"), &faults)
     });
 }
 

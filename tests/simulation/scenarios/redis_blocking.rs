@@ -394,26 +394,6 @@ fn an_idle_waiter_reads_nothing_and_is_exempt_from_the_idle_timeout_and_the_slow
 }
 
 #[test]
-fn beside_the_previous_release_waiters_poll_and_streams_are_refused() {
-    simulate_seeds(2, |seed| {
-        let [primary, host, _] = owners("q");
-        kernel::set_outdated(primary, true);
-        let cluster = cluster_of(3, seed, "");
-        assert!(call(host, "XADD s * f v").contains("version 0.1.3"));
-        // Its stand-in would answer a request for a notice.
-        cluster.spoil(
-            &[host],
-            &[primary],
-            Link::DelaysCalls("deliver", ms(60_000)),
-        );
-        let stream = block(host, "BLPOP q 0");
-        sleep(ms(500));
-        call(primary, "RPUSH q x");
-        assert_eq!(reply_within(&stream, 2 * PROMPTLY), "[\"q, \"x]");
-    });
-}
-
-#[test]
 fn only_a_cluster_that_continues_on_a_split_warns_of_its_use_as_a_queue() {
     simulate_seeds(2, |seed| {
         let cluster = cluster_of(3, seed, "");

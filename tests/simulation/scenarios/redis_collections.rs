@@ -5,7 +5,7 @@ use std::io::Write;
 use super::redis::connect;
 use super::redis::resp::Resp;
 use super::redis_crowds::{cluster_of, key_at, keys_at, together};
-use crate::kernel::{self, Link, ms, now, sleep, up_to};
+use crate::kernel::{Link, ms, now, sleep, up_to};
 use crate::run::simulate_seeds;
 use crate::scene::owners;
 
@@ -93,8 +93,6 @@ fn a_long_pipeline_fills_a_collection_with_few_writes() {
 #[test]
 fn a_pipeline_that_must_wait_for_memory_still_shares_its_writes() {
     simulate_seeds(2, |seed| {
-        // Beside the previous release, the list stays flat, and each push needs memory for all of it.
-        kernel::set_outdated(3, true);
         let cluster = cluster_of(3, seed, "--max-work-memory 67108864 --max-value 2097152");
         let (key, stream) = (key_at([2, 3]), connect(1));
         let push = |length| format!("RPUSH {key} {}", "x".repeat(length));

@@ -263,7 +263,7 @@ fn a_write_that_meets_a_larger_version_gets_a_larger_one_or_is_refused() {
             value: Some(b"99".into()),
             version: Some(next_version(written_at(before.version) + 60_000, 0, 0)),
             ..Copy::new(
-                None, None, 0, 1_000, None, true, false, false, false, None, None,
+                None, None, 0, 1_000, None, true, false, false, false, None, None, None, None, None,
             )
         };
         let sent = call(has_it, |node| {

@@ -330,7 +330,7 @@ fn a_missing_key_can_be_touched_although_one_replica_still_has_its_tombstone() {
             key: Some(key.clone().into()),
             version: Some(next_version(1_000, 0, 0)),
             ..Copy::new(
-                None, None, 0, 0, None, false, false, false, false, None, None,
+                None, None, 0, 0, None, false, false, false, false, None, None, None, None, None,
             )
         };
         let sent = call(keeps, |node| {

@@ -18,7 +18,15 @@ use crate::scene::{CLIENT, NO_PULLS, NO_REPLICATION, Scene, next_call};
 
 /// An attempt of an increment. Without a deadline, it counts as a retry.
 fn increment(id: i64, key: &str, amount: i64) -> Update {
-    Update::new(UpdateKind::INCREMENT, write(id, key, None, None), amount)
+    Update::new(
+        UpdateKind::INCREMENT,
+        write(id, key, None, None),
+        amount,
+        None,
+        None,
+        None,
+        None,
+    )
 }
 
 /// Sends one update through a node.
@@ -131,7 +139,15 @@ fn every_update_of_a_mixed_batch_is_answered_without_a_retry() {
     simulate_timed(1, || {
         let (scene, [host]) = Scene::of("");
         let key = &scene.key;
-        let touch = Update::new(UpdateKind::TOUCH, write(2, key, None, None), None);
+        let touch = Update::new(
+            UpdateKind::TOUCH,
+            write(2, key, None, None),
+            None,
+            None,
+            None,
+            None,
+            None,
+        );
         let batch = vec![
             increment(1, key, 10),
             touch,
@@ -292,11 +308,11 @@ fn a_malformed_update_is_refused_and_deletes_nothing() {
         let (scene, [host]) = Scene::of("");
         let bare = || write(1, &scene.key, None, None);
         let malformed = [
-            Update::new(None, bare(), None),
-            Update::new(UpdateKind(99), bare(), None),
-            Update::new(UpdateKind::PLAIN, bare(), 1),
-            Update::new(UpdateKind::INCREMENT, bare(), None),
-            Update::new(UpdateKind::KEEP_TTL, bare(), None),
+            Update::new(None, bare(), None, None, None, None, None),
+            Update::new(UpdateKind(99), bare(), None, None, None, None, None),
+            Update::new(UpdateKind::PLAIN, bare(), 1, None, None, None, None),
+            Update::new(UpdateKind::INCREMENT, bare(), None, None, None, None, None),
+            Update::new(UpdateKind::KEEP_TTL, bare(), None, None, None, None, None),
         ];
         for update in malformed {
             let error = call(host, |node| node.update_many(vec![update])).unwrap_err();

@@ -31,7 +31,6 @@ use crate::base::refusal::RefusalKind;
 use crate::client::bulk::load::{Failure, Line, ReadAhead, store_lines, write};
 use crate::client::ring::RingClient;
 use crate::programs::cli;
-use crate::protocol::collections::{Collection, Kind};
 use crate::protocol::databases::{Database, MARKER};
 use crate::protocol::features::Feature;
 use crate::protocol::header::has_header;
@@ -105,16 +104,12 @@ fn next(source: &mut Source<'_>, client: &RingClient) -> Result<Option<Line>, Er
     let Some(line) = source.next()? else {
         return Ok(None);
     };
-    // An older node would accept these writes, but misread them.
+    // A legacy node would accept these writes, but misread them.
     if line.key.starts_with(MARKER) {
         client.require(Feature::Databases)?;
     }
     if line.value.as_deref().is_some_and(has_header) {
         client.require(Feature::Collections)?;
-    }
-    let collection = line.value.as_deref().and_then(Collection::within);
-    if collection.is_some_and(|it| it.kind() == Kind::Stream) {
-        client.require(Feature::Streams)?;
     }
     Ok(Some(line))
 }

@@ -220,6 +220,7 @@ impl Archive {
     }
 
     /// Returns true if none of the archive's rows is on disk once the queue has been written.
+    #[cfg(test)]
     pub fn is_empty(&self) -> bool {
         let state = self.state.lock();
         state.directories.is_empty() && self.ledger.is_empty()

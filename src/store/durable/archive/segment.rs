@@ -92,6 +92,7 @@ impl Ledger {
         removals
     }
 
+    #[cfg(test)]
     pub fn is_empty(&self) -> bool {
         self.bytes.load(SeqCst) == 0 && self.garbage.lock().is_empty()
     }

@@ -1,7 +1,5 @@
 //! What the primary does differently for the [steps](Step) of transactions, and for keys that hold an intent.
 
-use std::sync::atomic::Ordering::SeqCst;
-
 use super::Primary;
 use crate::base::refusal::{RefusalKind, StoreError};
 use crate::protocol::features::Feature;
@@ -58,12 +56,7 @@ impl Primary {
         match step {
             Step::Release(..) | Step::Confirm => Ok(()),
             Step::Record if request.value.is_none() => Ok(()),
-            Step::Lock(_) | Step::Record => {
-                self.view.require(Feature::Transactions)?;
-                self.view.levels.has_begun_steps.store(true, SeqCst);
-                // A pause may have begun in between, without seeing the flag.
-                self.view.require(Feature::Transactions)
-            }
+            Step::Lock(_) | Step::Record => self.view.require(Feature::Transactions),
         }
     }
 

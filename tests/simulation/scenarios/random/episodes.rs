@@ -2,13 +2,11 @@
 
 use log::info;
 
-use crate::cluster::{Cluster, stats};
+use crate::cluster::Cluster;
 use crate::defect::Defect;
 use crate::kernel::{
-    self, Health, Host, Link, any, below, eventually, ms, now, one_in, sleep, up_to, wait_for_call,
-    with_own_stream,
+    Health, Host, Link, any, below, ms, now, one_in, sleep, up_to, wait_for_call, with_own_stream,
 };
-use crate::scenarios::tombstones::A_MINUTE;
 use crate::workload::{CLIENTS, Workload};
 use Fault::*;
 
@@ -366,46 +364,6 @@ impl Scenario {
             .assert_replicated(&self.workload.judge().keys());
         (self.members, self.hit) = (self.cluster.running(), Vec::new());
         self.workload.learn_nodes(&self.cluster);
-    }
-
-    /// Restarts the node of a host with today's release, unless it has gone, and inflicts a fault meanwhile.
-    pub fn upgrade(&mut self, host: Host, faults: &[Fault]) {
-        if self.cluster.end(host).is_some() {
-            return;
-        }
-        self.workload.rush();
-        if self.bears(Kill) && one_in(2) {
-            self.inflict(Kill, host);
-            kernel::set_outdated(host, false);
-        } else {
-            self.cluster.leave(host);
-            kernel::set_outdated(host, false);
-            self.members.retain(|member| *member != host);
-            self.cluster.start(host);
-            self.hit.push((Join, host));
-        }
-        self.strike(any(faults));
-        sleep(up_to(any(&[30, 1_500, 6_000])));
-        with_own_stream(|| self.repair());
-    }
-
-    /// Starts a node of the previous release while transactions run, until it is not refused. Returns its host.
-    pub fn admit_outdated_node(&mut self) -> Host {
-        self.strike(any(&[Slow, Break, Join]));
-        let host = self.cluster.new_host();
-        kernel::set_outdated(host, true);
-        let is_member = eventually(2 * A_MINUTE, || {
-            self.workload.rush();
-            sleep(up_to(10));
-            if !self.cluster.running().contains(&host) {
-                self.cluster.start(host);
-            }
-            sleep(ms(5_000));
-            stats(host).is_some_and(|it| it.serving == Some(true))
-        });
-        assert!(is_member, "a node of the previous release cannot join");
-        with_own_stream(|| self.repair());
-        host
     }
 
     /// Now and then starts a node that was killed at another address. Returns its host before.

@@ -1,0 +1,60 @@
+//! The number of the protocol between the nodes of a service. Nodes with different numbers refuse each other.
+
+use super::Node;
+use crate::base::location::Location;
+use crate::locator;
+use crate::membership::Gossip;
+
+impl Node {
+    /// Makes this node state `number` to its peers, and require it from them. Call this before the node serves calls.
+    pub(crate) fn set_protocol(&self, number: i32) {
+        self.shared.protocol.get_or_init(|| number);
+    }
+
+    /// Returns None for a service whose nodes of all versions work together.
+    pub(crate) fn protocol(&self) -> Option<i32> {
+        self.shared.protocol.get().copied()
+    }
+
+    /// Checks the number that a message from `peer` states. The error says what to do.
+    pub(crate) fn check_protocol(
+        &self,
+        peer: &Location,
+        stated: Option<i32>,
+    ) -> Result<(), String> {
+        match mismatch(self.protocol(), stated) {
+            Some(why) => Err(format!("cannot share a cluster with {peer}: {why}")),
+            None => Ok(()),
+        }
+    }
+
+    /// Decodes a peer's gossip. Also returns the cluster name for the reply, if the peer is refused.
+    ///
+    /// A peer with another protocol is treated as a member of another cluster, whose name is the reason. Each of the
+    /// two nodes then ignores the other, and logs that name once. Every earlier version does so too.
+    pub(super) fn decode_gossip(
+        &self,
+        encoded: locator::Gossip,
+    ) -> Result<(Gossip, Option<String>), String> {
+        let (own, stated) = (self.protocol(), encoded.protocol);
+        let mut gossip = Gossip::try_from(encoded)?;
+        if let Some(why) = mismatch(own, stated)
+            && self.read(|membership| membership.fits_network(&gossip.network))
+        {
+            gossip.network = why.into();
+            return Ok((gossip, mismatch(stated, own)));
+        }
+        Ok((gossip, None))
+    }
+}
+
+/// Returns why a node with the protocol `own` refuses a peer with the protocol `other`, if it does.
+fn mismatch(own: Option<i32>, other: Option<i32>) -> Option<String> {
+    if other == own {
+        return None;
+    }
+    let age = if other < own { "an earlier" } else { "a later" };
+    Some(format!(
+        "it runs {age} version; stop all nodes, install one version everywhere, and start them again"
+    ))
+}
