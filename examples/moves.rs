@@ -194,7 +194,7 @@ fn keys_of_last(nodes: &[Node]) -> i64 {
 }
 
 fn wait_until(is_so: impl Fn() -> bool) -> Outcome<()> {
-    let deadline = Instant::now() + Duration::from_secs(120);
+    let deadline = Instant::now() + Duration::from_mins(2);
     while !is_so() {
         if Instant::now() > deadline {
             return Err("the store did not settle within two minutes".into());

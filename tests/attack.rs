@@ -50,7 +50,7 @@ impl Plan {
                 options: Vec::new(),
                 idle: available_connections(11_000),
                 before: Duration::from_secs(10),
-                attack: Duration::from_secs(60),
+                attack: Duration::from_mins(1),
                 bound: Duration::from_secs(1),
             };
         }

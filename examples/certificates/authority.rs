@@ -16,10 +16,10 @@ use rcgen::{
 const NAME: &str = "thrifty-p2p network CA";
 
 /// How long the CA's certificate is valid.
-const CA_VALIDITY: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
+const CA_VALIDITY: Duration = Duration::from_hours(87600);
 
 /// Certificates are backdated by this much, so that hosts with slow clocks accept them.
-const CLOCK_TOLERANCE: Duration = Duration::from_secs(3600);
+const CLOCK_TOLERANCE: Duration = Duration::from_hours(1);
 
 /// What a certificate is valid for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -12,10 +12,10 @@ use crate::sys::{Instant, Mutex};
 pub(crate) const MAX_KINDS: usize = 128;
 
 /// How often the same kind is worth a line in the log.
-const LOG_INTERVAL: Duration = Duration::from_secs(60);
+const LOG_INTERVAL: Duration = Duration::from_mins(1);
 
 /// The status reports up to `MAX_REPORTED` kinds whose last incident is younger than this.
-const RECENT: Duration = Duration::from_secs(3600);
+const RECENT: Duration = Duration::from_hours(1);
 pub(crate) const MAX_REPORTED: usize = 10;
 
 /// A kind of incident.

@@ -79,7 +79,7 @@ impl Reminder {
         if waited < self.next {
             return false;
         }
-        self.next = waited + waited.clamp(Duration::from_secs(10), Duration::from_secs(300));
+        self.next = waited + waited.clamp(Duration::from_secs(10), Duration::from_mins(5));
         true
     }
 }

@@ -120,7 +120,7 @@ pub const SUSPECT_NOTIFIERS: f64 = 8.0;
 pub const PAUSE_THRESHOLD: Duration = CALL_TIMEOUT;
 
 /// How long the tombstone of a LEFT member is kept, so that late rumors are recognized as stale.
-pub const LEFT_RETENTION: Duration = Duration::from_secs(3600);
+pub const LEFT_RETENTION: Duration = Duration::from_hours(1);
 
 /// The minimum time for which a leaving node keeps replying. It equals [`CALL_TIMEOUT`], so that calls
 /// from nodes that did not know about the leave yet still get a reply.
@@ -142,10 +142,10 @@ pub const MAX_QUEUED_PROBES: usize = 64;
 
 /// How far an incarnation may be ahead of this node's time. The limit is generous because nodes of
 /// earlier releases use their wall clocks.
-pub const MAX_CLOCK_SKEW: Duration = Duration::from_secs(24 * 3600);
+pub const MAX_CLOCK_SKEW: Duration = Duration::from_hours(24);
 
 /// The minimum interval between two events about rejected gossip from the same sender.
-pub const REPORT_INTERVAL: Duration = Duration::from_secs(60);
+pub const REPORT_INTERVAL: Duration = Duration::from_mins(1);
 
 /// A node's tags, and the protocol parameters that tests need to vary.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -171,7 +171,7 @@ impl Default for Config {
     fn default() -> Config {
         Config {
             grace: Duration::from_secs(4),
-            down_retention: Duration::from_secs(24 * 3600),
+            down_retention: Duration::from_hours(24),
             max_live: 5_000,
             max_tombstones: 4_000,
             tags: Tags::default(),

@@ -18,7 +18,7 @@ use crate::locator::TBaseSyncClient;
 use crate::sys::{Instant, Mutex};
 
 /// A denial is forgotten if no call has met it for this long.
-const MAX_AGE: Duration = Duration::from_secs(60);
+const MAX_AGE: Duration = Duration::from_mins(1);
 
 /// How many members are checked at a time.
 const PARALLEL: usize = 16;

@@ -17,7 +17,7 @@ use crate::sys::thread;
 
 /// After this long without contact, a node compares clocks before it serves again, because a machine
 /// that was suspended may not know how much time has passed.
-const LONG_SILENCE: Duration = Duration::from_secs(60);
+const LONG_SILENCE: Duration = Duration::from_mins(1);
 
 impl Node {
     /// Starts the node's background threads. Events that happened earlier are discarded, except ring

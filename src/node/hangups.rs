@@ -17,7 +17,7 @@ pub(super) const MAX_MEMBERS: usize = 64;
 const RENEWAL_AGE: Duration = Duration::from_secs(30);
 
 /// The end of an older connection means nothing, because a server closes idle connections after ten minutes.
-const MAX_AGE: Duration = Duration::from_secs(300);
+const MAX_AGE: Duration = Duration::from_mins(5);
 
 /// The idle connection to each member, and when it was opened. The lock is never held while a thread blocks.
 #[derive(Default)]

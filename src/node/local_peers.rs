@@ -13,8 +13,6 @@
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, UdpSocket};
-#[cfg(target_os = "linux")]
-use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 
 use crate::base::location::Location;
@@ -85,14 +83,12 @@ fn connect(location: &Location) -> io::Result<UnixDatagram> {
     Ok(socket)
 }
 
-#[cfg(target_os = "linux")]
 fn name_of(location: &Location) -> io::Result<SocketAddr> {
-    SocketAddr::from_abstract_name(format!("thrifty-p2p {location}"))
-}
-
-#[cfg(not(target_os = "linux"))]
-fn name_of(_: &Location) -> io::Result<SocketAddr> {
-    Err(ErrorKind::Unsupported.into())
+    let name = format!("thrifty-p2p {location}");
+    cfg_select! {
+        target_os = "linux" => std::os::linux::net::SocketAddrExt::from_abstract_name(name),
+        _ => Err(io::Error::new(ErrorKind::Unsupported, name)),
+    }
 }
 
 #[cfg(all(test, target_os = "linux"))]

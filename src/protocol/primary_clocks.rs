@@ -17,7 +17,7 @@ use crate::sys::{Instant, Mutex};
 
 /// How long a reading of another clock remains usable. Two clocks drift apart by a few milliseconds in
 /// this time.
-const MAX_AGE: Duration = Duration::from_secs(60);
+const MAX_AGE: Duration = Duration::from_mins(1);
 
 /// The age at which a reading is refreshed. This is well below `MAX_AGE`, so that a reading does not become
 /// unusable while a call is waiting.

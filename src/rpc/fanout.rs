@@ -265,7 +265,7 @@ mod tests {
 
     const NONE: Duration = Duration::ZERO;
     const SHORT: Duration = Duration::from_secs(1);
-    const TOO_LONG: Duration = Duration::from_secs(60);
+    const TOO_LONG: Duration = Duration::from_mins(1);
 
     #[test]
     fn a_slow_peer_delays_no_other_and_a_silent_one_times_out() {

@@ -58,7 +58,7 @@ impl<C> Pool<C> {
 
     /// An idle connection is discarded after this time, which is shorter than the server's idle
     /// timeout.
-    const MAX_IDLE_AGE: Duration = Duration::from_secs(60);
+    const MAX_IDLE_AGE: Duration = Duration::from_mins(1);
 
     /// Creates an empty pool. `client` constructs the client for a new connection.
     pub fn new(dialer: Dialer, client: fn(Input, Output) -> C, timeouts: Timeouts) -> Pool<C> {

@@ -155,7 +155,7 @@ mod tests {
     use super::*;
     use crate::rpc::method_times::MethodTimes;
 
-    const LONG: Duration = Duration::from_secs(60);
+    const LONG: Duration = Duration::from_mins(1);
 
     /// A connection and its peer.
     fn connect(timeout: Duration) -> (DeferredReplies, TcpStream) {

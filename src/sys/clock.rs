@@ -42,7 +42,7 @@ mod boot {
 
     /// How long before the machine's boot the clock begins. A write that is retried after a power cut can be older
     /// than the boot, and would run twice if it seemed younger than it is.
-    const HEAD_START: Duration = Duration::from_secs(3600);
+    const HEAD_START: Duration = Duration::from_hours(1);
 
     /// A point in time on a monotonic clock that keeps running while the machine is suspended. It is used like
     /// the standard library's `Instant`, which can be converted to it with `into()`.
@@ -126,7 +126,7 @@ mod tests {
     #[test]
     fn an_instant_can_lie_before_the_boot() {
         let uptime = Duration::from(nix::time::ClockId::CLOCK_BOOTTIME.now().unwrap());
-        let age = uptime + Duration::from_secs(60);
+        let age = uptime + Duration::from_mins(1);
         assert!(Instant::now().checked_sub(age).unwrap().elapsed() >= age);
     }
 }

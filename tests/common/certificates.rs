@@ -9,7 +9,7 @@ use thrifty_p2p::rpc::tls::identity::Identity;
 use super::NodeProcess;
 use super::authority::{Authority, Role};
 
-pub const DAY: Duration = Duration::from_secs(24 * 3600);
+pub const DAY: Duration = Duration::from_hours(24);
 
 /// A CA with the certificates `node` and `client`, in a directory that is deleted when dropped.
 pub struct Certificates {

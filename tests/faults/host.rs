@@ -277,7 +277,7 @@ fn a_client_that_cannot_write_its_output_reports_it_and_exits_with_4() {
 #[test]
 fn nodes_of_a_machine_that_slept_lose_no_write_and_no_member() {
     let asleep = match std::env::var_os("FAULTS_LONG") {
-        Some(_) => Duration::from_secs(60),
+        Some(_) => Duration::from_mins(1),
         None => Duration::from_secs(5),
     };
     let stores = Stores::start(3, &[]);

@@ -25,7 +25,7 @@ const MAX_KEPT: usize = 10_000;
 const STACK: usize = 1024 * 1024;
 
 /// An input that is decoded for longer than this never ends.
-const HANG_TIMEOUT: Duration = Duration::from_secs(60);
+const HANG_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// What the inputs of one target did.
 #[derive(Debug, Default)]

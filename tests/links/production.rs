@@ -27,7 +27,7 @@ const NODES: [usize; 3] = [0, 1, 2];
 const ADMIN: usize = 3;
 
 /// How long each step may take. It is below HAProxy's idle timeouts, which would also end a hanging connection.
-const DEADLINE: Duration = Duration::from_secs(120);
+const DEADLINE: Duration = Duration::from_mins(2);
 
 /// The files that the page needs from Debian's packages.
 const TOOLS: [&str; 6] = [

@@ -297,7 +297,7 @@ fn a_client_that_hears_no_reply_to_its_connection_says_so_within_a_second() {
 #[test]
 fn a_certificate_that_expires_soon_is_told_by_each_command_that_shows_it() {
     let certificates = Certificates::new();
-    let until = SystemTime::now() + 5 * DAY - Duration::from_secs(3600);
+    let until = SystemTime::now() + 5 * DAY - Duration::from_hours(1);
     certificates
         .authority
         .issue_for("short", Role::Node, until - 365 * DAY..until)

@@ -252,7 +252,7 @@ impl Judge {
         let put = client.put_expiring(key.as_bytes(), &bytes_of(value), ttl, None);
         self.wrote(&key, start, kind, put.as_ref().map(|_| Some(kind)));
         kernel::sleep(pause);
-        let (touched_at, hour) = (now(), Duration::from_secs(3_600));
+        let (touched_at, hour) = (now(), Duration::from_hours(1));
         let touched = client.touch(key.as_bytes(), Some(hour));
         self.tell(&key, touched_at, "touch", touched.as_ref());
         if !matches!(touched, Ok(true)) {

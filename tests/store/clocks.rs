@@ -15,7 +15,7 @@ use crate::common::stores::{SETTLE_TIMEOUT, Stores, settle, stats};
 use crate::common::{NodeProcess, SOON, command_path, eventually, pipe, run};
 
 const DAY: i64 = 86_400;
-const TTL: Duration = Duration::from_secs(1_800);
+const TTL: Duration = Duration::from_mins(30);
 
 /// A host with clocks of its own (see `clocks.c`), a port and a disk.
 struct Host {

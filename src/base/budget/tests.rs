@@ -5,7 +5,7 @@ use proptest::prelude::*;
 use super::*;
 
 const MIB: usize = 1024 * 1024;
-const LONG: Duration = Duration::from_secs(600);
+const LONG: Duration = Duration::from_mins(10);
 const GRANTED: Poll<Result<(), Shortage>> = Poll::Ready(Ok(()));
 
 fn holding(budget: &Arc<Budget>, bytes: usize) -> Reservation {

@@ -184,7 +184,7 @@ impl OtherFields {
 
     fn change(&self, attribute: Attribute, layout: Layout, text: &str, pair: &mut Pair) -> Effect {
         // pandas writes whole numbers as `60.0` if their column has gaps.
-        let number = text.strip_suffix(".0").unwrap_or(text).parse::<i64>();
+        let number = text.trim_suffix(".0").parse::<i64>();
         match (attribute, number) {
             _ if text.is_empty() => return Effect::Nothing,
             (Attribute::Database, Ok(0)) | (Attribute::Ttl, Ok(-1)) => return Effect::Nothing,

@@ -187,7 +187,7 @@ impl Lock {
 
     /// Checks that a lock can have this time to live.
     pub(crate) fn check_ttl(ttl: Duration) -> Result<(), String> {
-        if (Duration::from_secs(1)..=Duration::from_secs(86_400)).contains(&ttl) {
+        if (Duration::from_secs(1)..=Duration::from_hours(24)).contains(&ttl) {
             return Ok(());
         }
         Err(format!(

@@ -38,7 +38,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// An idle worker replaces a session of this age, so that no workers wait for each other forever. They could if the
 /// store has lost their results and shows their old claims again, which is possible with `--sync interval`.
-const MAX_IDLE_SESSION: Duration = Duration::from_secs(60);
+const MAX_IDLE_SESSION: Duration = Duration::from_mins(1);
 
 /// A worker that leaves the retries to its peers replaces its session at this age. If the tasks fail everywhere, all
 /// workers wait for each other, until the end of a session lets them go on.

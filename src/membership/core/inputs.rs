@@ -13,7 +13,7 @@ use crate::membership::{Member, Tags, config};
 
 /// The longest time that it takes to tell all nodes that a member was declared gone. Nodes that have
 /// not been told yet keep gossiping its record, so the record is ignored for this long.
-const DECLARING_TIME: Duration = Duration::from_secs(60);
+const DECLARING_TIME: Duration = Duration::from_mins(1);
 
 impl Membership {
     /// Adds a seed, which the node calls whenever the seed is not a live member.

@@ -59,10 +59,10 @@ pub(super) const FIRST_PROBATION: Duration = Duration::from_secs(4);
 /// Each relapse multiplies the probation by this factor, up to the limit. Some faults show only under load,
 /// and every return of such a member costs a stall and two rebalances.
 pub(super) const PROBATION_GROWTH: u32 = 4;
-pub(super) const MAX_PROBATION: Duration = Duration::from_secs(600);
+pub(super) const MAX_PROBATION: Duration = Duration::from_mins(10);
 
 /// After this long in service, a new fault no longer counts as a relapse.
-pub(super) const RELAPSE_TIME: Duration = Duration::from_secs(1_800);
+pub(super) const RELAPSE_TIME: Duration = Duration::from_mins(30);
 
 /// The pause between two examinations of a member that is out of service.
 pub(super) const EXAMINATION_PAUSE: Duration = Duration::from_secs(1);

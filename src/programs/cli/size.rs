@@ -9,7 +9,7 @@ const EXPECTED: &str = "expected a number of bytes, or a size such as 512mb or 1
 pub(crate) fn size(text: &str) -> Result<usize, String> {
     let number = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
     let unit = bytes_in(&text[number.len()..]).ok_or(EXPECTED)?;
-    let number = number.strip_prefix('+').unwrap_or(number).trim_end();
+    let number = number.trim_prefix('+').trim_end();
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     let digits = [whole, fraction].concat();
     let is_number = !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit());

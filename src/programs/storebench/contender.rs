@@ -136,7 +136,7 @@ mod tests {
     #[test]
     fn calls_during_the_warm_up_are_not_measured() {
         let length = RunLength {
-            warm_up: Duration::from_secs(60),
+            warm_up: Duration::from_mins(1),
             ..RunLength::UNTIL_DONE
         };
         let (contender, workload) = (fake(), workload("1"));

@@ -122,7 +122,7 @@ pub struct RunLength {
 
 impl RunLength {
     /// A duration that is longer than any run.
-    pub const UNLIMITED: Duration = Duration::from_secs(365 * 24 * 3600);
+    pub const UNLIMITED: Duration = Duration::from_hours(8760);
 
     /// A run that continues until the workers have no calls left.
     pub const UNTIL_DONE: RunLength = RunLength {

@@ -172,7 +172,7 @@ mod tests {
             running: 4,
             is_closed: true,
         };
-        let text = describe_progress(progress, Duration::from_secs(600));
+        let text = describe_progress(progress, Duration::from_mins(10));
         assert_eq!(text, ", 4 running here, 1 failed, 40m remaining");
     }
 }

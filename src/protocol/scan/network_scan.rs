@@ -27,7 +27,7 @@ use crate::protocol::types::Client;
 use crate::sys::{Instant, processor_time, thread};
 
 /// How long a command waits for the cluster to settle, so that the next chunk can be read.
-pub const SETTLE_TIMEOUT: Duration = Duration::from_secs(120);
+pub const SETTLE_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// The pause before the members are asked again after a failed attempt.
 pub(crate) const RETRY: Duration = Duration::from_millis(50);

@@ -12,7 +12,7 @@ use crate::node::Node;
 use crate::sys::Instant;
 
 /// This is much longer than it takes to notice all members that one partition has cut off.
-const WRITE_OFF: Duration = Duration::from_secs(60);
+const WRITE_OFF: Duration = Duration::from_mins(1);
 
 #[derive(Default)]
 pub(super) struct Electorate {

@@ -4,6 +4,7 @@
 //! `CLUSTERDOWN`, `MASTERDOWN`, `NOREPLICAS`, `UNBLOCKED`, `MOVED` or `ASK`. go-redis resends a whole pipeline whose first
 //! reply is one of these, although the other commands have run, and a server cannot tell where a pipeline ends.
 
+use core::fmt::NumBuffer;
 use std::borrow::Cow;
 use std::ops::Range;
 
@@ -280,23 +281,13 @@ fn put_blob(marker: u8, bytes: &[u8], sink: &mut impl Sink) {
 }
 
 fn put_number(marker: u8, number: i64, sink: &mut impl Sink) {
-    // The line is built from its end. It has room for the marker, a sign and 19 digits.
-    let mut line = *b"_____________________\r\n";
-    let (mut start, mut rest) = (line.len() - 2, number.unsigned_abs());
-    loop {
-        start -= 1;
-        line[start] = b'0' + (rest % 10) as u8;
-        rest /= 10;
-        if rest == 0 {
-            break;
-        }
-    }
-    if number < 0 {
-        start -= 1;
-        line[start] = b'-';
-    }
-    line[start - 1] = marker;
-    sink.put(&line[start - 1..]);
+    // One piece is much faster for a sink than three. The line has room for the marker, a sign and 19 digits.
+    let (mut line, mut buffer) = ([marker; 23], NumBuffer::new());
+    let digits = number.format_into(&mut buffer).as_bytes();
+    let end = 1 + digits.len();
+    line[1..end].copy_from_slice(digits);
+    line[end..end + 2].copy_from_slice(b"\r\n");
+    sink.put(&line[..end + 2]);
 }
 
 pub(crate) fn count(count: usize) -> Reply {

@@ -14,7 +14,7 @@ impl Item for u32 {
     }
 }
 
-const LONG: Duration = Duration::from_secs(3600);
+const LONG: Duration = Duration::from_hours(1);
 
 fn at(port: u16) -> Location {
     Location::new("127.0.0.1", port).unwrap()

@@ -53,7 +53,7 @@ const STALE_AFTER: Duration = Duration::from_secs(2);
 const RENEWAL_TIME: Duration = Duration::from_secs(3);
 
 /// How often a warning that has not changed is logged again.
-const REPEAT_INTERVAL: Duration = Duration::from_secs(24 * 3600);
+const REPEAT_INTERVAL: Duration = Duration::from_hours(24);
 
 /// Whether a port accepts clients that present no certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]

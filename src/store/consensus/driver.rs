@@ -47,7 +47,7 @@ const INTERVAL: Duration = Duration::from_millis(250);
 const SLOW_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How long a caller thread sleeps at a time while its target needs no regular calls. Any change wakes the thread.
-const REST: Duration = Duration::from_secs(60);
+const REST: Duration = Duration::from_mins(1);
 
 /// The longest time for which an exiting process keeps voting so that the other members can remove it.
 const GOODBYE_TIMEOUT: Duration = Duration::from_secs(2);

@@ -15,7 +15,7 @@ use crate::node::Node;
 use crate::sys::{Instant, Mutex, sync_directory};
 
 /// The age at which a tombstone may go, and how long that applies after the last legacy node was a member.
-pub(crate) const LEGACY_RETENTION: Duration = Duration::from_secs(3_600);
+pub(crate) const LEGACY_RETENTION: Duration = Duration::from_hours(1);
 
 const FILE: &str = "legacy";
 

@@ -242,7 +242,7 @@ mod tests {
         let number = sequence.begin();
         assert!(!sequence.wait_until_committed(number, Instant::now()));
         thread::scope(|scope| {
-            let deadline = Instant::now() + Duration::from_secs(60);
+            let deadline = Instant::now() + Duration::from_mins(1);
             let sequence = &sequence;
             let waiting = scope.spawn(move || sequence.wait_until_committed(number, deadline));
             while sequence.numbers.lock().waiting == 0 {

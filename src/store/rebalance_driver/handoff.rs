@@ -22,7 +22,7 @@ use crate::sys::Instant;
 
 /// How long a leaving node waits while no member copies any key from it. Without this limit, a stuck member
 /// would prevent the node from ever exiting.
-const HANDOFF_TIMEOUT: Duration = Duration::from_secs(600);
+const HANDOFF_TIMEOUT: Duration = Duration::from_mins(10);
 
 /// How long a leaving node waits for another member to appear after all its successors have died. A new
 /// member may have joined that only the dead nodes knew about.

@@ -56,7 +56,7 @@ const HURRIED: Pace = Pace {
 };
 
 const BESIDE_LEGACY: Pace = Pace {
-    interval: Duration::from_secs(60),
+    interval: Duration::from_mins(1),
     age: LEGACY_RETENTION,
 };
 

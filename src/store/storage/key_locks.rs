@@ -171,7 +171,7 @@ mod tests {
     use std::thread;
     use std::time::Duration;
 
-    const LONG: Duration = Duration::from_secs(60);
+    const LONG: Duration = Duration::from_mins(1);
 
     #[test]
     fn a_key_is_locked_once_at_a_time_and_others_are_free() {

@@ -32,7 +32,7 @@ const MIN_ALLOWANCE: usize = 64 << 20;
 
 /// The minimum time between two warnings that the memory is full. A node that is close to its limit can become
 /// full again after every deletion.
-const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+const WARNING_INTERVAL: Duration = Duration::from_mins(1);
 
 /// Eviction keeps the memory limit divided by this number free, so that writes seldom have to wait.
 const HEADROOM_DIVISOR: usize = 16;
@@ -335,7 +335,7 @@ mod tests {
     #[test]
     fn a_node_that_expects_relief_goes_over_its_limit_and_is_not_full() {
         let (budget, mut held) = (budget(1_000), usage(900, 0));
-        budget.promise(Relief::Sweep, Duration::from_secs(3_600));
+        budget.promise(Relief::Sweep, Duration::from_hours(1));
         assert!(
             budget.admit(&mut held, NOTHING, usage(200, 0)).is_err(),
             "there are no tombstones to drop"

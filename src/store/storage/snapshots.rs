@@ -29,7 +29,7 @@ const MAX_HOLD: Duration = Duration::from_millis(800);
 const REST_FACTOR: u32 = 3;
 
 /// How long a snapshot is kept while nobody reads it.
-const MAX_IDLE: Duration = Duration::from_secs(300);
+const MAX_IDLE: Duration = Duration::from_mins(5);
 
 /// The most snapshots at once, and how long an unread one keeps its place when another needs it.
 const MAX_SNAPSHOTS: usize = 4;

@@ -21,7 +21,7 @@ use crate::store::replica_reads::Purpose;
 use crate::sys::Instant;
 
 /// How long a receipt is kept. Clients give up a call well before that, and so does a round that began before it.
-const RECEIPT_LIFE: Duration = Duration::from_secs(60);
+const RECEIPT_LIFE: Duration = Duration::from_mins(1);
 
 /// The bytes that a reply needs for each key in addition to its value.
 const REPLY_OVERHEAD: usize = 32;

@@ -84,7 +84,7 @@ impl<'a> Matcher<'a> {
         budget::spend(lua, pattern.len())?;
         // In Lua 5.1, a zero byte ends a pattern.
         let pattern = &pattern[..memchr::memchr(0, pattern).unwrap_or(pattern.len())];
-        let mut rest = pattern.strip_prefix(b"^").unwrap_or(pattern);
+        let mut rest = pattern.trim_prefix(b"^");
         let is_anchored = rest.len() < pattern.len();
         let (mut items, mut captures) = (Vec::with_capacity(rest.len()), Vec::new());
         while !rest.is_empty() {

@@ -191,7 +191,7 @@ fn error_reply(call: &Call<'_>) -> Result<Value> {
         return tagged(call.lua, "err", "ERR wrong number or type of arguments");
     };
     let text = line(&text.as_bytes());
-    let text = text.strip_prefix('-').unwrap_or(&text);
+    let text = text.trim_prefix('-');
     let (code, message) = text.split_once(' ').unwrap_or(("ERR", text));
     let message = message.trim_matches(['\r', '\n']);
     tagged(call.lua, "err", format!("{code} {message}"))

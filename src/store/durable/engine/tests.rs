@@ -47,7 +47,7 @@ fn bytes_in(path: &Path) -> u64 {
 
 /// Reviews the files until they take less than a MiB.
 fn shrink(engine: &Fjall) {
-    let deadline = Instant::now() + Duration::from_secs(60);
+    let deadline = Instant::now() + Duration::from_mins(1);
     while bytes_in(&engine.path) >= 1 << 20 || engine.state.lock().reclaimer.is_running() {
         assert!(Instant::now() < deadline, "the space does not come back");
         let room = engine.room().unwrap();

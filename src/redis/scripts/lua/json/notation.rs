@@ -65,7 +65,7 @@ pub(super) fn number_length(text: &[u8]) -> usize {
 /// Returns true if `text` starts like `+1`, `01`, `0x1`, `inf` or `nan`, which C reads but JSON forbids.
 pub(super) fn is_invalid_number(text: &[u8]) -> bool {
     matches!(
-        text.strip_prefix(b"-").unwrap_or(text),
+        text.trim_prefix(b"-"),
         [b'+' | b'i' | b'I' | b'n' | b'N', ..] | [b'0', b'0'..=b'9' | b'x' | b'X', ..]
     )
 }
