@@ -93,22 +93,20 @@
 //!
 //! | purpose | modules |
 //! |---|---|
-//! | Calling a store | [`client`], [`bulk`], [`status`] |
-//! | Writing your own service | [`handler`], [`node`], [`endpoint`], [`membership`], [`http`], [`shutdown`] |
+//! | Calling a store | [`client`], [`status`] |
+//! | Writing your own service | [`handler`], [`node`], [`endpoint`], [`membership`], [`shutdown`] |
 //! | Embedding a store in a program | [`store`] |
-//! | Writing a command | [`cli`], [`discover`], [`plural`] |
+//! | Writing a command | [`cli`], [`plural`] |
 //! | Handling errors | [`error`], [`refusal`] |
 //! | Addresses, the ring and connections | [`location`], [`hash_ring`], [`rendezvous`], [`rpc`] |
 //! | Generated Thrift stubs | [`locator`], [`diststore`] |
 //!
-//! Everything that this documentation shows stays compatible in later releases. The generated stubs have a few
-//! exceptions, which [`guide::upgrades`] lists. Items that are hidden from the documentation are public only
-//! for this crate's own tests and commands, and they may change.
+//! What the README, the guide and the examples show stays compatible. [`guide::upgrades`] lists each exception.
 //!
 //! # Limits and security
 //!
-//! A node limits its connections and messages ([`rpc::limits`]), its keys, values and memory
-//! ([`store::limits`]), and the number of members ([`membership::config`]). It writes nothing to disk unless
+//! A node limits its connections and messages ([`rpc::limits`]), and its keys, values and memory
+//! ([`store::limits`]). It writes nothing to disk unless
 //! you give its store a data directory ([`store::Directory`]).
 //!
 //! Without a TLS [identity](rpc::tls::identity), anyone who can connect to a node can call almost every method.
@@ -121,6 +119,7 @@
 //!
 //! | layer | what it does |
 //! |---|---|
+//! | `testing` | Shows internals to this crate's own tests. |
 //! | `programs` | Implements the commands, which the files in `bin` call. |
 //! | `redis` | Serves the Redis port of a store node. |
 //! | `store`, `client` | Hold and replicate keys, and call a store. Neither uses the other. |
@@ -132,6 +131,8 @@
 //! | `hashing`, `base` | Decide which node owns a key, and define addresses, errors and small helpers. |
 //! | `sys`, `diststore`, `locator` | Wrap the operating system for the simulator, and hold the stubs from `gen`. |
 
+// What `testing` makes public needs no documentation for users.
+#![cfg_attr(feature = "testing", allow(missing_docs))]
 #![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
 
 mod auth;
@@ -148,14 +149,15 @@ pub mod node;
 pub mod programs;
 #[doc(hidden)]
 pub mod protocol;
-#[doc(hidden)]
-pub mod redis;
+mod redis;
 pub mod rpc;
 mod service;
 pub mod status;
 pub mod store;
+mod sys;
+#[cfg(feature = "testing")]
 #[doc(hidden)]
-pub mod sys;
+pub mod testing;
 
 #[path = "gen/diststore.rs"]
 #[allow(missing_docs, clippy::all)]
@@ -178,15 +180,11 @@ pub use {
 };
 
 // Programs import these modules from the top of the crate. Code inside the crate uses their full paths.
-#[doc(hidden)]
-pub use base::{parallel, retry};
 #[doc(inline)]
 pub use {
     base::{error, location, plural, refusal, shutdown},
-    client::bulk,
     hashing::{hash_ring, rendezvous},
     node::endpoint,
     programs::cli,
-    rpc::discover,
-    service::{handler, http},
+    service::handler,
 };

@@ -2,7 +2,7 @@
 //!
 //! Most applications should use [`RingClient`], which supports every operation and sends each call directly
 //! to the key's primary. [`StoreClient`] sends all calls through one node, and also works with legacy nodes
-//! (nodes that run the Python program of 2009). [`bulk`] imports key-value pairs from files and exports them to
+//! (nodes that run the Python program of 2009). `bulk` imports key-value pairs from files and exports them to
 //! files.
 //!
 //! # Failed writes
@@ -21,7 +21,7 @@
 //! may have taken effect even if `may_have_taken_effect` returns false. A [`Transaction`] takes effect as a whole or
 //! not at all.
 
-pub mod bulk;
+pub(crate) mod bulk;
 mod by_node;
 mod large_values;
 mod listing;
@@ -41,8 +41,7 @@ mod transaction;
 pub(crate) mod unwritten;
 mod values;
 mod watch;
-#[doc(hidden)]
-pub mod work;
+pub(crate) mod work;
 
 #[cfg(doc)]
 use crate::base::{error::Error, refusal::RefusalKind};

@@ -6,7 +6,7 @@
 //! reach only its peer, as with a forwarded port.
 //!
 //! The keys of a multi-key call are grouped into a few messages per primary. Concurrent calls from different
-//! threads are batched too ([`Batcher`]), so share one client between threads instead of creating several.
+//! threads are batched too (`Batcher`), so share one client between threads instead of creating several.
 
 use std::cell::Cell;
 use std::sync::Arc;

@@ -3,7 +3,7 @@
 //!
 //! The core of the protocol is a state machine that does no I/O. Its inputs are the time, the outcomes
 //! of calls, and incoming requests. Its outputs are events and calls to make. A driver owns the
-//! sockets, the clock and the lock (see [`Membership`]). A test can therefore run a thousand nodes in
+//! sockets, the clock and the lock (see `Membership`). A test can therefore run a thousand nodes in
 //! one thread and repeat the run from a random seed.
 //!
 //! # Records
@@ -70,11 +70,11 @@
 //!    a DOWN record. The member must return with a new generation, even if it only wants to leave.
 //!
 //! If a helper reaches the member in step 2 and another direct call gets no reply, only the direct link to
-//! the member is cut (see [`cut_links`](Membership::cut_links)). The service then calls the member through
+//! the member is cut (see `cut_links`). The service then calls the member through
 //! the helper, and the node probes the direct link every second.
 //!
 //! The driver also reports failed calls of the service that runs on the node (see
-//! [`report_unreachable`](Membership::report_unreachable)). The member is then probed immediately and
+//! `report_unreachable`). The member is then probed immediately and
 //! with shorter timeouts. If the process has exited, steps 1 to 4 take about 200 ms.
 //!
 //! # The grace period after a network partition
@@ -112,7 +112,7 @@
 //!
 //! | file | content |
 //! |---|---|
-//! | `core` | [`Membership`]: the state of one node, and its construction |
+//! | `core` | `Membership`: the state of one node, and its construction |
 //! | `core/inputs`, `core/queries` | the inputs that the driver passes in, and the read-only queries |
 //! | `core/schedule` | when a node gossips, probes and reconnects |
 //! | `core/calls` | how calls are made, and what an `exchange` contains |
@@ -126,26 +126,22 @@
 //! | `config` | all constants, with their units and reasons |
 //! | `core/timers` | deadlines, at most one for each location |
 
-mod action;
-pub mod config;
-mod core;
+pub(crate) mod action;
+pub(crate) mod config;
+pub(crate) mod core;
 mod event;
-pub mod gossip;
+pub(crate) mod gossip;
 mod member;
-mod table;
-pub mod tags;
+pub(crate) mod table;
+pub(crate) mod tags;
 
 pub use crate::base::rng::Rng;
-#[doc(hidden)]
-pub use action::{Action, Failure, Outcome, Reply, Request, Token};
-pub use config::Config;
-#[doc(hidden)]
-pub use core::merge::networks_fit;
-#[doc(hidden)]
-pub use core::{Contact, Membership, Now};
+pub(crate) use action::{Action, Failure, Outcome, Reply, Request};
+pub(crate) use config::Config;
+pub(crate) use core::merge::networks_fit;
+pub(crate) use core::{Membership, Now};
 pub use event::{Event, EventKind, RejectReason};
-pub use gossip::Gossip;
+pub(crate) use gossip::Gossip;
 pub use member::{Member, Status};
-#[doc(hidden)]
-pub use table::{MemberTable, Merge};
+pub(crate) use table::MemberTable;
 pub use tags::Tags;

@@ -24,7 +24,7 @@ impl Tags {
     ///
     /// # Errors
     /// Fails if a name is empty or contains `=`, if a name or value contains control characters, or if
-    /// the total size exceeds [`MAX_TAGS`] bytes.
+    /// the total size exceeds `MAX_TAGS` bytes.
     pub fn new(tags: BTreeMap<String, String>) -> Result<Tags, String> {
         for (name, value) in &tags {
             if name.is_empty() || name.contains('=') {

@@ -86,7 +86,10 @@ fn connect(location: &Location) -> io::Result<UnixDatagram> {
 fn name_of(location: &Location) -> io::Result<SocketAddr> {
     let name = format!("thrifty-p2p {location}");
     cfg_select! {
-        target_os = "linux" => std::os::linux::net::SocketAddrExt::from_abstract_name(name),
+        target_os = "linux" => {
+            use std::os::linux::net::SocketAddrExt;
+            SocketAddr::from_abstract_name(name)
+        }
         _ => Err(io::Error::new(ErrorKind::Unsupported, name)),
     }
 }

@@ -1,6 +1,6 @@
 //! [`Node`] is a member of a cluster. It knows all other members and the hash ring.
 //!
-//! The membership state machine ([`Membership`]) makes all decisions. The node passes it the time,
+//! The membership state machine (`Membership`) makes all decisions. The node passes it the time,
 //! makes the calls that it asks for, and keeps the ring up to date. A node uses these threads:
 //!
 //! * The **driver** wakes up when the state machine needs a tick, and starts the callers.

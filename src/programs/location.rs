@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use crate::locator::LocatorSyncProcessor;
 use crate::programs::cli;
-use crate::service::handler::PlainLocator;
+use crate::service::plain_locator::PlainLocator;
 
 /// Runs the command and returns its exit status.
 pub fn main() -> ExitCode {

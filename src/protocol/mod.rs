@@ -15,24 +15,24 @@
 
 pub(crate) mod collections;
 pub(crate) mod databases;
-pub mod features;
+pub(crate) mod features;
 pub(crate) mod forwarder;
 pub(crate) mod header;
 pub(crate) mod large;
-pub mod lifetime;
+pub(crate) mod lifetime;
 pub mod limits;
 pub(crate) mod lock_holder;
 pub mod placement;
-pub mod primary_clocks;
-pub mod request;
+pub(crate) mod primary_clocks;
+pub(crate) mod request;
 pub(crate) mod rights;
-pub mod scan;
-pub mod stripes;
-pub mod transactions;
-pub mod types;
-pub mod updates;
-pub mod versions;
-pub mod wire;
+pub(crate) mod scan;
+pub(crate) mod stripes;
+pub(crate) mod transactions;
+pub(crate) mod types;
+pub(crate) mod updates;
+pub(crate) mod versions;
+pub(crate) mod wire;
 pub(crate) mod write_queue;
 
 /// The number of the protocol between store nodes. Raise it for any change that other nodes cannot ignore.

@@ -25,7 +25,7 @@ mod recent;
 mod scripts;
 mod sentinel;
 mod state;
-mod wire;
+pub(crate) mod wire;
 mod workers;
 
 use std::io;
@@ -53,7 +53,6 @@ use crate::sys::{memory_limit, processors, thread};
 
 pub(crate) use self::state::password::Password;
 pub(crate) use self::state::service::{Pipelines, Settings, Transactions};
-pub use self::wire::request;
 
 /// The most event loops of a port.
 const MAX_LOOPS: usize = 8;

@@ -3,7 +3,7 @@
 //! A legacy node serves one connection until it is closed before it accepts the next, so an idle
 //! connection to a legacy node would lock out all other callers. For that reason `call` connects, makes
 //! the call and closes the connection. Only a caller that knows its peer is not a legacy node should
-//! keep connections open, with a [`Pool`](crate::rpc::pool::Pool).
+//! keep connections open, with a `Pool`.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -7,11 +7,11 @@
 //! There are four ways to call other nodes:
 //!
 //! * [`dialer`] opens a new connection for each call.
-//! * [`pool`] keeps connections open between calls.
-//! * [`fanout`] calls several peers at the same time.
-//! * [`batcher`] combines the calls of many threads to one peer.
+//! * `pool` keeps connections open between calls.
+//! * `fanout` calls several peers at the same time.
+//! * `batcher` combines the calls of many threads to one peer.
 //!
-//! An incoming call goes from `server` to [`dispatch`], and then to a [`FastPath`](dispatch::FastPath)
+//! An incoming call goes from `server` to `dispatch`, and then to a `FastPath`
 //! or to the generated processor. `dispatch` closes idle connections, and `server_state/eviction`
 //! chooses which connections to close when there are too many. At the lower levels, `message` limits
 //! the size and duration of messages, `stream` hides the difference between TCP and TLS, and `timed`
@@ -22,26 +22,24 @@
 //! `call_memory` makes large calls wait until the node has memory for them. `caller` tells a handler what its
 //! caller may do, and whether the caller has left. With `binary`, a fast path reads and writes messages in memory.
 //!
-//! [`discover`] finds peers on this host and behind a host name, and checks what they offer.
+//! `discover` finds peers on this host and behind a host name, and checks what they offer.
 
-#[doc(hidden)]
-pub mod batcher;
+pub(crate) mod batcher;
 pub(crate) mod binary;
 pub(crate) mod call_memory;
 pub(crate) mod caller;
 pub mod dialer;
-pub mod discover;
-pub mod dispatch;
-#[doc(hidden)]
-pub mod fanout;
+pub(crate) mod discover;
+pub(crate) mod dispatch;
+pub(crate) mod fanout;
 pub mod limits;
 mod lobby;
 pub(crate) mod message;
-pub mod method_times;
+pub(crate) mod method_times;
 pub(crate) mod polled;
-pub mod pool;
-pub mod responder;
-pub mod server;
+pub(crate) mod pool;
+pub(crate) mod responder;
+pub(crate) mod server;
 pub(crate) mod server_state;
 pub(crate) mod stats;
 pub(crate) mod stream;

@@ -119,13 +119,8 @@ impl Server {
     /// progress to finish, for at most [`ServerLimits::drain_timeout`].
     ///
     /// Handlers run on the thread of their connection and may block. Each connection handles one call
-    /// at a time.
-    pub fn run(self, processor: impl TProcessor + Send + Sync + 'static, methods: Methods) {
-        self.run_with_rules(processor, methods, Rules::default());
-    }
-
-    /// Works like [`run`](Server::run), but denies the calls that `rules` does not allow.
-    pub(crate) fn run_with_rules(
+    /// at a time. Calls that `rules` does not allow are denied.
+    pub(crate) fn run(
         self,
         processor: impl TProcessor + Send + Sync + 'static,
         methods: Methods,

@@ -65,7 +65,7 @@ use crate::node::{Node, Vitals};
 use crate::rpc::dispatch::FastPath;
 use crate::service::http::Source;
 
-pub use serve::{serve, serve_base};
+pub use serve::serve;
 
 /// Converts a list of service types into the form that [`BaseHandler::service_types`] returns.
 pub fn service_chain(types: &[&str]) -> Vec<String> {
@@ -120,6 +120,7 @@ pub trait BaseHandler: Send + Sync {
     /// Returns an optional handler that answers performance-critical calls of your own interface
     /// without the generated code. It must not handle oneway or local methods. Called once, before the
     /// server starts.
+    #[doc(hidden)]
     fn fast_path(&self) -> Option<Arc<dyn FastPath>> {
         None
     }
@@ -243,31 +244,4 @@ pub trait LocatorHandler: BaseHandler {
     /// Called once, on the thread of [`serve()`]. This is the place to stop any background threads that
     /// your calls depend on.
     fn stopped(&self) {}
-}
-
-/// A handler that implements only `locator.Locator`. The `location` command runs it.
-#[derive(Clone)]
-pub struct PlainLocator {
-    /// The node.
-    pub node: Node,
-}
-
-impl BaseHandler for PlainLocator {
-    fn endpoint(&self) -> &Endpoint {
-        self.node.endpoint()
-    }
-
-    fn service_types(&self) -> Vec<String> {
-        service_chain(&["locator.Base", "locator.Locator"])
-    }
-
-    fn debug(&self) {
-        self.node.debug();
-    }
-}
-
-impl LocatorHandler for PlainLocator {
-    fn node(&self) -> &Node {
-        &self.node
-    }
 }

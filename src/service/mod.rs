@@ -2,4 +2,5 @@
 //! port. The store is one such service, and users write their own.
 
 pub mod handler;
-pub mod http;
+pub(crate) mod http;
+pub(crate) mod plain_locator;

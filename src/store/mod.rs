@@ -70,46 +70,36 @@ pub(crate) mod access;
 pub(crate) mod bus;
 mod client_reads;
 mod cluster;
-#[doc(hidden)]
-pub mod consensus;
+pub(crate) mod consensus;
 pub(crate) mod container;
-#[doc(hidden)]
-pub mod dedup;
+pub(crate) mod dedup;
 mod directory_claim;
-#[doc(hidden)]
-pub mod durable;
+pub(crate) mod durable;
 mod eviction;
 mod intents;
 mod large_values;
 mod legacy;
 mod lineage;
-#[doc(hidden)]
-pub mod partitions;
-#[doc(hidden)]
-pub mod peer_wire;
-#[doc(hidden)]
-pub mod rebalance;
+pub(crate) mod partitions;
+pub(crate) mod peer_wire;
+pub(crate) mod rebalance;
 mod rebalance_driver;
 mod replica_reads;
-#[doc(hidden)]
-pub mod replicated_write;
-#[doc(hidden)]
-pub mod replication;
+pub(crate) mod replicated_write;
+pub(crate) mod replication;
 mod restart;
 mod state_file;
 mod storage;
 #[allow(clippy::module_inception)]
 pub mod store;
-#[doc(hidden)]
-pub mod table;
+pub(crate) mod table;
 mod threads;
 pub(crate) mod thrift_port;
 mod traffic;
 mod transactions;
 mod watching;
 pub(crate) mod work_memory;
-#[doc(hidden)]
-pub mod writing;
+pub(crate) mod writing;
 
 // What the methods of a store and of its clients take and return.
 #[doc(inline)]

@@ -36,6 +36,7 @@ pub(crate) use parking_lot::{ArcMutexGuard, MutexGuard, RawMutex};
 pub(crate) use poll::Event;
 pub(crate) use random::random_bits;
 pub(crate) use recycled::Recycled;
+#[cfg(feature = "testing")]
 pub use shares::Shares;
 pub(crate) use shares::{Share, ThreadPermit, shares};
 pub(crate) use usage::{anonymous_memory, machine_memory, resident_memory, system_and_user_time};

@@ -7,7 +7,7 @@ use std::thread;
 use std::time::Instant;
 
 use thrifty_p2p::location::Location;
-use thrifty_p2p::sys::simulated::net::Socket;
+use thrifty_p2p::testing::sys::simulated::net::Socket;
 
 use super::legacy_handler::{Handler, STORE};
 use super::network::{free_port, print_time, ring_of};

@@ -32,8 +32,8 @@ use thrifty_p2p::location::Location;
 use thrifty_p2p::locator::{
     self, BaseSyncHandler, LocatorSyncHandler, TBaseSyncClient, TLocatorSyncClient,
 };
-use thrifty_p2p::sys::simulated::net::{TcpListener, TcpStream};
-use thrifty_p2p::sys::simulated::thread;
+use thrifty_p2p::testing::sys::simulated::net::{TcpListener, TcpStream};
+use thrifty_p2p::testing::sys::simulated::thread;
 
 use super::later_methods::{later_locator_methods, later_store_methods, unknown};
 use super::legacy_messages::{connect, send_oneway, send_unknown_method};

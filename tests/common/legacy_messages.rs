@@ -10,7 +10,7 @@ use thrift::protocol::{
 use thrift::{ApplicationError, ApplicationErrorKind};
 use thrifty_p2p::location::Location;
 use thrifty_p2p::locator;
-use thrifty_p2p::sys::simulated::net::TcpStream;
+use thrifty_p2p::testing::sys::simulated::net::TcpStream;
 
 /// The original has no timeout of its own. Linux gives up after so long.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(127);

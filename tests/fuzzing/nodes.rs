@@ -17,15 +17,15 @@ use thrift::server::TProcessor;
 use thrifty_p2p::diststore::{StoreSyncHandler, StoreSyncProcessor};
 use thrifty_p2p::endpoint::{BindOptions, Endpoint};
 use thrifty_p2p::error::Error;
-use thrifty_p2p::handler::{BaseHandler, PlainLocator, serve};
+use thrifty_p2p::handler::{BaseHandler, serve};
 use thrifty_p2p::locator::{BaseSyncProcessor, LocatorSyncProcessor};
 use thrifty_p2p::node::Node;
-use thrifty_p2p::rpc::dispatch::{FastPath, Methods};
 use thrifty_p2p::rpc::limits::ServerLimits;
-use thrifty_p2p::rpc::server::{Server, ServerHandle};
 use thrifty_p2p::store::handler::{SERVICE, StoreHandler};
 use thrifty_p2p::store::limits::StoreLimits;
 use thrifty_p2p::store::store::Store;
+use thrifty_p2p::testing::PlainLocator;
+use thrifty_p2p::testing::rpc::{FastPath, Methods, Server, ServerHandle, run_server};
 
 use super::decoder::{Bytes, Coverage, Decoder, depth, kind, method, name_of, protocol};
 use super::seeds::CLUSTER;
@@ -347,7 +347,9 @@ impl Connections {
             local: Vec::new(),
             fast_path,
         };
-        let serving = Some(thread::spawn(move || server.run(processor, methods)));
+        let serving = Some(thread::spawn(move || {
+            run_server(server, processor, methods)
+        }));
         Connections {
             port,
             handle,

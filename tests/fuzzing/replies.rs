@@ -14,15 +14,17 @@ use thrifty_p2p::diststore::{self, StoreSyncClient, TStoreSyncClient, WriteId};
 use thrifty_p2p::error::Error;
 use thrifty_p2p::location::Location;
 use thrifty_p2p::locator::{self, TBaseSyncClient, TLocatorSyncClient};
-use thrifty_p2p::membership::{Config, Failure, Gossip, Membership, Now, Outcome, Reply, Request};
 use thrifty_p2p::protocol::placement::{Key, ProcessId};
-use thrifty_p2p::protocol::wire::from_read_result;
 use thrifty_p2p::rpc::dialer::{call, limits};
-use thrifty_p2p::store::dedup::transfer::from_recent_write;
 use thrifty_p2p::store::handler::SERVICE;
-use thrifty_p2p::store::peer_wire::from_page;
-use thrifty_p2p::store::rebalance::{MemberSnapshot, PlacementHistory, Rebalance, RebalanceStatus};
-use thrifty_p2p::store::table::Table;
+use thrifty_p2p::testing::membership::{
+    Config, Failure, Gossip, Membership, Now, Outcome, Reply, Request,
+};
+use thrifty_p2p::testing::protocol::from_read_result;
+use thrifty_p2p::testing::store::{
+    MemberSnapshot, PlacementHistory, Rebalance, RebalanceStatus, Table, from_page,
+    from_recent_write,
+};
 
 use super::decoder::{Coverage, Decoder, depth, kind, method, name_of};
 

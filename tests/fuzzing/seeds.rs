@@ -23,7 +23,7 @@ use thrifty_p2p::locator::{
 };
 use thrifty_p2p::protocol::PROTOCOL;
 use thrifty_p2p::protocol::placement;
-use thrifty_p2p::protocol::stripes::stripe_of;
+use thrifty_p2p::testing::protocol::stripe_of;
 
 use crate::common::large_list;
 

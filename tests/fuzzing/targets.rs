@@ -1,9 +1,9 @@
 //! The targets: all decoders of bytes from untrusted peers, with the code that uses the result.
 
-use thrifty_p2p::bulk::tsv::{BadLine, decode, encode, read_line};
 use thrifty_p2p::location::Location;
 use thrifty_p2p::locator;
-use thrifty_p2p::redis::request::{Parser, ProtocolError};
+use thrifty_p2p::testing::bulk::tsv::{BadLine, decode, encode};
+use thrifty_p2p::testing::{Parser, ProtocolError};
 
 use super::decoder::{Coverage, Decoder};
 use super::nodes::{base, joiner, locator, locator_connections, store, store_connections};
@@ -140,11 +140,11 @@ fn lines() -> Box<dyn Decoder> {
 }
 
 impl Decoder for Lines {
-    fn decode(&mut self, mut input: &[u8]) -> Coverage {
-        let (mut coverage, mut line, mut again) = (Coverage::default(), Vec::new(), Vec::new());
-        while read_line(&mut input, &mut line).expect("bytes in memory can be read") {
+    fn decode(&mut self, input: &[u8]) -> Coverage {
+        let (mut coverage, mut again) = (Coverage::default(), Vec::new());
+        for line in input.split_inclusive(|byte| *byte == b'\n') {
             coverage.depth = (coverage.depth + 1).min(64);
-            match decode(&line) {
+            match decode(line.trim_suffix(b"\n")) {
                 Ok((key, value, expires_at)) => {
                     again.clear();
                     encode(&key, &value, expires_at, &mut again);

@@ -16,9 +16,8 @@ use thrifty_p2p::location::Location;
 use thrifty_p2p::locator::{self, BaseSyncHandler, LocatorSyncHandler};
 use thrifty_p2p::locator::{TBaseSyncClient, TLocatorSyncClient};
 use thrifty_p2p::rpc::dialer::{Input, Output, call};
-use thrifty_p2p::rpc::dispatch::Methods;
 use thrifty_p2p::rpc::limits::ServerLimits;
-use thrifty_p2p::rpc::server::Server;
+use thrifty_p2p::testing::rpc::{Methods, Server, run_server};
 
 use crate::common::later_methods::{later_locator_methods, later_store_methods, unknown};
 
@@ -177,7 +176,7 @@ fn recorded_requests_get_the_recorded_replies() {
         oneway,
         ..Methods::default()
     };
-    let serving = thread::spawn(move || server.run(processor, methods));
+    let serving = thread::spawn(move || run_server(server, processor, methods));
 
     let rows = rows();
     let ping = rows.iter().find(|row| row.method == "ping").unwrap();

@@ -13,7 +13,8 @@ use thrift::protocol::{
     TSerializable, TStructIdentifier, TType,
 };
 use thrifty_p2p::locator;
-use thrifty_p2p::membership::{Config, Failure, Request, Status};
+use thrifty_p2p::membership::Status;
+use thrifty_p2p::testing::membership::{Config, Failure, Request};
 
 /// The sizes of the networks. The larger ones belong to the long tests.
 fn sizes() -> impl Iterator<Item = usize> {

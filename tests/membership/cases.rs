@@ -7,9 +7,8 @@ use std::time::Duration;
 use crate::simulator;
 use crate::simulator::{Id, Simulator, location, record};
 use thrifty_p2p::location::Location;
-use thrifty_p2p::membership::{
-    Config, Failure, Gossip, Member, Membership, Now, Reply, Request, Status, Tags,
-};
+use thrifty_p2p::membership::{Member, Status, Tags};
+use thrifty_p2p::testing::membership::{Config, Failure, Gossip, Membership, Now, Reply, Request};
 
 const fn millis(millis: u64) -> Duration {
     Duration::from_millis(millis)

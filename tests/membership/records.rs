@@ -6,9 +6,9 @@ use std::time::Duration;
 use proptest::prelude::*;
 use thrifty_p2p::location::Location;
 use thrifty_p2p::locator;
-use thrifty_p2p::membership::{
-    Config, EventKind, Gossip, Member, MemberTable, Membership, Merge, Now, Status, Tags, config,
-    gossip, tags::MAX_TAGS,
+use thrifty_p2p::membership::{EventKind, Member, Status, Tags};
+use thrifty_p2p::testing::membership::{
+    Config, Gossip, MAX_CALLS, MAX_RECORDS, MAX_TAGS, MemberTable, Membership, Merge, Now,
 };
 
 fn location(port: u16) -> Location {
@@ -304,7 +304,7 @@ fn malformed_wire_gossip_is_rejected_as_a_whole() {
     let good = locator::Gossip::from(&gossip_of(vec![own(&node(1_000))]));
     assert!(Gossip::try_from(good.clone()).is_ok());
     let record = locator::Member::from(&own(&node(1_000)));
-    let too_many = vec![record; gossip::MAX_RECORDS + 1];
+    let too_many = vec![record; MAX_RECORDS + 1];
     for bad in [
         locator::Gossip {
             sender: None,
@@ -419,7 +419,7 @@ fn a_node_continues_to_call_if_the_driver_never_reports_an_outcome() {
         calls += node.tick(now(time)).len();
     }
     // Each call is dropped after 10 s, and another one may be made.
-    let max = config::MAX_CALLS;
+    let max = MAX_CALLS;
     assert!(calls > 4 * max, "{calls} calls in a minute are too few");
     assert!(calls <= 7 * max, "{calls} calls in a minute are too many");
 }

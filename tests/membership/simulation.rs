@@ -10,7 +10,8 @@ use std::time::Duration;
 use crate::long::amount;
 use crate::simulator::churn::{Churn, End, FAULTS, Fault};
 use crate::simulator::{Simulator, location};
-use thrifty_p2p::membership::{Config, Gossip, Member};
+use thrifty_p2p::membership::Member;
+use thrifty_p2p::testing::membership::{Config, Gossip};
 
 /// How long faults occur in one run.
 const FAULTY: Duration = Duration::from_secs(30);

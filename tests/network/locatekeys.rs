@@ -13,10 +13,11 @@ use crate::local_methods::{FAR, NEAR, two_hosts};
 use serde_json::{Value, json};
 use tempfile::NamedTempFile;
 use thrifty_p2p::endpoint::BindOptions;
-use thrifty_p2p::handler::{PlainLocator, serve};
+use thrifty_p2p::handler::serve;
 use thrifty_p2p::location::Location;
 use thrifty_p2p::locator::LocatorSyncProcessor;
 use thrifty_p2p::node::Node;
+use thrifty_p2p::testing::PlainLocator;
 
 fn files() -> String {
     (0..1000).map(|number| format!("{number}.gz\n")).collect()

@@ -5,13 +5,14 @@ use std::thread::{self, JoinHandle};
 use crate::common::{SOON, eventually};
 use thrifty_p2p::endpoint::BindOptions;
 use thrifty_p2p::error::Error;
-use thrifty_p2p::handler::{PlainLocator, serve};
+use thrifty_p2p::handler::serve;
 use thrifty_p2p::location::Location;
 use thrifty_p2p::locator::{
     LocatorSyncClient, LocatorSyncProcessor, TBaseSyncClient, TLocatorSyncClient,
 };
 use thrifty_p2p::node::Node;
 use thrifty_p2p::rpc::dialer::call;
+use thrifty_p2p::testing::PlainLocator;
 
 type ServeThread = JoinHandle<Result<(), Error>>;
 

@@ -20,13 +20,15 @@ use thrift::transport::{
     TBufferedReadTransport, TBufferedWriteTransport, TIoChannel, TTlsClientChannel,
 };
 use thrifty_p2p::client::StoreClient;
-use thrifty_p2p::endpoint::{BindOptions, Endpoint};
+use thrifty_p2p::endpoint::BindOptions;
 use thrifty_p2p::error::Error;
-use thrifty_p2p::handler::{BaseHandler, serve_base};
-use thrifty_p2p::locator::{BaseSyncClient, BaseSyncProcessor, TBaseSyncClient};
+use thrifty_p2p::handler::serve;
+use thrifty_p2p::locator::{BaseSyncClient, LocatorSyncProcessor, TBaseSyncClient};
+use thrifty_p2p::node::Node;
 use thrifty_p2p::rpc::dialer::{Timeouts, call};
-use thrifty_p2p::rpc::pool::Pool;
 use thrifty_p2p::rpc::tls::provider;
+use thrifty_p2p::testing::PlainLocator;
+use thrifty_p2p::testing::rpc::Pool;
 
 /// Waits until the node logs that it has closed a connection for this reason, and checks that the
 /// line names the peer.
@@ -330,18 +332,6 @@ fn tls_needs_all_three_files_and_each_must_be_valid() {
     }
 }
 
-/// A service on `locator.Base` in this process.
-#[derive(Clone)]
-struct Service {
-    endpoint: Arc<Endpoint>,
-}
-
-impl BaseHandler for Service {
-    fn endpoint(&self) -> &Endpoint {
-        &self.endpoint
-    }
-}
-
 /// Calls `send` repeatedly until the peer closes the connection. Returns how long that takes.
 fn time_until_closed(stream: &mut TcpStream, mut send: impl FnMut(&mut TcpStream)) -> Duration {
     let began = Instant::now();
@@ -364,12 +354,10 @@ fn a_slow_handshake_closes_its_connection_and_delays_no_other() {
     let mut options = BindOptions::at(0..=0);
     options.identity = Some(certificates.identity("node"));
     options.limits.handshake_timeout = Duration::from_secs(2);
-    let endpoint = Arc::new(Endpoint::bind(&options).unwrap());
-    let location = endpoint.location().clone();
-    let service = Service {
-        endpoint: endpoint.clone(),
-    };
-    let serving = thread::spawn(move || serve_base(service, BaseSyncProcessor::new));
+    let node = Node::bind(&options, "locator.Locator").unwrap();
+    let location = node.location().clone();
+    let serving =
+        thread::spawn(move || serve(PlainLocator { node }, LocatorSyncProcessor::new, &[]));
     let mut silent = TcpStream::connect(location.name()).unwrap();
     let mut slow = TcpStream::connect(location.name()).unwrap();
     // The start of a long handshake message, whose other bytes arrive slowly.

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use thrifty_p2p::client::{Commit, StoreClient, Transaction};
 use thrifty_p2p::membership::Rng;
-use thrifty_p2p::sys::Instant;
+use thrifty_p2p::testing::sys::Instant;
 
 use self::serializable::Outcome;
 use super::resp::{Resp, encode, eval};

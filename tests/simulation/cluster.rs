@@ -17,7 +17,7 @@ use thrifty_p2p::locator::{Member, Status, TLocatorSyncClient};
 use thrifty_p2p::programs::storeserver;
 use thrifty_p2p::rpc::dialer::{Dialer, Input, Output};
 use thrifty_p2p::status::store::StoreStatus;
-use thrifty_p2p::sys::simulated::process;
+use thrifty_p2p::testing::sys::simulated::process;
 
 use crate::kernel::{
     self, Disk, Health, Host, Link, ProcessId, address_of, any, below, eventually, ms, sleep, up_to,

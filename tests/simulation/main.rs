@@ -2,7 +2,7 @@
 //!
 //! | module | what it is |
 //! |---|---|
-//! | `kernel` | threads, virtual time, clocks, disks and a network, behind `thrifty_p2p::sys` |
+//! | `kernel` | threads, virtual time, clocks, disks and a network, behind `thrifty_p2p::testing::sys` |
 //! | `rows` | a database in memory, which is faster than the real one |
 //! | `cluster` | hosts that run `storeserver`, and their faults |
 //! | `defect` | faults that leave a node running but hard to use |

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 
 use log::info;
-use thrifty_p2p::sys::simulated::net::TcpStream;
+use thrifty_p2p::testing::sys::simulated::net::TcpStream;
 
 use crate::kernel::{Host, address_of, any, below, eventually, ms, sleep, up_to};
 use crate::scenarios::redis::resp::Resp;

@@ -5,9 +5,9 @@ use std::io;
 use std::ops::RangeInclusive;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use thrifty_p2p::store::durable::engine::{Engine, OnStored};
-use thrifty_p2p::store::durable::room::Room;
-use thrifty_p2p::store::durable::row::{RowWrite, decode};
+use thrifty_p2p::testing::durable::engine::{Engine, OnStored};
+use thrifty_p2p::testing::durable::room::Room;
+use thrifty_p2p::testing::durable::row::{RowWrite, decode};
 
 use crate::kernel::{Disk, Health, below};
 

@@ -12,7 +12,7 @@ use std::{env, thread};
 
 use nix::sched::{CpuSet, sched_getaffinity, sched_setaffinity};
 use nix::unistd::Pid;
-use thrifty_p2p::parallel::parallel_map;
+use thrifty_p2p::testing::parallel_map;
 
 use crate::long::amount;
 use crate::{kernel, seeds, story};

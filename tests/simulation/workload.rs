@@ -12,10 +12,10 @@ use thrifty_p2p::client::StoreClient;
 use thrifty_p2p::client::ring::RingClient;
 use thrifty_p2p::error::Error;
 use thrifty_p2p::membership::Rng;
-use thrifty_p2p::parallel::parallel_map;
 use thrifty_p2p::protocol::placement::Key;
 use thrifty_p2p::rpc::dialer::Dialer;
-use thrifty_p2p::sys::simulated::net::TcpStream;
+use thrifty_p2p::testing::parallel_map;
+use thrifty_p2p::testing::sys::simulated::net::TcpStream;
 
 use crate::cluster::{Cluster, client, location};
 use crate::counters::Counters;

@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use crate::common::stores::Stores;
 use crate::common::{NodeProcess, SOON, command_path, eventually, run, run_with_input};
-use thrifty_p2p::bulk::tsv::{decode, encode};
 use thrifty_p2p::client::ring::RingClient;
 use thrifty_p2p::location::Location;
 use thrifty_p2p::store::limits::MAX_KEY;
+use thrifty_p2p::testing::bulk::tsv::{decode, encode};
 
 type Pairs = BTreeMap<Vec<u8>, Vec<u8>>;
 

@@ -9,8 +9,8 @@ use nix::unistd::Pid;
 
 use crate::common::stores::Stores;
 use crate::common::{command_path, ended};
-use thrifty_p2p::bulk::tsv::encode;
 use thrifty_p2p::client::ring::RingClient;
+use thrifty_p2p::testing::bulk::tsv::encode;
 
 /// As many as `storeload` writes at once into a quick store.
 const LINES: usize = 50_000;

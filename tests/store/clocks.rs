@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
 use thrifty_p2p::client::StoreClient;
-use thrifty_p2p::sys::unix_time;
+use thrifty_p2p::testing::sys::unix_time;
 
 use crate::common::network::free_port;
 use crate::common::stores::{SETTLE_TIMEOUT, Stores, settle, stats};

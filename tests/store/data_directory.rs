@@ -13,10 +13,9 @@ use crate::common::{NodeProcess, SOON, command_path, ended, eventually, run};
 use crate::durable::{Durable, put, value};
 use parking_lot::Mutex;
 use thrifty_p2p::protocol::placement::Key;
-use thrifty_p2p::protocol::versions::Entry;
-use thrifty_p2p::store::durable::directory::Directory;
-use thrifty_p2p::store::durable::engine::{Engine, Fjall, SyncMode};
-use thrifty_p2p::store::durable::row::{RowWrite, Stored};
+use thrifty_p2p::store::{Directory, Entry, SyncMode};
+use thrifty_p2p::testing::durable::engine::{Engine, Fjall};
+use thrifty_p2p::testing::durable::row::{RowWrite, Stored};
 
 /// Runs a node that must end at once, with status 4. Returns what it says.
 fn refused(data: &Path, options: &[&str]) -> String {

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use thrifty_p2p::client::StoreClient;
 use thrifty_p2p::protocol::placement::Key;
-use thrifty_p2p::protocol::versions::Entry;
-use thrifty_p2p::store::durable::engine::{Engine, Fjall, SyncMode};
-use thrifty_p2p::store::durable::row::RowWrite;
+use thrifty_p2p::store::{Entry, SyncMode};
+use thrifty_p2p::testing::durable::engine::{Engine, Fjall};
+use thrifty_p2p::testing::durable::row::RowWrite;
 
 use crate::common::http::{HTTP, get, http_of};
 use crate::common::stores::{Stores, settle, stats};

@@ -6,13 +6,13 @@ use std::process::{Command, Stdio};
 
 use crate::common::stores::Stores;
 use crate::common::{NodeProcess, SOON, command_path, ended, eventually, run, run_with_input};
-use thrifty_p2p::bulk::tsv::{decode_key, encode};
 use thrifty_p2p::client::StoreClient;
 use thrifty_p2p::client::ring::RingClient;
 use thrifty_p2p::diststore::{KeyPage, ListedKey};
 use thrifty_p2p::error::Error;
 use thrifty_p2p::protocol::placement::Key;
 use thrifty_p2p::store::limits::MAX_KEY;
+use thrifty_p2p::testing::bulk::tsv::{decode_key, encode};
 
 /// Keys with the sizes of their values.
 type Model = BTreeMap<Vec<u8>, i64>;

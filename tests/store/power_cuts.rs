@@ -22,11 +22,11 @@ use std::thread;
 
 use disk::Disk as CutDisk;
 use thrifty_p2p::protocol::placement::Key;
-use thrifty_p2p::protocol::versions::{Entry, Value};
-use thrifty_p2p::store::durable::committer::{Disk, PATIENCE};
-use thrifty_p2p::store::durable::engine::{Engine, Fjall, OnStored, SyncMode};
-use thrifty_p2p::store::durable::row::RowWrite;
-use thrifty_p2p::store::table::Table;
+use thrifty_p2p::store::{Entry, SyncMode, Value};
+use thrifty_p2p::testing::durable::committer::{Disk, PATIENCE};
+use thrifty_p2p::testing::durable::engine::{Engine, Fjall, OnStored};
+use thrifty_p2p::testing::durable::row::RowWrite;
+use thrifty_p2p::testing::store::Table;
 use trace::Event;
 
 use crate::common::skip;

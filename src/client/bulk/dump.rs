@@ -116,8 +116,11 @@ impl Encoder {
     }
 }
 
-/// Writes all pairs of a store to `output` in the [`tsv`] format, ordered by the positions of their keys on
-/// the ring. The order is unspecified if the client cannot reach all members. Blocks until all pairs are written.
+/// Writes the pairs whose keys start with `prefix` to `output`, ordered by the positions of their keys on the ring.
+/// The order is unspecified if the client cannot reach all members. Blocks until all pairs are written.
+///
+/// With a `snapshot`, the pairs are those of one instant. With `is_marked`, a begin marker and an end marker let a
+/// reader detect a truncated file.
 ///
 /// `progress` counts the exported keys. Its unit of work is the stripe, so its total should be
 /// [`STRIPES`].
@@ -125,40 +128,6 @@ impl Encoder {
 /// # Errors
 /// Returns [`Error::Output`] if writing to `output` fails. The dump also fails if the cluster does not settle
 /// within two minutes, or if some keys may be on the other side of a network partition.
-pub fn dump(client: &RingClient, output: impl Write, progress: &Progress) -> Result<(), Error> {
-    dump_as(
-        DumpFormat::Tsv,
-        false,
-        b"",
-        (client, None),
-        output,
-        progress,
-    )
-}
-
-/// Works like [`dump`], but writes the pairs as they were at one instant. It holds up the writes of all clients for
-/// less than a second.
-///
-/// # Errors
-/// Fails in the same cases as [`dump`], and if the members change meanwhile.
-pub fn dump_snapshot(
-    client: &RingClient,
-    output: impl Write,
-    progress: &Progress,
-) -> Result<(), Error> {
-    let snapshot = Snapshot::take(client)?;
-    dump_as(
-        DumpFormat::Tsv,
-        false,
-        b"",
-        (client, Some(&snapshot)),
-        output,
-        progress,
-    )
-}
-
-/// Works like [`dump`], but writes the given format, and only the keys that start with `prefix`. If `is_marked`
-/// is true, it also writes a begin marker and an end marker, which let a reader detect a truncated file.
 pub(crate) fn dump_as(
     format: DumpFormat,
     is_marked: bool,

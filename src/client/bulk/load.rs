@@ -7,7 +7,6 @@
 //! The write of a value that expires carries the remaining time to live, which the node counts from the moment it
 //! executes the write. Each load therefore makes the value expire slightly later.
 
-use std::io::BufRead;
 use std::mem;
 use std::time::Duration;
 
@@ -90,32 +89,6 @@ impl Line {
     pub fn size(&self) -> usize {
         self.key.len() + self.value.as_ref().map_or(0, |value| value.len()) + "\t\n".len()
     }
-}
-
-/// Writes every pair of a dump into the store, except for pairs that have already expired. Blocks until all
-/// pairs are stored, and then logs the warnings of [`Loaded::warn`]. `progress` counts the stored lines and
-/// their bytes.
-///
-/// # Errors
-/// Returns [`Stopped`] if a line is malformed or a write fails. All earlier lines have been stored, and it is
-/// safe to load the file again.
-pub fn load(client: &RingClient, input: impl BufRead, progress: &Progress) -> Result<(), Stopped> {
-    let loaded = load_quietly(client, input, progress)?;
-    loaded.warn();
-    Ok(())
-}
-
-/// Works like [`load`], but returns the warnings to the caller instead of logging them.
-///
-/// # Errors
-/// Fails in the same cases as [`load`].
-pub fn load_quietly(
-    client: &RingClient,
-    input: impl BufRead,
-    progress: &Progress,
-) -> Result<Loaded, Stopped> {
-    let mut writes = Writes::new(Pairs::of_dump(input), false);
-    store(client, &mut writes, progress).map(|()| writes.loaded())
 }
 
 /// Why [`store_lines`] has stopped.

@@ -1,6 +1,6 @@
 //! Reads key-value pairs from a file in any supported format, and explains what is wrong with bad lines.
 
-use std::io::{BufRead, Read};
+use std::io::Read;
 
 use super::attributes::{OtherFields, Refuted};
 use super::format::{BadRow, Format, Pair, ReadOptions};
@@ -46,14 +46,6 @@ pub(crate) struct Pairs<'a> {
 }
 
 impl<'a> Pairs<'a> {
-    /// Opens a file that is known to be a TSV dump, without detecting its format.
-    pub fn of_dump(input: impl BufRead + 'a) -> Pairs<'a> {
-        Pairs::new(
-            Lines::new(input),
-            Parser::TableReader(TableReader::of_dump().into()),
-        )
-    }
-
     fn new(lines: Lines<'a>, parser: Parser) -> Pairs<'a> {
         Pairs {
             lines,

@@ -12,7 +12,6 @@
 //! and an unknown escape.
 
 use std::borrow::Cow;
-use std::io::{self, BufRead, Read};
 
 use memchr::memmem;
 
@@ -169,20 +168,6 @@ pub fn decode_key(line: &[u8]) -> Result<Cow<'_, [u8]>, BadLine> {
     Ok(key)
 }
 
-/// Reads the next line into `line`, without its newline. Returns false at the end of the input.
-///
-/// The last line may lack its newline. Reads at most [`MAX_LINE`] + 1 bytes, and leaves the rest
-/// of a longer line unread.
-///
-/// # Errors
-/// Returns any error from reading `input`.
-pub fn read_line(input: &mut impl BufRead, line: &mut Vec<u8>) -> io::Result<bool> {
-    line.clear();
-    let read = input.take(MAX_LINE as u64 + 1).read_until(b'\n', line)?;
-    line.pop_if(|last| *last == b'\n');
-    Ok(read > 0)
-}
-
 pub(super) fn unescape(text: &[u8]) -> Result<Cow<'_, [u8]>, BadLine> {
     if memchr::memchr3(b'\\', b'\t', b'\r', text).is_none() {
         return Ok(text.into());
@@ -255,10 +240,9 @@ mod tests {
             for (key, value, expires_at) in &pairs {
                 encode(key, value, *expires_at, &mut lines);
             }
-            let (mut input, mut line) = (lines.as_slice(), Vec::new());
             let mut read = Vec::new();
-            while read_line(&mut input, &mut line).unwrap() {
-                let (key, value, expires_at) = decode(&line).unwrap();
+            for line in lines.split_inclusive(|byte| *byte == b'\n') {
+                let (key, value, expires_at) = decode(line.trim_suffix(b"\n")).unwrap();
                 read.push((key.into_owned(), value.into_owned(), expires_at));
             }
             prop_assert_eq!(read, pairs);
@@ -323,16 +307,12 @@ mod tests {
     }
 
     #[test]
-    fn a_line_that_is_too_long_is_not_read_to_its_end() {
+    fn a_line_that_is_too_long_is_refused() {
         let long = [vec![b'k'; MAX_KEY + 1], b"\tv".to_vec()].concat();
         assert_eq!(decode(&long), Err(BadLine::LongKey(MAX_KEY + 1)));
         let long = [b"k\t".to_vec(), vec![b'v'; MAX_VALUE + 1]].concat();
         assert_eq!(decode(&long), Err(BadLine::LongValue(MAX_VALUE + 1)));
 
-        let mut endless = io::BufReader::new(io::repeat(b'x'));
-        let mut line = Vec::new();
-        assert!(read_line(&mut endless, &mut line).unwrap());
-        assert_eq!(line.len(), MAX_LINE + 1);
-        assert_eq!(decode(&line), Err(BadLine::TooLong));
+        assert_eq!(decode(&vec![b'x'; MAX_LINE + 1]), Err(BadLine::TooLong));
     }
 }

@@ -24,6 +24,6 @@ mod worker;
 
 pub use self::backlog::Progress;
 pub use self::job::{Job, JobStatus};
-pub use self::record::{Record, State};
+pub use self::record::Record;
 pub use self::session::Session;
 pub use self::worker::{Outcome, Settings, Slot, Task, Worker};

@@ -10,6 +10,7 @@ use crate::membership::{Failure, config};
 
 impl Membership {
     /// Returns the location of this node.
+    #[cfg(feature = "testing")]
     pub fn me(&self) -> &Location {
         &self.me
     }

@@ -45,27 +45,28 @@ pub(crate) use arguments::{duration, lock_ttl};
 pub(crate) use exit::{
     Interruptible, cancel_timeout, end_with_reader, say_if_interrupted, undo_if_interrupted,
 };
-pub use exit::{Undo, keeps_waiting, undo_at_end};
+pub(crate) use exit::{Undo, keeps_waiting, undo_at_end};
 pub(crate) use help::after_help;
 pub(crate) use host::fit_to_threads;
-pub use limits::LimitOptions;
 pub(crate) use log::log_above;
 pub(crate) use memory::MemoryPlan;
 pub(crate) use names::read_names;
+pub(crate) use options::NodeOptions;
 pub(crate) use options::network_name;
-pub use options::{ClientOptions, NodeOptions, TlsOptions};
+pub use options::{ClientOptions, TlsOptions};
 pub(crate) use password::{decode as decode_password, print_password_hash};
 pub(crate) use redis::RedisOptions;
+pub use signals::end_on_signals;
 pub(crate) use signals::{
     abort_or_end_with_success, end_as_first_process, end_node_on_signals, end_while_starting,
     own_signals,
 };
-pub use signals::{end_on_signals, end_with_success, finish_early_on_signals};
+pub(crate) use signals::{end_with_success, finish_early_on_signals};
 pub(crate) use size::{size, size_in};
 pub(crate) use streams::{keep_streams_closed, open_file};
-pub use streams::{open, stdout};
+pub(crate) use streams::{open, stdout};
 pub(crate) use users::UserOptions;
-pub use watch::{View, watch};
+pub(crate) use watch::{View, watch};
 
 /// Builds the last paragraph of a client command's `--help`. The first argument describes the statuses below 2.
 /// The second is appended to the description of status 4, and may describe 5 and 6. A third describes those above 7.
@@ -101,19 +102,14 @@ macro_rules! node_statuses {
 }
 
 /// The `--help` paragraph about the exit statuses of a client command.
-pub const STATUSES: &str = client_statuses!("0 on success", "");
+pub(crate) const STATUSES: &str = client_statuses!("0 on success", "");
 
 /// The `--help` paragraph about the exit statuses of a command that reads keys.
-pub const KEY_STATUSES: &str = client_statuses!("0 on success; 1 if a key does not exist", "");
-
-/// The `--help` paragraph about the exit statuses of a command that makes conditional writes.
-pub const WRITE_STATUSES: &str = client_statuses!(
-    "0 on success",
-    " (the write may still take effect); 5 if the condition of --if-version or --if-absent was not met"
-);
+pub(crate) const KEY_STATUSES: &str =
+    client_statuses!("0 on success; 1 if a key does not exist", "");
 
 /// The `--help` paragraph about the exit statuses of a command that makes conditional deletions.
-pub const DELETE_STATUSES: &str = client_statuses!(
+pub(crate) const DELETE_STATUSES: &str = client_statuses!(
     "0 on success; 1 if a key does not exist",
     " (the deletion may still take effect); 5 if the condition of --if-version was not met"
 );
@@ -123,10 +119,10 @@ pub(crate) const LOAD_STATUSES: &str =
     client_statuses!("0 on success", " (some writes may still take effect)");
 
 /// The `--help` paragraphs about the signals and exit statuses of a node.
-pub const NODE_STATUSES: &str = node_statuses!("");
+pub(crate) const NODE_STATUSES: &str = node_statuses!("");
 
 /// The `--help` paragraphs about the signals and exit statuses of a store node.
-pub const STORE_STATUSES: &str =
+pub(crate) const STORE_STATUSES: &str =
     node_statuses!(", the node could not hand over its keys, or the data directory cannot be used");
 
 /// The exit status if a key does not exist.
@@ -139,7 +135,7 @@ const DIFFERS: u8 = 5;
 const DENIED: u8 = 7;
 
 /// The exit status if a call failed.
-pub const FAILED: u8 = 4;
+pub(crate) const FAILED: u8 = 4;
 
 /// The number of ports that a node tries, from 9900 upward. The legacy `location` command tries as many.
 const PORTS: u16 = 40;
@@ -149,7 +145,7 @@ const PORTS: u16 = 40;
 ///
 /// # Errors
 /// [`Error::Output`] if stdout is closed or cannot be written.
-pub fn print_parts(parts: &[&[u8]]) -> Result<bool, Error> {
+pub(crate) fn print_parts(parts: &[&[u8]]) -> Result<bool, Error> {
     let mut stdout = stdout()?;
     let written = parts.iter().try_for_each(|part| stdout.write_all(part));
     match written.and_then(|()| stdout.flush()) {
@@ -161,7 +157,7 @@ pub fn print_parts(parts: &[&[u8]]) -> Result<bool, Error> {
 /// Writes `parts` to stdout and flushes it. It is not an error if the reader has closed the pipe.
 ///
 /// # Errors
-/// As for [`print_parts`].
+/// As for `print_parts`.
 pub fn print(parts: &[&[u8]]) -> Result<(), Error> {
     print_parts(parts).map(drop)
 }
@@ -170,7 +166,7 @@ pub fn print(parts: &[&[u8]]) -> Result<(), Error> {
 ///
 /// # Errors
 /// As for [`print_parts`].
-pub fn print_status(is_json: bool, json: &Value, text: &str) -> Result<(), Error> {
+pub(crate) fn print_status(is_json: bool, json: &Value, text: &str) -> Result<(), Error> {
     match is_json {
         true => print(&[format!("{json:#}\n").as_bytes()]),
         false => print(&[text.as_bytes()]),
@@ -179,7 +175,7 @@ pub fn print_status(is_json: bool, json: &Value, text: &str) -> Result<(), Error
 
 /// Turns a broken-pipe error into success, because a reader such as `head` closes the pipe once it has read
 /// enough. Returns any other result unchanged.
-pub fn until_closed(written: Result<(), Error>) -> Result<(), Error> {
+pub(crate) fn until_closed(written: Result<(), Error>) -> Result<(), Error> {
     match written {
         Err(Error::Output(e)) if e.kind() == io::ErrorKind::BrokenPipe => Ok(()),
         written => written,
@@ -190,7 +186,7 @@ pub fn until_closed(written: Result<(), Error>) -> Result<(), Error> {
 ///
 /// # Errors
 /// [`Error::Io`] if the input cannot be read; [`Error::Usage`] if it has more than `max` bytes.
-pub fn read_value(input: impl Read, max: usize) -> Result<Vec<u8>, Error> {
+pub(crate) fn read_value(input: impl Read, max: usize) -> Result<Vec<u8>, Error> {
     let mut bytes = Vec::new();
     let mut input = input.take(max as u64 + 1);
     input.read_to_end(&mut bytes).map_err(Error::Io)?;
@@ -212,7 +208,7 @@ pub(crate) fn keys(arguments: Vec<OsString>, file: Option<PathBuf>) -> Result<Ve
 }
 
 /// Parses the options of a command, starts logging, runs `body` and returns the exit status. The options `O`
-/// must include [`NodeOptions`] or [`ClientOptions`].
+/// must include `NodeOptions` or [`ClientOptions`].
 ///
 /// A `quiet` command logs only warnings and errors, without a timestamp or level, unless `-v` or `RUST_LOG`
 /// asks for more.
@@ -305,7 +301,7 @@ where
 }
 
 /// Returns the exit status of a command that read or deleted `key`. Logs an error if the key does not exist.
-pub fn status_of_key(key: &[u8], is_found: bool) -> ExitCode {
+pub(crate) fn status_of_key(key: &[u8], is_found: bool) -> ExitCode {
     if is_found {
         return ExitCode::SUCCESS;
     }
@@ -334,7 +330,7 @@ pub(crate) fn warn_if_pattern(prefix: &[u8]) {
 }
 
 /// Returns the exit status of a conditional write to `key`. Logs an error if the condition was not met.
-pub fn status_of_condition(key: &[u8], result: Conditional) -> ExitCode {
+pub(crate) fn status_of_condition(key: &[u8], result: Conditional) -> ExitCode {
     let Conditional::Differs(version) = result else {
         return ExitCode::SUCCESS;
     };

@@ -1,6 +1,6 @@
 //! `storework`: runs a command once for each name in a list, spread over any number of machines.
 //!
-//! [`crate::client::work`] decides who runs which task. This module runs the tasks as processes:
+//! `crate::client::work` decides who runs which task. This module runs the tasks as processes:
 //!
 //! ```text
 //! storework          reads the list, calls the store and prints; it has a thread for each slot of `-j`

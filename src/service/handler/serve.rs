@@ -1,4 +1,4 @@
-//! [`serve()`] and [`serve_base()`] run a service until it is asked to stop.
+//! [`serve()`] runs a service until it is asked to stop.
 //!
 //! The log lines `Starting the server at …` and `done.` come from the original program, and must keep their
 //! wording.
@@ -48,34 +48,6 @@ const LOCATOR_RIGHTS: &[(Right<'static>, &str)] = &[
         "join remove add exchange tunnel health_probe health_examine health_verdict",
     ),
 ];
-
-/// Runs a service whose interface extends `locator.Base`. Blocks until its
-/// [`Shutdown`](crate::base::shutdown::Shutdown) is requested, for example by `die()`.
-///
-/// `processor` is the constructor of the generated processor, such as `MySyncProcessor::new`.
-///
-/// # Errors
-/// - [`Error::Bind`] if the endpoint is already being served.
-/// - [`Error::Io`] if a thread cannot be started.
-/// - [`Error::Usage`] if the endpoint has an HTTP address. HTTP is only available for cluster nodes.
-pub fn serve_base<H, P>(handler: H, processor: impl FnOnce(H) -> P) -> Result<(), Error>
-where
-    H: BaseHandler + Clone,
-    P: TProcessor + Send + Sync + 'static,
-{
-    let endpoint = handler.endpoint();
-    if endpoint.take_http_server().is_some() {
-        let reason =
-            "HTTP is only available for cluster nodes, and this service does not join a cluster";
-        return Err(Error::Usage(reason.into()));
-    }
-    while_serving(&handler, processor, None, || {
-        info!("Starting the server at {}...", endpoint.location());
-        endpoint.shutdown().wait();
-    })?;
-    info!("done.");
-    Ok(())
-}
 
 /// Runs a service whose interface extends `locator.Locator`. The node joins the cluster of the first of
 /// `peers` that replies, serves calls until its [`Shutdown`](crate::base::shutdown::Shutdown) is requested,
@@ -164,7 +136,7 @@ where
     follow_users_file(handler.endpoint(), node.cloned())?;
     let shutdown = handler.endpoint().shutdown().clone();
     let run = move || {
-        server.run_with_rules(processor, methods, rules);
+        server.run(processor, methods, rules);
         // The server also stops if it cannot start a thread. The service must then shut down.
         shutdown.request();
     };

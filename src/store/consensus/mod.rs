@@ -108,26 +108,19 @@
 //! `file` use threads, clocks, sockets or disks.
 
 mod agreement;
-mod configuration;
-mod core;
+pub(crate) mod configuration;
+pub(crate) mod core;
 mod driver;
 mod file;
-mod leases;
-mod paxos;
+pub(crate) mod leases;
+pub(crate) mod paxos;
 mod peer_reports;
 mod plan;
-mod report;
-mod state;
+pub(crate) mod report;
+pub(crate) mod state;
 mod wire;
 
-pub use self::core::Core;
 pub(super) use agreement::Agreement;
-pub use configuration::{
-    Configuration, ConfigurationId, ExitStatus, ExitStatuses, Voter, VotingMember,
-};
 pub(super) use driver::{Consensus, Host};
 pub(super) use file::PromiseFile;
-pub use leases::LEASE_MS;
-pub use paxos::{Ballot, PaxosState};
-pub use report::{Relayed, Report};
-pub use state::{LeaseStatus, LocalView, Promises};
+pub use state::{LeaseStatus, LocalView};

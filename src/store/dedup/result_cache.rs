@@ -19,7 +19,7 @@ use crate::protocol::types::ATTEMPT_LIFETIME_MS;
 use crate::sys::{Mutex, MutexGuard};
 
 pub use super::records::WriteStatus;
-pub use crate::protocol::request::{WriteId, WriteIds, WriteOutcome};
+pub use crate::protocol::request::{WriteId, WriteOutcome};
 
 /// The result of one write, in the form in which it is transferred to a new replica of its key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -5,4 +5,4 @@ mod lineage;
 mod rebalance;
 pub(crate) mod replicate;
 
-pub use self::entries::{decode_replicated, from_key_value, from_page, to_key_value};
+pub use self::entries::{decode_replicated, from_page};

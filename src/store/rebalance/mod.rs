@@ -120,4 +120,4 @@ pub use standing::Doubt;
 pub(crate) use standing::{Reason, Wait, waits_for};
 pub use state::{DEFAULT_REPLICAS, Rebalance};
 pub use ticket::WriteTicket;
-pub use transfer::{Pull, SharedKeys, TransferFilter};
+pub use transfer::Pull;

@@ -8,7 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::members::by_consensus;
 use crate::base::location::Location;
 use crate::protocol::placement::{Key, ProcessId};
-use crate::store::consensus::{Core, LocalView, Promises};
+use crate::store::consensus::core::Core;
+use crate::store::consensus::state::{LocalView, Promises};
 use crate::store::lineage::Lineage;
 use crate::store::rebalance::{
     Authority, DiskState, Liveness, MemberSnapshot, Rebalance, Reload, Saved,

@@ -14,7 +14,7 @@
 //!
 //! # Transitions
 //!
-//! [`KeyWrites::new`] starts in Writing. [`KeyWrites::replay`] and [`KeyWrites::unmet`] start in Replaying.
+//! [`KeyWrites::start`] starts in Writing. [`KeyWrites::replay`] and [`KeyWrites::unmet`] start in Replaying.
 //! The only change of state is from Writing to RollingBack. Events that the table omits change nothing.
 //!
 //! | state | event | effect |
@@ -114,18 +114,7 @@ enum State {
 
 impl KeyWrites {
     /// Starts new writes of `key`, which replace the entry `before`. The writes must be in the order of
-    /// their versions.
-    pub fn new(
-        key: Key<'_>,
-        ticket: WriteTicket,
-        before: Option<Entry>,
-        writes: Vec<PendingWrite>,
-    ) -> KeyWrites {
-        KeyWrites::start(key, ticket, before, writes.into(), None)
-    }
-
-    /// Works like [`new`](KeyWrites::new), but needs no allocation for a single write. `ttl` is the time to live
-    /// that the last write gives its value, in milliseconds.
+    /// their versions. `ttl` is the time to live that the last write gives its value, in milliseconds.
     pub(crate) fn start(
         key: Key<'_>,
         ticket: WriteTicket,

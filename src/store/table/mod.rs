@@ -197,6 +197,7 @@ impl Table {
     }
 
     /// Stores a replicated write as pending, unless the table has the same or a higher version.
+    #[cfg(test)]
     pub fn apply_replicated(&self, key: Key<'_>, entry: Entry) -> Applied {
         self.writer().swap_in_replicated(key, &entry).0
     }

@@ -26,7 +26,8 @@ impl TableWriter<'_> {
         applied == Applied::Kept
     }
 
-    /// Works like [`Table::apply_replicated`], but also returns the key's previous version, or 0 if it had none.
+    /// Stores a replicated write as pending, unless the table has the same or a higher version. Also returns the key's
+    /// previous version, or 0 if it had none.
     pub fn swap_in_replicated(&self, key: Key<'_>, entry: &Entry) -> (Applied, i64) {
         let shared = Row::share(key, entry);
         let mut row = Row::new(key, entry, shared.as_ref());

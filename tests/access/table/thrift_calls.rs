@@ -12,8 +12,8 @@ use thrifty_p2p::diststore::{
 use thrifty_p2p::locator::{Gossip, Location, Member, Status, TBaseSyncClient, TLocatorSyncClient};
 use thrifty_p2p::protocol::PROTOCOL;
 use thrifty_p2p::protocol::placement::Key;
-use thrifty_p2p::protocol::stripes::stripe_of;
 use thrifty_p2p::rpc::dialer::{Input, Output, Timeouts};
+use thrifty_p2p::testing::protocol::stripe_of;
 
 use crate::common::{NodeProcess, SOON, eventually, large_list};
 use crate::site::Site;

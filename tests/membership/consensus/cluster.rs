@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use thrifty_p2p::location::Location;
 use thrifty_p2p::membership::Rng;
 use thrifty_p2p::protocol::placement::ProcessId;
-use thrifty_p2p::store::consensus::{
+use thrifty_p2p::testing::consensus::{
     Configuration, ConfigurationId, Core, LeaseStatus, LocalView, Promises, Report,
 };
 

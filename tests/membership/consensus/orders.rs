@@ -4,7 +4,7 @@
 use std::collections::{BTreeSet, HashSet};
 
 use thrifty_p2p::protocol::placement::ProcessId;
-use thrifty_p2p::store::consensus::{
+use thrifty_p2p::testing::consensus::{
     Configuration, ExitStatus, ExitStatuses, PaxosState, Voter, VotingMember,
 };
 

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use thrifty_p2p::location::Location;
-use thrifty_p2p::membership::{Action, Failure, Gossip, Outcome, Reply, Request, Token, config};
+use thrifty_p2p::testing::membership::{
+    Action, CALL_TIMEOUT, Failure, Gossip, Outcome, PING_REQ_TIMEOUT, Reply, Request, Token,
+};
 
 use super::event_queue::{ProcessId, SimEvent};
 use super::{Id, Process, Simulator, wire_size};
@@ -50,7 +52,7 @@ impl Simulator {
         action: Action,
     ) {
         let token = action.token;
-        let timeout = (called_at + config::CALL_TIMEOUT).saturating_sub(self.clock);
+        let timeout = (called_at + CALL_TIMEOUT).saturating_sub(self.clock);
         let is_lost = self.network.loses(&mut self.rng);
         // Of a lost call, either the request or the reply is lost.
         let has_arrived = !is_lost || self.rng.below(2) == 0;
@@ -143,7 +145,7 @@ impl Simulator {
             let round_trip = self.network.delay(&mut self.rng) * 2;
             (Ok(Reply::PingReq(replies)), round_trip)
         } else {
-            (Ok(Reply::PingReq(false)), config::PING_REQ_TIMEOUT)
+            (Ok(Reply::PingReq(false)), PING_REQ_TIMEOUT)
         }
     }
 

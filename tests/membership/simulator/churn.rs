@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use thrifty_p2p::location::Location;
-use thrifty_p2p::membership::Config;
+use thrifty_p2p::testing::membership::Config;
 
 use super::{Id, Simulator};
 

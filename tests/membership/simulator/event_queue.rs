@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use thrifty_p2p::membership::{Action, Outcome, Token};
+use thrifty_p2p::testing::membership::{Action, Outcome, Token};
 
 use super::Id;
 use super::legacy::Oneway;

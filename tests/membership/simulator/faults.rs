@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use thrifty_p2p::location::Location;
-use thrifty_p2p::membership::Failure;
+use thrifty_p2p::testing::membership::Failure;
 
 use super::event_queue::SimEvent;
 use super::{Id, Process, Simulator};

@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use thrifty_p2p::location::Location;
-use thrifty_p2p::membership::{Event, EventKind, Member, Membership, Status, config};
+use thrifty_p2p::membership::{Event, EventKind, Member, Status};
+use thrifty_p2p::testing::membership::{MAX_CALLS, Membership};
 
 use super::{Id, Simulator};
 
@@ -199,7 +200,7 @@ fn check_limits(simulator: &Simulator, id: Id, node: &Membership) {
         "{tombstones} tombstones"
     );
     let calls = simulator.calls_in_flight(id);
-    assert!(calls <= config::MAX_CALLS, "{calls} calls in flight");
+    assert!(calls <= MAX_CALLS, "{calls} calls in flight");
 }
 
 fn pair(a: Id, b: Id) -> (Id, Id) {

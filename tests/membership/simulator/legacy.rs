@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use thrifty_p2p::location::Location;
-use thrifty_p2p::membership::{Failure, Outcome, Reply, Request};
+use thrifty_p2p::testing::membership::{Failure, Outcome, Reply, Request};
 
 use super::event_queue::SimEvent;
 use super::{Id, Process, Simulator};

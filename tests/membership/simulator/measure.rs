@@ -1,7 +1,8 @@
 //! The queries and measurements through which a test observes the simulation.
 
 use thrifty_p2p::location::Location;
-use thrifty_p2p::membership::{Member, Membership, Status};
+use thrifty_p2p::membership::{Member, Status};
+use thrifty_p2p::testing::membership::Membership;
 
 use super::{Id, Process, Simulator};
 

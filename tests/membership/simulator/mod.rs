@@ -26,7 +26,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use thrifty_p2p::location::Location;
-use thrifty_p2p::membership::{Config, Gossip, Membership, Now, Rng};
+use thrifty_p2p::membership::Rng;
+use thrifty_p2p::testing::membership::{Config, Gossip, Membership, Now};
 
 use event_queue::{EventQueue, ProcessId, SimEvent};
 use invariants::Invariants;

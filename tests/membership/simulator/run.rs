@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use thrifty_p2p::membership::{Action, Event, EventKind, Membership, Now};
+use thrifty_p2p::membership::{Event, EventKind};
+use thrifty_p2p::testing::membership::{Action, Membership, Now};
 
 use super::event_queue::{ProcessId, SimEvent};
 use super::invariants::removed_as_down;

@@ -1,7 +1,8 @@
 //! The size of messages in Thrift's binary protocol, in bytes.
 
 use thrifty_p2p::location::Location;
-use thrifty_p2p::membership::{Gossip, Member, Request};
+use thrifty_p2p::membership::Member;
+use thrifty_p2p::testing::membership::{Gossip, Request};
 
 /// A field's type and id, and a list's type and length.
 const FIELD: u64 = 3;

@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use nix::errno::Errno;
-use thrifty_p2p::sys::Shares;
-use thrifty_p2p::sys::simulated::kernel::{Kernel, SocketId, ThreadId};
+use thrifty_p2p::testing::sys::Shares;
+use thrifty_p2p::testing::sys::simulated::kernel::{Kernel, SocketId, ThreadId};
 
 use super::network::{Link, Network, address_of, host_of, method_of};
 use super::scheduler::{NOW, Wait, now};

@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
-use thrifty_p2p::sys::simulated::thread::sleep;
+use thrifty_p2p::testing::sys::simulated::thread::sleep;
 
 use super::chance::{below, ms, one_in, up_to};
 use super::scheduler::now;

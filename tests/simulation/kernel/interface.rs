@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use thrifty_p2p::sys::simulated::kernel::SocketId;
+use thrifty_p2p::testing::sys::simulated::kernel::SocketId;
 
 use super::network::Link;
 use super::scheduler::now;

@@ -15,9 +15,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use thrifty_p2p::membership::Rng;
-use thrifty_p2p::sys::simulated::kernel::KERNEL;
-use thrifty_p2p::sys::simulated::thread::Builder;
-pub use thrifty_p2p::sys::simulated::thread::sleep;
+use thrifty_p2p::testing::sys::simulated::kernel::KERNEL;
+use thrifty_p2p::testing::sys::simulated::thread::Builder;
+pub use thrifty_p2p::testing::sys::simulated::thread::sleep;
 
 pub use chance::{any, below, ms, one_in, up_to, with_own_stream, with_stream};
 pub use disk::{Disk, Health};

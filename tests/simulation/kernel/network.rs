@@ -10,7 +10,7 @@ use std::net::{IpAddr, Shutdown, SocketAddr};
 use std::time::Duration;
 
 use thrifty_p2p::membership::Rng;
-use thrifty_p2p::sys::simulated::kernel::SocketId;
+use thrifty_p2p::testing::sys::simulated::kernel::SocketId;
 
 use super::interface::{Direction, Interface, NetworkFault, Role};
 use super::scheduler::{Host, ProcessId, Scheduler, Timer, Wait};

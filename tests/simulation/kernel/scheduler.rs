@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use thrifty_p2p::membership::Rng;
-use thrifty_p2p::sys::Shares;
-use thrifty_p2p::sys::simulated::kernel::{SocketId, ThreadId};
+use thrifty_p2p::testing::sys::Shares;
+use thrifty_p2p::testing::sys::simulated::kernel::{SocketId, ThreadId};
 
 use super::processor::Processor;
 

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
 use thrifty_p2p::membership::Rng;
-use thrifty_p2p::sys::simulated::kernel::ThreadId;
+use thrifty_p2p::testing::sys::simulated::kernel::ThreadId;
 
 use super::disk::Disk;
 use super::network::Network;

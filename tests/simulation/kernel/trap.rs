@@ -3,7 +3,7 @@
 use std::sync::Mutex;
 use std::time::Duration;
 
-use thrifty_p2p::sys::simulated::kernel::ThreadId;
+use thrifty_p2p::testing::sys::simulated::kernel::ThreadId;
 
 use super::scheduler::{Host, Wait};
 use super::state::{block, me, state};

@@ -8,7 +8,7 @@ use thrifty_p2p::cli::ClientOptions;
 use thrifty_p2p::client::{Lock, RingClient, StoreClient};
 use thrifty_p2p::refusal::RefusalKind;
 use thrifty_p2p::rpc::dialer::Dialer;
-use thrifty_p2p::sys::simulated::thread;
+use thrifty_p2p::testing::sys::simulated::thread;
 
 use crate::cluster::{Cluster, location};
 use crate::kernel::Link::{Delays, DelaysCalls, Drops};

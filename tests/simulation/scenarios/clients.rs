@@ -4,9 +4,8 @@ use thrifty_p2p::client::ring::RingClient;
 use thrifty_p2p::error::Error;
 use thrifty_p2p::location::Location;
 use thrifty_p2p::rpc::dialer::Dialer;
-use thrifty_p2p::status::key::KeyStatus;
-use thrifty_p2p::status::network::{Agreement, NetworkStatus};
 use thrifty_p2p::status::store::StoreStatus;
+use thrifty_p2p::testing::status::{Agreement, KeyStatus, NetworkStatus};
 
 use crate::cluster::{Cluster, client, location, stats};
 use crate::judge::Judge;

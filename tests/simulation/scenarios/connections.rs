@@ -5,8 +5,8 @@ use std::io::{Read, Write};
 use thrifty_p2p::client::ring::RingClient;
 use thrifty_p2p::diststore::TStoreSyncClient;
 use thrifty_p2p::locator::TLocatorSyncClient;
-use thrifty_p2p::parallel::parallel_map;
-use thrifty_p2p::sys::simulated::net::TcpStream;
+use thrifty_p2p::testing::parallel_map;
+use thrifty_p2p::testing::sys::simulated::net::TcpStream;
 
 use crate::cluster::{Cluster, call, client, location};
 use crate::kernel::Link::{Delays, Drops, Prohibits};

@@ -5,8 +5,8 @@ use std::ops::Range;
 
 use thrifty_p2p::client::RingClient;
 use thrifty_p2p::diststore::TStoreSyncClient;
-use thrifty_p2p::parallel::parallel_map;
 use thrifty_p2p::refusal::RefusalKind;
+use thrifty_p2p::testing::parallel_map;
 
 use super::tombstones::mode;
 use crate::cluster::{Cluster, call, client, location, stats};

@@ -6,7 +6,7 @@ use std::io::Write;
 use thrifty_p2p::diststore::TStoreSyncClient;
 use thrifty_p2p::locator::{TBaseSyncClient, TLocatorSyncClient};
 use thrifty_p2p::refusal::RefusalKind;
-use thrifty_p2p::sys::simulated::net::TcpStream;
+use thrifty_p2p::testing::sys::simulated::net::TcpStream;
 
 use super::redis::connect;
 use super::redis::resp::Resp;

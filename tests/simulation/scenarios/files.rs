@@ -1,8 +1,7 @@
 //! Tests dumps, listings and loads, including during a rebalance and on a slow store.
 
-use thrifty_p2p::bulk::progress::Progress;
-use thrifty_p2p::bulk::{dump, load};
 use thrifty_p2p::client::ring::RingClient;
+use thrifty_p2p::testing::bulk;
 
 use crate::cluster::{Cluster, client, location};
 use crate::kernel::Link::DelaysCalls;
@@ -17,13 +16,13 @@ fn lines(value: &str) -> String {
 }
 
 fn load(ring: &RingClient, lines: &str) {
-    load::load(ring, lines.as_bytes(), &Progress::of(None)).unwrap();
+    bulk::load(ring, lines.as_bytes()).unwrap();
 }
 
 /// The sorted lines of a dump.
 fn dump(ring: &RingClient) -> String {
     let mut bytes = Vec::new();
-    dump::dump(ring, &mut bytes, &Progress::of(None)).unwrap();
+    bulk::dump(ring, &mut bytes).unwrap();
     let mut lines: Vec<_> = str::from_utf8(&bytes)
         .unwrap()
         .split_inclusive('\n')
@@ -128,7 +127,7 @@ fn a_load_names_a_line_that_was_cut_off_or_refused() {
             "(key 10) does not end with a newline"
         ));
         let input = lines("value") + "70\ttoo long\n";
-        let stopped = load::load(&ring, input.as_bytes(), &Progress::of(None));
+        let stopped = bulk::load(&ring, input.as_bytes());
         assert_eq!(stopped.unwrap_err().line, 61);
         load(&ring, "10\told\texpires=18");
         assert_eq!(dump(&ring), lines("value"));

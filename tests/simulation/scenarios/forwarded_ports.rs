@@ -5,12 +5,11 @@ use std::net::Shutdown;
 use std::sync::Arc;
 use std::time::Duration;
 
-use thrifty_p2p::bulk::progress::Progress;
-use thrifty_p2p::bulk::{dump, load};
 use thrifty_p2p::client::{RingClient, StoreClient};
 use thrifty_p2p::locator::TLocatorSyncClient;
-use thrifty_p2p::sys::simulated::net::{TcpStream, listen};
-use thrifty_p2p::sys::simulated::thread;
+use thrifty_p2p::testing::bulk;
+use thrifty_p2p::testing::sys::simulated::net::{TcpStream, listen};
+use thrifty_p2p::testing::sys::simulated::thread;
 
 use crate::cluster::{Cluster, call, location};
 use crate::kernel::Link::{Drops, Rejects};
@@ -67,14 +66,11 @@ fn every_operation_works_through_the_only_address_that_the_client_reaches() {
         forward(&[1, 2, 3]);
         cluster.spoil(&[kernel::host()], hidden, link);
         let start = now();
-        let (ring, progress) = (
-            RingClient::connect(&location(peer)).unwrap(),
-            Progress::of(None),
-        );
+        let ring = RingClient::connect(&location(peer)).unwrap();
         let pairs = lines("a") + "@db-k7q2x9vw4m/1/key\tin another database\n";
-        load::load(&ring, pairs.as_bytes(), &progress).unwrap();
+        bulk::load(&ring, pairs.as_bytes()).unwrap();
         let mut dumped = Vec::new();
-        dump::dump(&ring, &mut dumped, &progress).unwrap();
+        bulk::dump(&ring, &mut dumped).unwrap();
         assert_eq!(sorted(&dumped), pairs);
         assert_eq!(ring.count(b"1").unwrap(), 10);
         let page = ring.list(b"2", b"", 3).unwrap();
@@ -123,13 +119,10 @@ fn a_dump_that_loses_its_direct_links_halfway_has_every_key_once() {
 
     simulate(1, || {
         let (cluster, lines) = (Cluster::of(3, "--replicas 1"), lines(&"v".repeat(60_000)));
-        let (ring, progress) = (
-            RingClient::connect(&location(1)).unwrap(),
-            Progress::of(None),
-        );
-        load::load(&ring, lines.as_bytes(), &progress).unwrap();
+        let ring = RingClient::connect(&location(1)).unwrap();
+        bulk::load(&ring, lines.as_bytes()).unwrap();
         let mut output = Output(&cluster, Vec::new());
-        dump::dump(&ring, &mut output, &progress).unwrap();
+        bulk::dump(&ring, &mut output).unwrap();
         assert!(ring.primary(b"10").is_none(), "the dump had only one chunk");
         assert!(sorted(&output.1) == lines);
     });

@@ -4,9 +4,10 @@
 use std::sync::{Arc, OnceLock};
 
 use thrifty_p2p::endpoint::BindOptions;
-use thrifty_p2p::handler::{PlainLocator, serve};
+use thrifty_p2p::handler::serve;
 use thrifty_p2p::locator::LocatorSyncProcessor;
 use thrifty_p2p::node::Node;
+use thrifty_p2p::testing::PlainLocator;
 
 use crate::cluster::{Cluster, client, location, stats};
 use crate::defect::Defect;

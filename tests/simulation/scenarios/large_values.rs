@@ -4,10 +4,9 @@
 use std::io::Write as _;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-use thrifty_p2p::bulk::progress::Progress;
-use thrifty_p2p::bulk::{dump, load};
 use thrifty_p2p::client::ring::RingClient;
 use thrifty_p2p::diststore::{TStoreSyncClient, Write};
+use thrifty_p2p::testing::bulk;
 
 use super::redis::resp::{Resp, encode, eval};
 use super::redis::{OPTIONS, connect};
@@ -414,7 +413,7 @@ fn a_snapshot_needs_room_only_for_the_replaced_parts_of_a_large_value() {
             let dumps = together(2, |number| {
                 if number == 0 {
                     let mut lines = Vec::new();
-                    let result = dump::dump_snapshot(&ring, &mut lines, &Progress::of(None));
+                    let result = bulk::dump_snapshot(&ring, &mut lines);
                     return Some(result.map(|_| lines.escape_ascii().to_string()));
                 }
                 sleep(ms(300));
@@ -478,11 +477,11 @@ fn a_load_replaces_a_large_value_although_its_primary_dies_between_the_pieces() 
             RingClient::connect(&location(outsider)).unwrap(),
             Vec::new(),
         );
-        dump::dump(&ring, &mut lines, &Progress::of(None)).unwrap();
+        bulk::dump(&ring, &mut lines).unwrap();
         assert_eq!(call(primary, "LTRIM list 0 9"), "+OK");
         together(2, |number| {
             if number == 0 {
-                return load::load(&ring, &lines[..], &Progress::of(None)).unwrap();
+                return bulk::load(&ring, &lines[..]).unwrap();
             }
             next_call(["write_piece", "write_link"][seed as usize / 4 % 2]);
             sleep(up_to(5));

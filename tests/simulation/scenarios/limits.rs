@@ -5,7 +5,7 @@ use std::fmt::Debug;
 use thrifty_p2p::diststore::{self, TStoreSyncClient};
 use thrifty_p2p::error::Error;
 use thrifty_p2p::locator::TBaseSyncClient;
-use thrifty_p2p::parallel::parallel_map;
+use thrifty_p2p::testing::parallel_map;
 
 use super::original::their_keys;
 use crate::attempts::{attempt, write};

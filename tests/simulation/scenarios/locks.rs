@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use thrifty_p2p::client::{Lock, RingClient};
-use thrifty_p2p::parallel::parallel_map;
+use thrifty_p2p::testing::parallel_map;
 
 use crate::cluster::{Cluster, client, location};
 use crate::kernel::{

@@ -7,7 +7,7 @@ use thrifty_p2p::diststore::TStoreSyncClient;
 use thrifty_p2p::locator::TLocatorSyncClient;
 use thrifty_p2p::rpc::dialer::Dialer;
 use thrifty_p2p::status::store::StoreStatus;
-use thrifty_p2p::sys::simulated::net::listen;
+use thrifty_p2p::testing::sys::simulated::net::listen;
 
 use super::sides::HOUR;
 use super::tombstones::{A_MINUTE, bytes, delete_long_keys, holders, mode};

@@ -5,7 +5,7 @@ use std::io::{Read, Write};
 use thrifty_p2p::diststore::{Phase, StoreSyncClient};
 use thrifty_p2p::locator::TLocatorSyncClient;
 use thrifty_p2p::rpc::dialer::{Dialer, Timeouts};
-use thrifty_p2p::sys::simulated::net::TcpStream;
+use thrifty_p2p::testing::sys::simulated::net::TcpStream;
 
 use super::outages::verdict;
 use crate::cluster::{Cluster, client, location, stats};

@@ -9,8 +9,8 @@ pub mod transaction_workload;
 
 use std::io::Write;
 
-use thrifty_p2p::parallel::parallel_map;
-use thrifty_p2p::sys::simulated::net::TcpStream;
+use thrifty_p2p::testing::parallel_map;
+use thrifty_p2p::testing::sys::simulated::net::TcpStream;
 
 use self::resp::{Resp, encode};
 use crate::cluster::{Cluster, client};

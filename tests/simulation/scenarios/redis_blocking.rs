@@ -3,7 +3,7 @@
 use std::io::Write;
 use std::time::Duration;
 
-use thrifty_p2p::sys::simulated::net::TcpStream;
+use thrifty_p2p::testing::sys::simulated::net::TcpStream;
 
 use super::redis::resp::{Resp, encode};
 use super::redis::{OPTIONS, connect};

@@ -5,7 +5,7 @@ use std::net::Shutdown;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
-use thrifty_p2p::parallel::parallel_map;
+use thrifty_p2p::testing::parallel_map;
 
 use super::redis::resp::{Resp, encode};
 use super::redis::{OPTIONS, connect};

@@ -2,7 +2,7 @@
 
 use std::io::{self, Read, Write};
 
-use thrifty_p2p::sys::simulated::net::TcpStream;
+use thrifty_p2p::testing::sys::simulated::net::TcpStream;
 
 use super::redis::connect;
 use super::redis::order_workload::OrderWorkload;

@@ -3,7 +3,7 @@
 
 use thrifty_p2p::client::{Conditional, Versioned};
 use thrifty_p2p::diststore::{Copy, TStoreSyncClient, Write};
-use thrifty_p2p::protocol::versions::{next_version, written_at};
+use thrifty_p2p::testing::protocol::{next_version, written_at};
 
 use crate::attempts::{attempt, write};
 use crate::cluster::{call, client, location};

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use thrifty_p2p::diststore::{TStoreSyncClient, Write};
-use thrifty_p2p::parallel::parallel_map;
+use thrifty_p2p::testing::parallel_map;
 
 use super::updates::process;
 use crate::attempts::{attempt, write};

@@ -2,8 +2,8 @@
 
 use thrifty_p2p::client::ring::RingClient;
 use thrifty_p2p::diststore::TStoreSyncClient;
-use thrifty_p2p::parallel::parallel_map;
 use thrifty_p2p::protocol::placement::Key;
+use thrifty_p2p::testing::parallel_map;
 
 use crate::cluster::{call, client, location};
 use crate::judge::Judge;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use log::info;
 use thrifty_p2p::diststore::{Copy, Phase, TStoreSyncClient};
 use thrifty_p2p::locator::TLocatorSyncClient;
-use thrifty_p2p::protocol::versions::next_version;
+use thrifty_p2p::testing::protocol::next_version;
 
 use crate::cluster::{Cluster, call, client, location, stats};
 use crate::judge::{Judge, value_of};

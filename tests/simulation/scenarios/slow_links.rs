@@ -2,11 +2,10 @@
 
 use std::io::{Read, Write};
 
-use thrifty_p2p::bulk::dump::dump;
-use thrifty_p2p::bulk::progress::Progress;
 use thrifty_p2p::client::RingClient;
 use thrifty_p2p::protocol::placement::Key;
-use thrifty_p2p::sys::simulated::net::TcpStream;
+use thrifty_p2p::testing::bulk;
+use thrifty_p2p::testing::sys::simulated::net::TcpStream;
 
 use super::redis::connect;
 use super::redis::resp::Resp;
@@ -37,7 +36,7 @@ fn a_reply_may_take_longer_than_every_timeout_while_it_keeps_arriving() {
         assert!(ring.get(b"large").unwrap() == Some(value.clone()));
         assert!(client(1).get(b"large").unwrap() == Some(value));
         let (start, mut lines) = (now(), Vec::new());
-        dump(&ring, &mut lines, &Progress::of(None)).unwrap();
+        bulk::dump(&ring, &mut lines).unwrap();
         assert_eq!(lines.len(), "large\t\n".len() + MEGABYTE);
         assert!(now() - start < ms(40_000), "the value was sent twice");
     });

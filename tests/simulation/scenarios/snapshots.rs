@@ -4,9 +4,8 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use thrifty_p2p::client::RingClient;
-use thrifty_p2p::client::bulk::dump::dump_snapshot;
-use thrifty_p2p::client::bulk::progress::Progress;
 use thrifty_p2p::diststore::{self, SnapshotStep, TStoreSyncClient};
+use thrifty_p2p::testing::bulk;
 
 use super::redis::transaction_workload::Ledger;
 use super::redis_crowds::{cluster_of, together};
@@ -40,7 +39,7 @@ fn a_snapshot_holds_all_or_nothing_of_each_transaction() {
             for _ in 0..3 {
                 sleep(ms(200));
                 let mut dump = Vec::new();
-                dump_snapshot(&store, &mut dump, &Progress::of(None)).unwrap();
+                bulk::dump_snapshot(&store, &mut dump).unwrap();
                 let dump = String::from_utf8(dump).unwrap();
                 assert!(
                     !dump.contains("@db") && !dump.contains("\\x99"),
@@ -77,7 +76,7 @@ fn a_snapshot_is_lost_when_a_node_joins_although_it_leaves_again() {
         together(2, |number| {
             if number == 0 {
                 let mut dump = Vec::new();
-                let result = dump_snapshot(&store, &mut dump, &Progress::of(None));
+                let result = bulk::dump_snapshot(&store, &mut dump);
                 return assert!(
                     result.is_err() || !String::from_utf8(dump).unwrap().contains("new")
                 );
@@ -102,7 +101,7 @@ fn a_snapshot_does_not_wait_for_the_intents_of_a_host_that_has_died() {
         cluster.cut_power(1);
         sleep(ms(25_000));
         let (store, mut dump) = (RingClient::connect(&location(2)).unwrap(), Vec::new());
-        dump_snapshot(&store, &mut dump, &Progress::of(None)).unwrap();
+        bulk::dump_snapshot(&store, &mut dump).unwrap();
         assert_eq!(String::from_utf8(dump).unwrap().matches("\told").count(), 2);
     });
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use log::info;
 use thrifty_p2p::client::Conditional;
-use thrifty_p2p::parallel::parallel_map;
+use thrifty_p2p::testing::parallel_map;
 
 use crate::cluster::{Cluster, client, location, stats};
 use crate::judge::{Judge, bytes_of, value_of};

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use thrifty_p2p::diststore::{Copy, TStoreSyncClient};
-use thrifty_p2p::protocol::versions::{next_version, written_at};
+use thrifty_p2p::testing::protocol::{next_version, written_at};
 
 use crate::cluster::{Cluster, call, client, location, stats};
 use crate::defect::Defect;

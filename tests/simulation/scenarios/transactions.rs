@@ -9,7 +9,7 @@ use std::time::Duration;
 use thrifty_p2p::client::{Commit, RingClient, StoreClient, Transaction};
 use thrifty_p2p::diststore::{self, TStoreSyncClient};
 use thrifty_p2p::rpc::dialer::Dialer;
-use thrifty_p2p::sys::simulated::net::TcpStream;
+use thrifty_p2p::testing::sys::simulated::net::TcpStream;
 
 use super::redis::resp::{Resp, encode, eval};
 use super::redis::transaction_workload::Ledger;

@@ -4,9 +4,9 @@ use thrifty_p2p::client::Conditional::{Differs, Written};
 use thrifty_p2p::client::RingClient;
 use thrifty_p2p::diststore::{self as wire, TStoreSyncClient, Update, UpdateKind, WriteResult};
 use thrifty_p2p::error::Error;
-use thrifty_p2p::parallel::parallel_map;
-use thrifty_p2p::protocol::versions::{next_version, written_at};
 use thrifty_p2p::refusal::RefusalKind;
+use thrifty_p2p::testing::parallel_map;
+use thrifty_p2p::testing::protocol::{next_version, written_at};
 
 use super::original::Original;
 use crate::attempts::write;

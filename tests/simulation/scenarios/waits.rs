@@ -1,7 +1,7 @@
 //! Tests how long nodes and clients wait when a node hangs, leaves, or starts without a peer.
 
 use thrifty_p2p::client::ring::RingClient;
-use thrifty_p2p::parallel::parallel_map;
+use thrifty_p2p::testing::parallel_map;
 
 use crate::cluster::{Cluster, client, location};
 use crate::kernel::{any, ms, now, one_in, sleep, up_to, wait_for_call};

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use thrifty_p2p::client::RingClient;
-use thrifty_p2p::client::work::{Job, Outcome, Settings, Slot, Task, Worker};
 use thrifty_p2p::error::Error;
-use thrifty_p2p::sys::simulated::thread;
+use thrifty_p2p::testing::sys::simulated::thread;
+use thrifty_p2p::testing::work::{Job, Outcome, Settings, Slot, Task, Worker};
 
 use crate::cluster::{Cluster, client, location};
 use crate::kernel::{self, Host, Link, ProcessId, any, below, eventually, ms, now, sleep, up_to};

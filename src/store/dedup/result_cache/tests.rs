@@ -1,6 +1,7 @@
 //! Unit tests of the result cache.
 
 use super::*;
+use crate::protocol::request::WriteIds;
 
 const POINT: u32 = 7;
 
