@@ -375,9 +375,11 @@ impl Condition {
         let has_expired = held.is_some_and(|entry| entry.has_expired(unix_millis));
         let is_met = match self {
             Condition::Version(0) => !existed || has_expired,
+            // Mutation: `held.is_none()` → `!existed` fails `created_and_deleted_while_it_ran`.
             Condition::NoEntry => held.is_none(),
             Condition::Version(wanted)
             | Condition::Unchanged(wanted)
+            // Mutation: `wanted == version` → `true` fails `one_condition`.
             | Condition::Evictable(wanted) => wanted == version,
         };
         if is_met {

@@ -115,10 +115,13 @@ impl DirectoryClaim {
         answers.retain(|answer| *answer.gossip.network == self.network);
         check_protocols(node, &answers)?;
         let is_twin = |answer: &&Answer| answer.stats.as_ref().is_some_and(|it| self.is_in(it));
+        // Mutation: `answers.iter().find(is_twin)` → `answers.iter().find(is_twin).filter(|_| false)`
+        // fails `while_its_original_runs`.
         if let Some(twin) = answers.iter().find(is_twin) {
             return Err(self.already_runs_at(&twin.gossip.sender));
         }
         let checks = parallel_map(&answers, PARALLEL, |answer| {
+            // Mutation: `view.check_store_of(&answer.address)` → `Ok(())` fails `intact_disks_refuse`.
             view.check_store_of(&answer.address)
         });
         checks.into_iter().collect::<Result<(), Error>>()?;
@@ -203,6 +206,8 @@ impl DirectoryClaim {
                 Some((member.clone(), stats.ok()?))
             });
             for (member, stats) in answers.into_iter().flatten() {
+                // Mutation: `stats.node_age >= Some(age)` → `stats.node_age >= Some(age) && false`
+                // fails `starts_behind_a_partition`.
                 if self.is_in(&stats) && stats.node_age >= Some(age) {
                     return view.leave_because(self.already_runs_at(&member.location));
                 }

@@ -98,6 +98,8 @@ impl Restart {
                 self.dedup.recovered_writes.record(id, point, outcome, 0);
                 // The retry of an increment must be answered with the resulting number. A row does not say whether
                 // its write was an increment, so every value that is a number is recorded as such a result.
+                // Mutation: `stored.entry.value.as_deref().and_then(parse_number)` → `None`
+                // fails `gets_the_same_number`.
                 if let Some(number) = stored.entry.value.as_deref().and_then(parse_number) {
                     self.dedup
                         .record_sums(&[Sum { id, number }], outcome.version);
@@ -286,6 +288,8 @@ impl Restart {
         match (&must_reload, &wanted) {
             (Some(Reload::Refused(doubt)), _) => self.view.fail((*doubt).into()),
             (Some(Reload::All), _) => {
+                // Mutation: `self.view.rebalance().facts().absent_before_restore()` → `Vec::new()`
+                // fails `lost_its_network_before`.
                 let absent = self.view.rebalance().facts().absent_before_restore();
                 for member in absent {
                     self.view
@@ -384,6 +388,7 @@ impl Restart {
         // An entry that is moving to other nodes stays on disk until this node switches its reads to the new
         // placement. After a power failure before that switch, the cluster would restart with the old
         // placement and expect to find the entry here.
+        // Mutation: `has_switched` → `true` fails `moving_key_on_disk`.
         let may_remove = |key: Key<'_>| has_switched || current.owns(routing.me(), key, replicas);
         let proof = self.view.rebalance().proof();
         let proof = proof.expect("a data directory must not give way without a proof");
@@ -418,6 +423,7 @@ impl Restart {
         };
         // The saved state claims that this disk holds the keys of a placement, so those keys are flushed
         // first. Otherwise a restart after a power failure would trust a directory that lacks some of them.
+        // Mutation: `!self.storage.disk().sync()` → `self.storage.disk().sync() && false` fails `whose_sync_fails`.
         if !self.storage.disk().sync() {
             return false;
         }

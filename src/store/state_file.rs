@@ -76,6 +76,7 @@ impl StateFile {
         let create = || {
             let mut file = File::create(&new)?;
             file.write_all(&bytes)?;
+            // Mutation: `sync_all(&file)` → `Ok::<(), io::Error>(())` fails `from_most_of_its_disks`.
             sync_all(&file)
         };
         match create() {

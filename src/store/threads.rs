@@ -109,6 +109,7 @@ fn move_keys(store: &Store) {
         // The counter is read first, so that a change during this iteration ends the wait below at once.
         let changes = view.changes();
         // If this process crashes while it joins or rejoins, the next one can tell the members that it has exited.
+        // Mutation: `view.rebalance().record.has_unsaved_members()` → `false` fails `dies_while_it_rejoins`.
         let has_unsaved_members = view.rebalance().record.has_unsaved_members();
         if has_unsaved_members {
             view.save_lineage();
@@ -140,6 +141,7 @@ fn move_keys(store: &Store) {
             view.wait_for_change(changes, POLL_INTERVAL);
         } else {
             // After a restart, the directory offers imported keys only if its lineage mentions them.
+            // Mutation: `has_imported_keys` → `false` fails `a_directory_passes_on_the_keys`.
             if has_imported_keys && !view.save_lineage() {
                 return;
             }

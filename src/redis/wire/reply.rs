@@ -224,6 +224,7 @@ impl From<StoreError> for Reply {
             RefusalKind::NotANumber => return NOT_AN_INTEGER,
             RefusalKind::Overflow => return OVERFLOW,
             RefusalKind::OutcomeUnknown => "OUTCOMEUNKNOWN",
+            // Mutation: `"UNAVAILABLE"` → `"TRYAGAIN"` fails `resends_a_pipeline`.
             RefusalKind::Unavailable | RefusalKind::Aborted => "UNAVAILABLE",
             RefusalKind::OutOfSpace => "OOM",
             RefusalKind::Denied => "NOPERM",

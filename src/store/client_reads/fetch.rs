@@ -291,6 +291,8 @@ impl Fetcher {
                 let Some(entry) = entry else {
                     continue;
                 };
+                // Mutation: `submitted.insert((*key, entry.version))` → `submitted.insert((*key, 0))`
+                // fails `took_the_place`.
                 if entry.has_expired(now) && submitted.insert((*key, entry.version)) {
                     expired.push(key.bytes);
                 }
@@ -302,6 +304,7 @@ impl Fetcher {
                 found.find(|(key, entry)| hidden.check_entry(**key, entry.as_ref()).is_err())
             {
                 hidden.wait_for_entry(*key, entry.as_ref(), deadline)?;
+            // Mutation: `expired.is_empty()` → `true` fails `has_expired_is_not_read`.
             } else if expired.is_empty() && self.view.routing().returns == returns {
                 break;
             }

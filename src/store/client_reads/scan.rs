@@ -350,6 +350,7 @@ impl Scanner {
         // A node drops keys only after its placement has changed. If it is still settled in the same placement,
         // no key can have been dropped while the page was read.
         self.settled_in(placement_id)?;
+        // Mutation: `!pending.is_empty()` → `false` fails `a_listing_shows`.
         if !pending.is_empty() {
             // Whether these keys have a value is known only when their writes have ended. This node waits for
             // the writes before it refuses, so that the caller's next attempt can succeed.
@@ -396,6 +397,7 @@ impl Scanner {
     fn settled_in(&self, placement_id: u64) -> thrift::Result<Arc<Routing>> {
         let routing = self.view.routing().clone();
         // During a rebalance, a new primary may not have copied its keys yet, and the scan would miss them.
+        // Mutation: `routing.is_settled()` → `true` fails `still_lacks`.
         let is_settled = routing.is_settled() && routing.is_serving();
         let is_same = routing.current().id() == placement_id;
         if !is_settled || !is_same || !self.view.is_current(&routing) {

@@ -112,6 +112,7 @@ impl View {
         }
         // The other members cannot remove this node while its lease runs, so no write can have bypassed it.
         if routing.is_agreed() {
+            // Mutation: `self.agreement.has_lease(routing.me())` → `true` fails `is_no_lease`.
             return self.agreement.has_lease(routing.me())
                 && self.storage.disk().failure().is_none();
         }

@@ -35,6 +35,7 @@ impl Agreement {
         // A removed node joins again under a new generation, and the caller may have got `me` before that.
         // The caller's routing snapshot is then out of date, so the new lease must not let it serve.
         self.status.load().as_ref().is_some_and(|status| {
+            // Mutation: `self.now() < status.lease_until` → `status.lease_until > 0` fails `is_no_lease`.
             status.me.generation == me.generation && self.now() < status.lease_until
         })
     }

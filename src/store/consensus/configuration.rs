@@ -120,6 +120,7 @@ impl Configuration {
     /// needed for every decision, so two members keep a third vote even without a cluster size.
     pub(super) fn kept_votes(&self) -> usize {
         let is_pair = self.members.len() == 2 && self.members.iter().all(|it| it.is_durable);
+        // Mutation: `is_pair` → `false` fails `a_rebooted_member_makes`.
         let voters = self.cluster_size.max(if is_pair { 3 } else { 0 });
         voters.saturating_sub(self.members.len())
     }
@@ -127,6 +128,7 @@ impl Configuration {
     /// Returns true if the cluster size forbids a placement of this many nodes. The other voters could restart
     /// without them, and would lack their writes.
     pub(crate) fn is_too_few(&self, nodes: usize) -> bool {
+        // Mutation: `self.cluster_size > 0` → `false` fails `ordinary_outages`.
         self.cluster_size > 0 && 2 * nodes <= self.cluster_size.min(self.voters().count())
     }
 

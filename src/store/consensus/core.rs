@@ -350,6 +350,7 @@ impl Core {
             stays
                 || has_exited
                 || has_withdrawn
+                // Mutation: `!self.leases.has_unexpired_grant_to(now, member.voter)` → `true` fails `only_the_others`.
                 || !self.leases.has_unexpired_grant_to(now, member.voter)
         })
     }

@@ -180,6 +180,8 @@ impl Consensus {
         let is_other_era =
             |own: Arc<LeaseStatus>| own.configuration.id.founder != report.configuration_id.founder;
         if (report.configuration.is_some() || report.holds_store)
+            // Mutation: `self.agreement.lease_status().is_none_or(is_other_era)` → `false`
+            // fails `neither_writes_nor_votes`.
             && self.agreement.lease_status().is_none_or(is_other_era)
             && let Err(e) = self.host.check_store_of(&report.sender.node.location)
         {

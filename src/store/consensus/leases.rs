@@ -57,6 +57,8 @@ impl Leases {
     pub fn has_unexpired_grant_to(&self, now: u64, voter: Voter) -> bool {
         // A member without a grant in this epoch may still have one from an earlier epoch, or from before
         // this node restarted. No such grant can be newer than `since`.
+        // Mutation: `now < self.given.get(&voter).unwrap_or(&self.since) + GRANT_KEPT_MS`
+        // → `self.given.get(&voter).is_some_and(|at| now < *at + GRANT_KEPT_MS)` fails `only_the_others`.
         now < self.given.get(&voter).unwrap_or(&self.since) + GRANT_KEPT_MS
     }
 

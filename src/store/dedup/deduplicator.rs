@@ -114,6 +114,7 @@ impl Deduplicator {
         let mut asked = Vec::new();
         for request in writes {
             let key = request.key();
+            // Mutation: `self.may_be_known_elsewhere(key, request)` → `false` fails `still_joining`.
             if !self.may_be_known_elsewhere(key, request) {
                 continue;
             }
@@ -140,6 +141,7 @@ impl Deduplicator {
         match self.look_up(request) {
             // A peer reports a rollback or cannot confirm the result. This node may have missed the rollback,
             // so returning its own result could acknowledge a write that has no effect.
+            // Mutation: `is_disputed()` → `false` fails `know_of_a_rollback`.
             WriteStatus::Known(outcome) if !outcome.is_undone && is_disputed() => {
                 Some(WriteReply::Pending)
             }
@@ -147,9 +149,12 @@ impl Deduplicator {
                 // A replica caches the result while the write is still pending. Until the write commits, it
                 // can be rolled back or get a larger version, so the result is looked up again after the
                 // wait.
+                // Mutation: `self.lookup.wait_for_write(request.key(), outcome.version)` → `true`
+                // fails `only_the_next_primary`.
                 let is_committed = self.lookup.wait_for_write(request.key(), outcome.version);
                 if is_committed
                     && self.look_up(request) == WriteStatus::Known(outcome)
+                    // Mutation: `self.record_replayed(request, outcome)` → `true` fails `replayed_and_acknowledged`.
                     && self.record_replayed(request, outcome)
                 {
                     Some(reply_of(outcome))
@@ -160,6 +165,7 @@ impl Deduplicator {
             // Another attempt is running here, or may be running at a peer that has asked about this write.
             WriteStatus::Running | WriteStatus::AskedFor => Some(WriteReply::Pending),
             // The result may have been evicted, so executing the write could apply it a second time.
+            // Mutation: `Some(WriteReply::Pending)` → `None` fails `forgets_ids`.
             WriteStatus::Forgotten => Some(WriteReply::Pending),
             WriteStatus::Unknown => self.reply_without_local_result(request, peer_reply),
         }
@@ -188,6 +194,7 @@ impl Deduplicator {
                 // No running node knows the write. If it started before the cluster was restored from disk,
                 // an earlier attempt may have taken effect, and the restart may have lost its result.
                 let predates_restore = Some(request.started) <= *self.restored_at.lock();
+                // Mutation: `request.is_retry && predates_restore` → `false` fails `again_after_a_power_cut`.
                 if request.is_retry && predates_restore {
                     Some(WriteReply::Pending)
                 } else {
@@ -272,6 +279,7 @@ impl Deduplicator {
                 // replace the reply of a peer that reports a rollback or an attempt in progress.
                 let is_outranked = combined
                     .get(&id)
+                    // Mutation: `rank(known) > rank(&reply)` → `rank(known) < rank(&reply)` fails `know_of_a_rollback`.
                     .is_some_and(|known| rank(known) > rank(&reply));
                 if !is_outranked {
                     combined.insert(id, reply);
@@ -324,6 +332,7 @@ impl Deduplicator {
         // write would count as unknown and be executed again. The estimate therefore allows for the transit
         // time, and assumes the maximum age if the peer sent no age.
         let age = id.age.and_then(|age| u64::try_from(age).ok());
+        // Mutation: `age.unwrap_or(ATTEMPT_LIFETIME_MS)` → `ATTEMPT_LIFETIME_MS` fails `forgets_ids`.
         let started = now.saturating_sub(age.unwrap_or(ATTEMPT_LIFETIME_MS) + MAX_TRANSIT_MS);
         let id = id.into();
         match self.recent.recall_for_peer(id, started, now) {

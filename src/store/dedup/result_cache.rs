@@ -129,6 +129,7 @@ impl ResultCache {
             // A replica that was down may have missed the rollback of a write. If it kept its own result, it
             // would acknowledge a retry although the write has no effect.
             Some(WriteStatus::Known(own)) => {
+                // Mutation: `write.outcome.version > own.version` → `false` fails `know_of_a_rollback`.
                 write.outcome.is_undone && write.outcome.version > own.version
             }
             None | Some(WriteStatus::AskedFor) => true,
@@ -311,6 +312,7 @@ impl Shard {
     fn forget_if(&mut self, id: WriteId, status: WriteStatus) {
         if let Some((number, record)) = self.records.find(id)
             && record.status == status
+            // Mutation: `!record.is_confirmed` → `true` fails `source_has_confirmed`.
             && !record.is_confirmed
         {
             self.records.remove(number);

@@ -81,6 +81,7 @@ impl Deduplicator {
         let has_gap = !routing.is_settled()
             && (started()..routing.me().generation).contains(&written_at(held))
             && !routing.holds(key);
+        // Mutation: `has_gap` → `false` fails `does_not_vouch`.
         let replaces = if has_gap { Some(0) } else { replaces };
         Skipped::between(key, replaces, held, version)
     }
@@ -91,6 +92,7 @@ impl Deduplicator {
     /// The caller must not hold the lock on the pending writes of any coordinator, because this function
     /// takes each of those locks in turn.
     pub fn forget(&self, skipped: &[Skipped]) {
+        // Mutation: `!skipped.is_empty()` → `false` fails `has_skipped`.
         if !skipped.is_empty() {
             self.forget_pending(|write| {
                 skipped.iter().any(|range| {
@@ -109,6 +111,7 @@ impl Deduplicator {
         if let Some(held) = self.storage.table.look_up(key)
             && !held.is_committed
         {
+            // Mutation: `Skipped::between(key, Some(0), held.entry.version, version)` → `None` fails `does_not_vouch`.
             self.forget(Skipped::between(key, Some(0), held.entry.version, version).as_slice());
         }
     }
@@ -127,6 +130,7 @@ impl Deduplicator {
             // write had no effect, which is still true. It stays cached so that a delayed attempt is not
             // executed.
             if is_success(write.outcome) {
+                // Mutation: `ids_of(write.id, &write.sums)` → `ids_of(write.id, &[])` fails `are_all_made_by`.
                 for id in ids_of(write.id, &write.sums) {
                     self.recent.forget(id, write.outcome);
                 }

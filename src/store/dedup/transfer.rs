@@ -68,6 +68,8 @@ impl Deduplicator {
         if let Some(Ok(ago)) = page.restored_for.map(u64::try_from) {
             let ago = Duration::from_millis(ago.min(ATTEMPT_LIFETIME_MS));
             let at = Instant::now().checked_sub(ago);
+            // Mutation: `at.unwrap_or(self.view.started)` → `at.unwrap_or(self.view.started).max(self.view.started)`
+            // fails `restarts_soon_after_a_power_cut`.
             self.note_restore(at.unwrap_or(self.view.started));
         }
         for write in page.writes.unwrap_or_default() {
@@ -82,6 +84,7 @@ impl Deduplicator {
             } else {
                 &self.recent
             };
+            // Mutation: `cache.learn(&write, now)` → `()` fails `rolling_restart`.
             cache.learn(&write, now);
         }
     }
@@ -203,6 +206,8 @@ impl Deduplicator {
             for write in &writes {
                 // Accept the result only if the key still has the write's version. Otherwise the write may
                 // never have taken effect, and its result would wrongly tell a retry that it had succeeded.
+                // Mutation: `self.storage.table.has_version(write.point, write.outcome.version)` → `true`
+                // fails `have_replaced`.
                 if self
                     .storage
                     .table

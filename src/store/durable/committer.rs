@@ -406,6 +406,7 @@ impl Committer {
             }
             self.waiting.fetch_sub(taken.bytes as u64, Relaxed);
             let is_due = match self.sync {
+                // Mutation: `true` → `false` fails `disk_of_every_owner`.
                 SyncMode::Always => true,
                 SyncMode::Interval => sync_at.is_some_and(|at| at <= Instant::now()),
             };
@@ -444,10 +445,12 @@ impl Committer {
         let newest = |row_write: &RowWrite| (self.newest)(row_write.table_key());
         row_writes.retain(|row_write| row_write.row.is_some() || newest(row_write) == 0);
         row_writes.sort_by(|one, other| (&one.key, one.version).cmp(&(&other.key, other.version)));
+        // Mutation: `row_writes.reverse()` → `()` fails `several_writes_in_one_batch`.
         row_writes.reverse();
         row_writes.dedup_by(|one, last| one.key == last.key);
         let mut effective = Vec::with_capacity(row_writes.len());
         for row_write in row_writes {
+            // Mutation: `self.engine.has_newer(&row_write)?` → `true` fails `although_a_write`.
             if newest(&row_write) <= row_write.version || !self.engine.has_newer(&row_write)? {
                 effective.push(row_write);
             }

@@ -122,6 +122,7 @@ pub fn check(database: &Path, is_synced: bool) -> io::Result<bool> {
     }
     let synced = match is_synced {
         true => u64::MAX,
+        // Mutation: `SyncMark::read(database).unwrap_or(0)` → `0` fails `of_an_interval`.
         false => SyncMark::read(database).unwrap_or(0),
     };
     for (index, (_, path)) in journals.iter().enumerate() {

@@ -120,6 +120,7 @@ impl Directory {
         };
         // Save a new sync mode before anything is written in that mode. Recovery relies on the saved mode to
         // know which batches a power cut may have torn.
+        // Mutation: `written != sync` → `false` fails `another_sync_mode`.
         if let Some(state) = directory.state.as_ref().filter(|_| written != sync) {
             directory.save(state).map_err(failed)?;
         }

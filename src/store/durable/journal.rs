@@ -37,6 +37,7 @@ impl Journal {
     /// Makes all batches durable. Fjall has already synced every journal before the newest one.
     pub fn sync(&mut self, database: &Path) -> io::Result<()> {
         self.follow(database)?;
+        // Mutation: `sync_data(&self.0)` → `Ok(())` fails `a_torn_write`.
         sync_data(&self.0)
     }
 

@@ -131,8 +131,10 @@ impl NodeFile {
         let new = self.directory.join(NEW_STATE);
         let mut file = File::create(&new)?;
         file.write_all(&write_state(state, provenance, rows))?;
+        // Mutation: `sync_all(&file)` → `io::Result::Ok(())` fails `gone_on_alone`.
         sync_all(&file)?;
         fs::rename(&new, self.directory.join(STATE))?;
+        // Mutation: `sync_directory(&self.directory)` → `Ok(())` fails `gone_on_alone`.
         sync_directory(&self.directory)
     }
 }

@@ -74,6 +74,7 @@ impl CacheKeys {
     fn is_excluded(&self, row: &Row<'_>) -> bool {
         let key = row.key().bytes;
         let name = Database::of(key).map_or(key, |database| database.name(key));
+        // Mutation: `is_holder(row.value())` → `false` fails `ten_times_its_limit`.
         let is_lock = row.expires_at().is_some() && is_holder(row.value());
         is_lock
             || row.is_internal()

@@ -229,6 +229,7 @@ impl Evictor {
                 "only the keys of a cache may be evicted"
             );
             requests.push(WriteRequest {
+                // Mutation: `Some(Condition::Evictable(victim.version))` → `None` fails `written_after_it_was_chosen`.
                 condition: Some(Condition::Evictable(victim.version)),
                 ..WriteRequest::new((victim.key.into_vec(), None), id, CALL_TIMEOUT)
             });

@@ -147,6 +147,7 @@ impl Cleaner {
                 .resolver
                 .read_each(&part, Purpose::Value, deadline, |_, entry| {
                     is_needed |= Intent::of(entry.as_ref()).is_some_and(|it| it.round == round);
+                    // Mutation: `!is_needed` → `true` fails `record_is_not_used_again`.
                     cleared += usize::from(!is_needed);
                 });
         }

@@ -120,6 +120,7 @@ impl Resolver {
                     entries[index] = entry;
                     return;
                 };
+                // Mutation: `intent.round != held.round` → `true` fails `once_another_has_shown`.
                 if intent.round != held.round {
                     // The key has had this entry between the two rounds. So a busy key cannot starve its readers.
                     entries[index] = intent.old_entry(held.key.bytes);
@@ -255,6 +256,7 @@ impl Resolver {
             if number == Some(round.number) {
                 let is_final = was_only_side && self.is_only_side();
                 if is_final || self.rewrite(Step::Confirm, &key, entry, deadline)? {
+                    // Mutation: `Verdict::Committed` → `Verdict::Aborted` fails `dead_coordinator`.
                     return Ok(Some(Verdict::Committed));
                 }
             } else if number.is_none_or(|number| number > round.number) {

@@ -42,6 +42,7 @@ impl Gap {
 
     /// Returns true if enough members are lost to make up all replicas of a key.
     pub(crate) fn may_have_keys(&self, replicas: usize) -> bool {
+        // Mutation: `replicas.min(self.placement.members().len())` → `replicas` fails `joins_a_single_one`.
         !self.lost.is_empty() && self.lost.len() >= replicas.min(self.placement.members().len())
     }
 
@@ -59,6 +60,8 @@ impl Gap {
     /// That member need not have been a replica, because keys also move on the other side of a network partition.
     pub(crate) fn hides(&self, key: Key<'_>, entry: Option<&Entry>, replicas: usize) -> bool {
         let is_leftover = |it: &Entry| written_at(it.version) < self.noticed_at - DETECTION_MS;
+        // Mutation: `entry.is_none_or(is_leftover)` → `{ let _ = is_leftover; entry.is_none() }`
+        // fails `former_replicas_copy`.
         !self.awaited.is_empty() && entry.is_none_or(is_leftover) && self.contains(key, replicas)
     }
 

@@ -123,6 +123,7 @@ fn check_other_side(routing: &Routing) -> Result<(), StoreError> {
     let Some(replicas) = routing.replicas() else {
         return Ok(());
     };
+    // Mutation: `out_of_reach >= replicas` → `false` fails `large_other_side`.
     if out_of_reach >= replicas {
         return Err(RefusalKind::Unavailable.because(format!(
             "keys may be on the other side of a network partition, because this node cannot reach {} \

@@ -35,6 +35,7 @@ pub(super) fn check_entry(key: &[u8], version: i64) -> Result<(), DecodeError> {
     if !is_valid(version) {
         return Err(format!("{version} is not a valid version"));
     }
+    // Mutation: `key.len()` → `0` fails `no_disk_takes`.
     StoreLimits::default().check(key.len(), 0, 0, 0)
 }
 

@@ -110,6 +110,7 @@ impl Rebalance {
         let routing = &mut self.routing;
         routing.replace_list(history.placements);
         routing.read_placement = routing.placement(history.read_placement_id).cloned();
+        // Mutation: `routing.gaps = history.gaps` → `()` fails `gap_while_it_joins`.
         routing.gaps = history.gaps;
         self.switch_number = self.switch_number.max(history.switch_number);
         self.take_part_in_restore(history.restored);

@@ -52,6 +52,7 @@ struct Holders<'a> {
 
 impl Holders<'_> {
     fn have_every_key(&self) -> bool {
+        // Mutation: `self.missing.len() < self.replicas.min(self.members)` → `true` fails `most_members_do_not`.
         self.missing.len() < self.replicas.min(self.members)
     }
 
@@ -101,6 +102,7 @@ impl Facts<'_> {
         let needed = self.restored.map_or(size, |_| size / 2 + 1);
         if self.is_agreed() || size == 0 {
             Standing::Serve
+        // Mutation: `present < needed` → `false` fails `before_the_first_vote`.
         } else if present < needed && !self.is_size_overridden() {
             wait(Reason::Nodes { present, size }, [])
         } else {
@@ -110,6 +112,7 @@ impl Facts<'_> {
 
     fn standing_without_list(&self) -> Standing {
         let (holders, missing, absent) = (self.holders(), self.awaited_holders(), self.absent());
+        // Mutation: `it.have_every_key() && it.have_majority()` → `true` fails `serve_alone`.
         let is_complete = |it: &Holders<'_>| it.have_every_key() && it.have_majority();
         let is_complete = holders.as_ref().is_some_and(is_complete) || self.is_complete_by_vote();
         if !missing.is_empty() && !is_complete {
@@ -123,14 +126,18 @@ impl Facts<'_> {
             return Standing::Serve;
         }
         // Without a directory, the nodes at hand may all be new.
+        // Mutation: `absent.len() >= holders.as_ref().map_or(1, |it| it.replicas)` → `false`
+        // fails `majority_of_joiners`.
         if absent.len() >= holders.as_ref().map_or(1, |it| it.replicas) {
             return wait(Reason::Keys, absent);
         }
         let directories = self.all_saved().count();
+        // Mutation: `holders.is_none()` → `false` fails `only_by_force`.
         if directories > 0 && holders.is_none() && !self.is_any_forced() {
             return wait(Reason::FirstJoin, []);
         }
         let faulty = &self.participants.liveness.out_of_service;
+        // Mutation: `!faulty.is_empty()` → `false` fails `until_an_operator_decides`.
         if !faulty.is_empty() && !self.is_store_held() {
             return wait(Reason::OutOfService, faulty);
         }
@@ -172,6 +179,7 @@ impl Facts<'_> {
 
     fn holders(&self) -> Option<Holders<'_>> {
         // The cluster may be restarting with a new `--replicas`.
+        // Mutation: `disk.replicas` → `None` fails `restart_with_more_replicas`.
         let on_disk = self.disk.and_then(|disk| disk.replicas);
         let on_disk = on_disk.or_else(|| self.setting(|node| node.replicas));
         let (placement, replicas) = match (&self.read_placement, self.restored) {

@@ -89,6 +89,7 @@ impl DiskState {
         // still add the last writes that the other disks had not synced. Much later, the lineage decides.
         let is_in_time = restore.is_unfinished
             || (predates_restore && can_be_vetted && now - restore.at < LATECOMER_MS);
+        // Mutation: `is_up_to_date && is_in_time` → `true` fails `that_is_forced`.
         is_up_to_date && is_in_time
     }
 

@@ -168,6 +168,7 @@ impl Rebalance {
         // The remaining sources have skipped the keys that the gone node was supposed to send. The copy
         // must start again, so that the next replica of each such key sends it.
         if is_news {
+            // Mutation: `self.restart_transfer()` → `()` fails `leaving_node_that_dies`.
             self.restart_transfer();
             self.changes += 1;
             self.advance();
@@ -204,6 +205,7 @@ impl Rebalance {
     pub fn pulled(&mut self, attempt_id: AttemptId, source: &ProcessId, next: Option<Cursor>) {
         // The transfer may have restarted while the page was in flight. Accepting the old cursor would
         // skip keys that the new attempt needs, or even mark the source as complete.
+        // Mutation: `attempt_id == self.attempt.id` → `true` fails `a_last_page`.
         if attempt_id == self.attempt.id && self.phase == Phase::Drained {
             match next {
                 Some(cursor) => self.attempt.sources.insert(source.clone(), cursor),

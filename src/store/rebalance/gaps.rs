@@ -48,6 +48,7 @@ impl Facts<'_> {
             .lineages()
             .filter(|(_, lineage)| lineage.processes.iter().any(is_in_newest));
         let mut gaps = self.gaps_with(restoring.chain(self.witnesses()));
+        // Mutation: `gaps.extend(self.unseen_store())` → `()` fails `joins_a_single_one`.
         gaps.extend(self.unseen_store());
         // A forced restore awaits nobody. The option lasts as long as the process, but is meant only for its start.
         if newest.is_some() && self.is_any_forced() && self.witnesses().next().is_none() {
@@ -129,6 +130,7 @@ impl Facts<'_> {
     /// which it is assumed to have if this node has one.
     fn may_return(&self, node: &ProcessId) -> bool {
         let is_expected = self.participants.liveness.expected.contains(&node.location);
+        // Mutation: `self.disk.is_some()` → `false` fails `last_crashed_replica`.
         self.declared_gone().all(|gone| gone != node) && (self.disk.is_some() || is_expected)
     }
 

@@ -77,6 +77,7 @@ impl Facts<'_> {
         // A node that has restarted knows of its writes only from its lineage.
         for (node, theirs) in self.other_sides() {
             let mut unseen = theirs.writes_unseen_by(&self.record.lineage);
+            // Mutation: `unseen.any(|(term, _)| !self.knows(term.placement))` → `false` fails `while_a_rebooted_node`.
             if unseen.any(|(term, _)| !self.knows(term.placement)) {
                 nodes.push(node);
             }

@@ -54,6 +54,7 @@ impl Facts<'_> {
         gaps.retain(|gap| {
             let may_have_copies =
                 !disk.contents.lineage.shares(gap) && !self.has_forgotten_deletions_in(gap);
+            // Mutation: `gap.may_have_keys(replicas)` → `false` fails `owners_have_all_died`.
             (self.was_replica_in(gap) || may_have_copies) && gap.may_have_keys(replicas)
         });
         let is_new = |gap| !disk.reserve.iter().flatten().any(|it| it.covers(gap));

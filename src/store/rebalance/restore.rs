@@ -52,6 +52,7 @@ impl Facts<'_> {
         let last_start = |saved: &Saved| saved.members().map(|node| node.generation).max();
         let id = |saved: &Saved| saved.placement.as_ref().map(|it| it.id());
         let all = self.all_saved().filter(|saved| saved.placement.is_some());
+        // Mutation: `saved.switch_number` → `u64::MAX - saved.switch_number` fails `old_directories_wait`.
         all.max_by_key(|saved| (saved.switch_number, last_start(saved), id(saved)))
     }
 

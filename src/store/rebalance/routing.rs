@@ -213,6 +213,7 @@ impl Routing {
     /// Returns true if this node must stop, because a member is out of reach before the consensus has started. Nobody
     /// can be voted out yet, so no side of a partition may go on without the other.
     pub(crate) fn lacks_founder(&self) -> bool {
+        // Mutation: `!self.is_agreed()` → `false` fails `no_side_serves_in_a_partition_before`.
         self.stops_on_split() && !self.is_agreed() && !self.authority.awaited.is_empty()
     }
 
@@ -319,6 +320,8 @@ impl Routing {
     /// replicas one after another. That node hands out nothing until it is vetted, for which every member must have
     /// heard of it and restarted its phases. No member is settled then.
     pub(crate) fn reads_at_any_replica(&self) -> bool {
+        // Mutation: `self.is_serving()` → `true` fails `later_replica_that_was_paused`.
+        // Mutation: `self.is_settled()` → `true` fails `has_yet_to_copy`.
         self.is_settled() && self.is_serving()
     }
 
@@ -331,6 +334,7 @@ impl Routing {
             return ReadRoute::Unavailable;
         }
         // Reads must not use the current placement yet, because its replicas may still be copying the key.
+        // Mutation: `&self.read_placement` → `&*Box::leak(Box::new(Some(self.current().clone())))` fails `still_lacks`.
         let (Some(read), Some(factor)) = (&self.read_placement, self.replicas) else {
             return ReadRoute::Unavailable;
         };
@@ -379,6 +383,8 @@ impl Routing {
         // A listed placement receives every write, and this node keeps its keys until the rebalance settles. So
         // having been synced in it once is enough, whichever placement this node reads by itself. Having switched
         // to a later placement is not, because nobody may have copied the keys for the first placement of a list.
+        // Mutation: `self.synced.contains(&placement_id)`
+        // → `self.current().id() == placement_id && self.phase >= Phase::Synced` fails `only_some_members`.
         self.synced.contains(&placement_id)
     }
 
@@ -422,6 +428,7 @@ impl Routing {
             let may_write = !self.is_gone(primary) && !self.drained_peers.contains(primary);
             // Even if the previous primary's writes have ended, the key may have had yet another primary, in
             // a placement that this node never saw. This node must wait for that primary's writes too.
+            // Mutation: `self.has_unknown_writer` → `false` fails `has_never_had`.
             if may_write || self.has_unknown_writer {
                 return true;
             }
@@ -478,6 +485,8 @@ impl Routing {
             for owner in placement.owners(key, replicas) {
                 let has_write =
                     owner == write.sequence().coordinator() || write.acked_by.contains(owner);
+                // Mutation: `!has_write` → `!has_write && self.current().owns(owner, key, replicas)`
+                // fails `in_every_step`.
                 if !has_write && !self.is_gone(owner) {
                     visit(owner);
                 }

@@ -149,6 +149,7 @@ impl Rebalance {
     pub fn may_exit(&self) -> bool {
         let current = self.current();
         // A member that still reads by an older placement may read from this node or copy keys from it.
+        // Mutation: `self.all_have_reached(Phase::Switched)` → `true` fails `successor_has_died`.
         let is_handed_over = self.phase >= Phase::Drained && self.all_have_reached(Phase::Switched);
         !current.is_empty()
             && !current.contains(&self.me)

@@ -84,6 +84,7 @@ impl Rebalance {
         self.routing.has_returned = base.is_some_and(|base| base.holder != self.me);
         // Peers copy from this node as soon as it is drained. By then its table must contain the writes
         // that started earlier and the keys that it reloads from disk, or the peers would miss them.
+        // Mutation: `self.drain.is_done()` → `true` fails `two_primaries`.
         if self.phase == Phase::Installed && self.drain.is_done() && self.must_reload().is_none() {
             self.routing.phase = Phase::Drained;
         }
@@ -113,6 +114,7 @@ impl Rebalance {
         }
         // Leaving peers count too, because they serve clients until they exit.
         let has_switched = |node| self.has_reached(node, Phase::Switched);
+        // Mutation: `self.active_peers.iter().all(has_switched)` → `true` fails `in_every_step`.
         let all_switched = self.active_peers.iter().all(has_switched);
         // Settling drops keys and stops replication to the old placements, so it waits until no peer reads by
         // them. A minority must not forget the members that it cannot reach either.
@@ -121,6 +123,7 @@ impl Rebalance {
             self.routing.replace_list(vec![current.clone()]);
             // Replacing the list cleared `synced`. If a new placement arrives, peers that still read by
             // this placement need this node to keep answering.
+            // Mutation: `self.routing.synced.insert(current.id())` → `false` fails `joiner_dies_while`.
             self.routing.synced.insert(current.id());
             self.offers_all = false;
             self.record.update(|it| it.has_imported_keys = false);
@@ -191,15 +194,18 @@ impl Rebalance {
             (Phase::Drained, Phase::Synced) => {
                 // Every source must have sent its last page of keys. This node also waits for absent members
                 // that may hold a key's only replica, or reads by the new placement would not find that key.
+                // Mutation: `self.attempt.sources.is_empty()` → `true` fails `outlives_it`.
                 self.attempt.sources.is_empty()
                     && self.read_placement.is_some()
                     && !(self.is_agreed() && self.wait.is_some())
+                    // Mutation: `self.facts().is_outdated()` → `false` fails `until_an_operator_decides`.
                     && !self.facts().is_outdated()
                     && self.is_vetted
             }
             (Phase::Synced, Phase::Switched) => {
                 // All members must be synced, or a read could reach a member that lacks the key. A minority that
                 // saved a placement of its own could later restart from disk without waiting for the other members.
+                // Mutation: `self.all_have_reached(Phase::Synced)` → `true` fails `still_lacks`.
                 self.all_have_reached(Phase::Synced) && !self.lacks_founder()
             }
             _ => false,
@@ -210,6 +216,7 @@ impl Rebalance {
     fn may_have_unknown_placement(&self, node: &ProcessId) -> bool {
         let Some(status) = self.participants.status(node) else {
             // The peer has not reported its placements, so assume the worst of any member of the oldest placement.
+            // Mutation: `self.placements[0].contains(node)` → `false` fails `has_never_had`.
             return self.placements[0].contains(node);
         };
         // Skip the peer's placements up to the first one that this node also knows. The skipped placements

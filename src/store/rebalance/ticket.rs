@@ -37,6 +37,8 @@ impl Drain {
     pub fn is_done(&mut self) -> bool {
         // Until the new snapshot is published, a write can still start with the previous snapshot. A counter that
         // is zero may then rise again, so it must stay on the list.
+        // Mutation: `!self.is_published` → `{ self.counters.retain(|it| it.load(SeqCst) > 0); !self.is_published }`
+        // fails `just_before_its_placement`.
         if !self.is_published {
             return false;
         }

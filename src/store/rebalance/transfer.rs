@@ -109,6 +109,7 @@ impl SourceView {
     ) -> SourceView {
         // All sources use the puller's list of gone processes instead of their own, so that they agree on who
         // sends each key. If they disagreed, each could leave a key for another source to send.
+        // Mutation: `down.contains(node)` → `false` fails `leaving_node_that_dies`.
         let is_gone = |node: &ProcessId| node != me && down.contains(node);
         SourceView {
             me: placement.index_of(me),
@@ -205,6 +206,7 @@ impl Rebalance {
         // If the other members may have continued without this node, its keys may be stale.
         if self.reconfirmed_by.is_some()
             || self.participants.have_given_up
+            // Mutation: `self.facts().is_outdated()` → `false` fails `until_an_operator_decides`.
             || self.facts().is_outdated()
         {
             return None;

@@ -86,6 +86,7 @@ impl Contents {
         {
             return Standing::Merge;
         }
+        // Mutation: `Standing::Refuse(Doubt::OtherStore)` → `Standing::GiveWay(Proof::Seen)` fails `only_by_force`.
         Standing::Refuse(Doubt::OtherStore)
     }
 
@@ -104,6 +105,7 @@ impl Contents {
         let witnesses = evidence.witnesses.iter();
         let mut unseen = witnesses.flat_map(|witness| own.writes_unseen_by(witness));
         (own.has_imported_keys && !evidence.stops_on_split)
+            // Mutation: `!evidence.listed.contains(&term.placement)` → `false` fails `written_on_its_side`.
             || unseen.any(|(term, _)| !evidence.listed.contains(&term.placement))
     }
 

@@ -27,6 +27,7 @@ impl Facts<'_> {
         self.witnesses().find(|(node, witness)| {
             !self.is_fellow(&node.sender)
                 && !self.record.vetted_by.contains(&node.sender)
+                // Mutation: `self.may_have_values_deleted_by(witness)` → `false` fails `wakes_after_it_was_declared`.
                 && self.may_have_values_deleted_by(witness)
         })
     }
@@ -39,6 +40,7 @@ impl Facts<'_> {
             gaps.any(|gap| gap.may_have_keys(self.replicas.unwrap_or(1)) && !witness.shares(&gap));
         let mut terms = witness.terms.keys();
         terms.any(|id| own.has_missed_clearance(witness, *id))
+            // Mutation: `self.has_unsaved_switch()` → `false` fails `power_fails_during_its_switch`.
             || ((may_have_leftovers || self.has_unsaved_switch()) && witness.forgotten_before() > 0)
     }
 
@@ -56,6 +58,7 @@ impl Facts<'_> {
     pub(super) fn has_vetted_all(&self) -> bool {
         self.disk.is_none_or(|disk| disk.must_reload.is_none())
             && self.own.report.role != Role::Undecided
+            // Mutation: `self.knows_role_of(it)` → `true` fails `replica_is_still_settled`.
             && self.active_peers.iter().all(|it| self.knows_role_of(it))
             && self.next_witness().is_none()
     }

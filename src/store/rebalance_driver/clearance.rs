@@ -185,6 +185,7 @@ impl Clearance {
         }
         self.receiver
             .close_before(members.zip(finished.iter().copied()));
+        // Mutation: `self.may_have_leftovers()` → `false` fails `a_former_replica_that_is_slow`.
         if self.may_have_leftovers() {
             return Err(refused(
                 "this node has yet to drop the keys that have moved away",
@@ -243,6 +244,7 @@ impl Clearance {
     pub(super) fn leftover_causes(&self) -> LeftoverCauses {
         LeftoverCauses {
             rebalances: self.view.rebalance().attempt_id(),
+            // Mutation: `self.receiver.leftovers()` → `0` fails `a_former_replica_that_is_slow`.
             writes: self.receiver.leftovers(),
         }
     }

@@ -116,6 +116,7 @@ impl Handoff<'_> {
                 .wait
                 .as_ref()
                 .is_some_and(|it| it.reason.precedes_start())
+                // Mutation: `routing.read_placement().is_none()` → `false` fails `waits_for_more_disks`.
                 && routing.read_placement().is_none()
             {
                 return info!("skipping the handoff, because the store has not started yet");
@@ -196,6 +197,7 @@ impl Handoff<'_> {
         let awaited = routing.awaited(&[Reason::Majority]);
         let is_down = |at| self.view.node.is_down(at) || awaited.contains(at);
         let down = others.iter().filter(|node| is_down(&node.location));
+        // Mutation: `down.count()` → `0` fails `do_not_exit_with_success`.
         down.count() >= others.len().min(replicas - 1)
     }
 
@@ -260,6 +262,7 @@ impl Handoff<'_> {
             expected.extend(placement.members().map(|node| node.location.clone()));
         }
         let mut down = self.view.node.members();
+        // Mutation: `member.status == Status::Down` → `false` fails `do_not_exit_with_success`.
         down.retain(|member| member.status == Status::Down && !member.is_legacy());
         down.retain(|member| expected.contains(&member.location));
         if let Some(first) = down.first() {

@@ -214,13 +214,17 @@ impl Sweeper {
         for stripe in 0..STRIPES {
             let keep = |key: Key<'_>, tombstone: Option<Deletion>| {
                 // Nobody here has seen the value that a tombstone in a gap deletes, so vetting could not remove it.
+                // Mutation: `!routing.is_in_gap(key, None)` → `true` fails `has_never_had`.
                 let is_spent = tombstone.is_some_and(&is_obsolete) && !routing.is_in_gap(key, None);
+                // Mutation: `routing.is_current_replica(key)` → `routing.current().is_primary(routing.me(), key)`
+                // fails `outlives_it`.
                 let is_kept = !is_spent && routing.is_current_replica(key);
                 if is_kept {
                     return true;
                 }
                 tombstones += usize::from(tombstone.is_some());
                 if self.storage.disk().is_durable() {
+                    // Mutation: `removals.push(RowWrite::remove(key))` → `()` fails `go_within_a_minute`.
                     removals.push(RowWrite::remove(key));
                 }
                 false

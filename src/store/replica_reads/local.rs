@@ -122,6 +122,7 @@ impl LocalReads {
             return None;
         }
         let entry = match self.storage.table.look_up_with(key, copy) {
+            // Mutation: `!held.is_committed` → `false` fails `that_a_full_replica_refuses`.
             Some(held) if !held.is_committed => return None,
             held => held.map(|held| held.entry),
         };
@@ -136,6 +137,8 @@ impl LocalReads {
     /// This check comes last, because the thread may have been paused before it read the table. In that time the
     /// other members may have gone on without this node, or a key may have moved away.
     pub(super) fn confirm(&self, routing: &Routing) -> bool {
+        // Mutation: `self.view.is_current(routing)` → `true` fails `later_replica_that_was_paused`.
+        // Mutation: `self.view.is_latest(routing)` → `true` fails `that_is_being_replaced`.
         self.view.is_current(routing) && self.view.is_latest(routing)
     }
 
@@ -149,5 +152,6 @@ impl LocalReads {
 }
 
 fn is_settled_replica(routing: &Routing, key: Key<'_>) -> bool {
+    // Mutation: `routing.is_current_replica(key)` → `true` fails `answers_by_itself`.
     routing.reads_at_any_replica() && routing.is_current_replica(key)
 }

@@ -356,6 +356,7 @@ impl Lookup {
             // with the cluster, the other members may have committed writes without it.
             let may_answer = || {
                 let routing = self.view.routing();
+                // Mutation: `self.view.is_current(&routing)` → `true` fails `without_a_lease`.
                 self.view.is_current(&routing) && routing.may_answer(placement_id, *key)
             };
             if !may_answer() {
@@ -388,6 +389,7 @@ impl Lookup {
                 // A pending write may still be rolled back or lost, and a value that was read must not
                 // disappear. The table is read again after the wait, because the entry may have been
                 // replaced.
+                // Mutation: `!held.is_committed` → `false` fails `not_read_before_all`.
                 Some(held) if !held.is_committed => {
                     if !self.wait_for_write(key, held.entry.version) {
                         return None;
@@ -397,6 +399,7 @@ impl Lookup {
                     // Check after the read, because the entry may have become stale since the read was
                     // routed. This node may have dropped the key in a rebalance, or missed a rollback while
                     // it was down.
+                    // Mutation: `!may_answer()` → `false` fails `reader_that_was`.
                     if !may_answer() {
                         return None;
                     }

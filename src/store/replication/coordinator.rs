@@ -157,6 +157,7 @@ impl Coordinator {
         );
         // The coordinator is a replica too. If it committed before its own disk had the write, a power cut
         // could leave an acknowledged write on fewer disks than promised.
+        // Mutation: `self.storage.disk().wait(receipt)` → `true` fails `disk_of_every_owner`.
         let mut may_retry_soon = self.storage.disk().wait(receipt);
 
         let (mut out_of_step, mut newcomers) = (BTreeSet::new(), BTreeMap::<_, Vec<_>>::new());
@@ -167,6 +168,8 @@ impl Coordinator {
                 let writes = &mut executions[key.index].writes;
                 match failures.remove(&key.index) {
                     None => writes.add_ack(replica.clone(), key.version),
+                    // Mutation: `may_retry_soon = false` → `writes.add_ack(replica.clone(), key.version)`
+                    // fails `has_the_whole_value`.
                     Some(Failure::Unknown | Failure::Copying) => may_retry_soon = false,
                     Some(Failure::Newcomer) => newcomers
                         .entry(key.index)
@@ -278,6 +281,8 @@ impl Coordinator {
         // A node that has lost its lease or its contact with the cluster may already have been replaced.
         // It must check that itself, because a key may have no other replica to reject the write.
         let may_commit = |first: &Execution| {
+            // Mutation: `routing.may_commit(first.writes.ticket()) && self.view.is_current(&routing)` → `true`
+            // fails `at_its_only_owner`.
             routing.may_commit(first.writes.ticket()) && self.view.is_current(&routing)
         };
         if !complete.first().is_some_and(may_commit) {
@@ -324,12 +329,14 @@ impl Coordinator {
         execution.writes.on_own(execution.own_version);
         execution.drop_id_if_skipped(&self.dedup);
         let writes = &execution.writes;
+        // Mutation: `writes.are_replicated(routing)` → `true` fails `at_every_owner`.
         writes.are_replicated(routing) && !writes.is_superseded() && self.record(writes, routing)
     }
 
     /// Records new writes in the lineage before they commit. Returns false if that fails.
     fn record(&self, writes: &KeyWrites, routing: &Routing) -> bool {
         let version = writes.version();
+        // Mutation: `writes.are_from_clients() || routing.is_of_term(version)` → `false` fails `of_both_sides_survive`.
         let is_new = writes.are_from_clients() || routing.is_of_term(version);
         let is_tombstone = writes.writes().iter().all(|it| it.entry.is_tombstone());
         !is_new || routing.has_recorded(version, is_tombstone) || self.view.record_write(version)
@@ -414,6 +421,8 @@ impl Coordinator {
             // Only a replay (the resending of an existing entry) can lack an id, and no caller waits for it.
             for id in write.ids() {
                 if execution.is_cached {
+                    // Mutation: `self.dedup.recent.record(id, writes.key().point, write.outcome, now_ms)`
+                    // → `self.dedup.recent.abandon(id)` fails `by_its_primary`.
                     self.dedup
                         .recent
                         .record(id, writes.key().point, write.outcome, now_ms);

@@ -105,6 +105,7 @@ impl Execution {
     pub fn drop_id_if_skipped(&mut self, dedup: &Deduplicator) {
         if self.replay_of.is_some() {
             self.writes
+                // Mutation: `dedup.was_skipped(id, outcome)` → `false` fails `a_late_replay`.
                 .drop_id_if(|id, outcome| dedup.was_skipped(id, outcome));
         }
     }

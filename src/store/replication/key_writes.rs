@@ -150,10 +150,12 @@ impl KeyWrites {
             entry,
             // The replicas use `replaces` to find the older pending writes that this write has skipped. A
             // skipped write never takes effect, so the replicas must forget its cached result.
+            // Mutation: `pending.replaces` → `None` fails `a_replay_skips`.
             replaces: pending.replaces,
             outcome: pending.outcome,
             // The dead primary may have acknowledged the write, so no replica may reject it for lack of room.
             must_keep: true,
+            // Mutation: `pending.sums` → `Vec::new()` fails `results_of_all_increments`.
             sums: pending.sums,
         };
         KeyWrites {
@@ -327,6 +329,7 @@ impl KeyWrites {
     ) -> bool {
         let is_safe = newcomers.len() == asked
             && routing.holds_up_rebalance(&self.ticket)
+            // Mutation: `routing.has_spare_copy(&self.ticket)` → `true` fails `is_on_two_disks`.
             && routing.has_spare_copy(&self.ticket);
         if is_safe {
             newcomers.into_iter().for_each(|it| self.ticket.add_ack(it));
@@ -367,6 +370,7 @@ impl KeyWrites {
                 // were resent with a larger version, both writes could succeed on the same condition.
                 // The replica gets the rollback too, and replies with its entry if that is committed. Without
                 // the entry, a restart of the write could get too small a version again.
+                // Mutation: `*is_conditional` → `false` fails `meets_a_larger`.
                 if *is_conditional {
                     self.begin_rollback(RefusalKind::Aborted.because(OVERTAKEN));
                     return;
@@ -407,6 +411,7 @@ impl KeyWrites {
                 }
             }
             State::RollingBack { .. } => (),
+            // Mutation: `is_overtaken` → `false` fails `node_that_replays_it`.
             State::Replaying { is_superseded, .. } => *is_superseded |= is_overtaken,
         }
     }
@@ -450,6 +455,7 @@ impl KeyWrites {
             write.replaces = None;
         }
         // The acknowledgements so far were for the old versions, so every replica must get the writes again.
+        // Mutation: `self.ticket.forget_acks()` → `()` fails `meets_a_larger`.
         self.ticket.forget_acks();
     }
 
@@ -470,6 +476,7 @@ impl KeyWrites {
         // cancelled writes at every replica, but never replaces a later write.
         let entry = Entry {
             version: rollback_of(self.version()),
+            // Mutation: `before.value` → `None` fails `was_given_up`.
             value: before.value,
         };
         // Each write keeps its id, so that the replicas replace its cached result with "rolled back".
@@ -484,6 +491,7 @@ impl KeyWrites {
         }
         // The replicas that have acknowledged so far hold the cancelled writes. Without the rollback they
         // would treat those writes as committed.
+        // Mutation: `self.ticket.forget_acks()` → `()` fails `was_given_up`.
         self.ticket.forget_acks();
         self.state = State::RollingBack {
             reason,
@@ -517,6 +525,7 @@ impl KeyWrites {
     /// Returns true if this is a replay and some replica has a newer version of the key.
     pub fn is_superseded(&self) -> bool {
         match &self.state {
+            // Mutation: `*is_superseded` → `false` fails `whose_rollback`.
             State::Replaying { is_superseded, .. } => *is_superseded,
             State::Writing { .. } | State::RollingBack { .. } => false,
         }

@@ -119,9 +119,11 @@ impl ReplicaReceiver {
         placement_id: u64,
         committed_before: i64,
     ) -> ReplicateResult {
+        // Mutation: `self.view.routing().is_gone(primary)` → `false` fails `after_the_death`.
         let is_fenced = || self.view.routing().is_gone(primary);
         // `pending.of` creates a list of pending writes for the sender if there is none. Checking the sender
         // first avoids creating lists for processes that were never members.
+        // Mutation: `self.view.routing().awaits_verdict` → `false` fails `neither_writes_nor_votes`.
         if is_fenced() || self.view.routing().awaits_verdict {
             return fenced_reply(self.view.routing().current().id());
         }
@@ -206,6 +208,7 @@ impl ReplicaReceiver {
         let is_recorded = unrecorded
             .into_iter()
             .all(|version| self.view.record_write(version));
+        // Mutation: `self.storage.disk().wait(receipt)` → `true` fails `disk_of_every_owner`.
         let is_durable = is_recorded && self.storage.disk().wait(receipt);
         // The placement is read again, so that the coordinator learns of a placement that was installed
         // while the writes were being stored, and sends the writes to the new replicas too.
@@ -350,6 +353,8 @@ impl ReplicaReceiver {
         call: &mut Call<'a>,
     ) -> Result<(), Box<Rejection>> {
         // Only a delayed message can have such a write, so nobody waits for the reply.
+        // Mutation: `Some(write.sequence) < call.pending.closed_before` → `false`
+        // fails `a_write_that_arrives_minutes_late`.
         if Some(write.sequence) < call.pending.closed_before {
             return Err(rejected(
                 RefusalKind::Invalid.because("the write has already been committed"),
@@ -365,6 +370,7 @@ impl ReplicaReceiver {
         };
         // The result of a rollback is cached even if a newer write makes this node reject the entry below.
         // Otherwise the cache would still report a success for the write that was rolled back.
+        // Mutation: `write.outcome.is_undone` → `false` fails `rollback_is_remembered`.
         if write.outcome.is_undone {
             cache_results();
         }
@@ -407,7 +413,9 @@ impl ReplicaReceiver {
         }
 
         // If the primary dies, this node may be the next primary and must recognize a retry of the write.
+        // Mutation: `write.id.is_some()` → `false` fails `by_the_next_owner`.
         if write.id.is_some() {
+            // Mutation: `self.dedup.record_sums(&write.sums, version)` → `()` fails `gets_the_same_number`.
             self.dedup.record_sums(&write.sums, version);
             cache_results();
         }
@@ -464,6 +472,7 @@ impl ReplicaReceiver {
 /// Rejects `version` if this node, as the key's primary, is itself writing the same or a newer version.
 /// The table cannot detect this conflict, because a primary's write enters the table only when it commits.
 fn check_own_write(own_version: i64, version: i64) -> Result<(), Box<Rejection>> {
+    // Mutation: `own_version < version` → `true` fails `meets_a_conditional`.
     if own_version < version {
         return Ok(());
     }

@@ -27,6 +27,8 @@ const MAX_REPLAYS: usize = 10_000;
 /// Adds a replay to `executions` for each pending write on this node whose coordinator is gone.
 pub(super) fn start_replays(view: &View, storage: &Storage, executions: &mut Vec<Execution>) {
     let routing = view.routing();
+    // Mutation: `!routing.may_have_deleted_values()` → `true` fails `not_replayed_after`.
+    // Mutation: `routing.may_replay()` → `false` fails `for_good_or_not`.
     let may_replay = routing.may_replay() && !routing.may_have_deleted_values();
     for coordinator in storage.pending.coordinators() {
         if !may_replay || !routing.is_gone(&coordinator) {

@@ -62,6 +62,7 @@ fn roll_back_overdue(
         "the replicas of the key {NOT_IN_TIME}; the write was rolled back"
     ));
     let rolls_back = |execution: &mut Execution| {
+        // Mutation: `deadline <= now` → `false` fails `was_given_up`.
         execution.deadline.is_some_and(|deadline| deadline <= now)
             && execution.writes.give_up(reason.clone(), routing)
     };

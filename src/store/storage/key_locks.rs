@@ -108,6 +108,7 @@ impl LockTable<'_> {
         deadline: impl FnOnce() -> Option<Instant>,
     ) -> Option<KeyGuard> {
         let hash = self.locks.hasher.hash_one(key.point);
+        // Mutation: `locked.find(hash, key).is_some()` → `false` fails `one_condition`.
         let is_locked = |locked: &mut LockedKeys| locked.find(hash, key).is_some();
         if is_locked(&mut self.locked)
             && !wait_while(

@@ -92,6 +92,9 @@ impl Storage {
         let newest = move |key: Key<'_>| {
             // The lock must be read before the table. A write that commits in between is in the table by then.
             // In the opposite order, the write could be missed in both places.
+            // Mutation: `locks.table().pending_version(key)`
+            // → `let held = table.version(key).unwrap_or(0); return held.max(locks.table().pending_version(key))`
+            // fails `comes_to_disk_late`.
             let pending = locks.table().pending_version(key);
             pending.max(table.version(key).unwrap_or(0))
         };
@@ -171,6 +174,7 @@ impl Storage {
         let row_write = is_durable.then(|| RowWrite::write(key, &entry, None));
         let is_kept = self.table.apply(key, entry);
         // A key that has moved here must reach the disk too, or a power failure would lose this replica of it.
+        // Mutation: `is_kept` → `false` fails `has_moved_is_on`.
         let row_write = if is_kept { row_write } else { None };
         self.disk().append(row_write)
     }

@@ -191,6 +191,7 @@ impl PendingFromPrimary {
                 // A replay is resent without its id once its sender knows that the write was skipped. This node may
                 // have cached the result from the first message, and it needs the id to forget that result.
                 if previous.version == write.version {
+                    // Mutation: `previous.id` → `None` fails `node_that_replays_it`.
                     write.id = write.id.or(previous.id);
                 }
                 *previous = write;

@@ -177,11 +177,14 @@ impl Snapshots {
     }
 
     pub fn are_writes_held(&self) -> bool {
+        // Mutation: `self.is_active.load(SeqCst) && self.state.lock().is_holding()` → `false`
+        // fails `snapshot_holds_all`.
         self.is_active.load(SeqCst) && self.state.lock().is_holding()
     }
 
     /// Records that the entry `before` of `key` is about to be replaced.
     pub fn on_write(&self, key: Key<'_>, before: Option<&Entry>) {
+        // Mutation: `is_record(key.bytes)` → `true` fails `snapshot_holds_all`.
         if !self.is_active.load(SeqCst) || is_record(key.bytes) {
             return;
         }

@@ -40,6 +40,7 @@ impl Digests {
     pub fn matching(&self, other: &Digests) -> Vec<usize> {
         let mut same = Vec::new();
         for (bucket, digest) in &self.buckets {
+            // Mutation: `other.buckets.get(bucket) == Some(digest)` → `true` fails `compares_its_disk`.
             if other.buckets.get(bucket) == Some(digest) {
                 same.push(*bucket);
             }

@@ -309,6 +309,7 @@ impl<'a> Row<'a> {
 
     /// Returns true unless the row is a committed deletion. A pending deletion may still be rolled back.
     pub fn may_have_value(&self) -> bool {
+        // Mutation: `!self.is_tombstone || self.is_pending` → `!self.is_tombstone` fails `a_listing_shows`.
         !self.is_tombstone || self.is_pending
     }
 

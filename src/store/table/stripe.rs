@@ -129,6 +129,7 @@ impl Stripe {
             return;
         };
         let row = self.rows.get(slot);
+        // Mutation: `row.version != version` → `false` fails `for_good_or_not`.
         if row.version != version || row.is_committed() {
             return;
         }

@@ -146,6 +146,7 @@ impl LocatorHandler for StoreHandler {
             &survey(&self.view.node, SERVICE, &[peer.clone()].into()),
         )?;
         // A node without a directory would take over the vote of an absent member, and lose it at its next restart.
+        // Mutation: `stats.cluster_size > Some(1)` → `false` fails `rules_out_nodes`.
         if stats.cluster_size > Some(1) && !self.storage.disk().is_durable() {
             return Err(Error::Usage(format!(
                 "cannot join {peer}: its cluster has a --cluster-size, so every member needs a data directory. Start \
@@ -224,6 +225,7 @@ impl LocatorHandler for StoreHandler {
         );
         // The commands in progress need the store for their results. Without its result, a pop loses its item.
         if let Some(port) = self.view.node.endpoint().redis_server.get() {
+            // Mutation: `port.wait_for_connections()` → `()` fails `has_handed_over_its_keys_still`.
             port.wait_for_connections();
         }
     }

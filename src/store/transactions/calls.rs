@@ -77,6 +77,7 @@ impl Transactions {
             return Err(RefusalKind::Invalid.because("a key is reserved for transactions"));
         }
         let id = if writes.is_empty() { None } else { id };
+        // Mutation: `id` → `id.filter(|_| false)` fails `resent_transaction`.
         let receipt = id.map(|id| receipt_key(id.origin, id.number));
         let deadline = call_deadline();
         let mut transaction = Transaction::new(self, deadline);

@@ -108,6 +108,7 @@ impl Records {
         let value = Record { number, keys }.encode();
         let write = self
             .writer
+            // Mutation: `Some(record.version)` → `None` fails `reader_has_aborted`.
             .step(Step::Record, &record.key, Some(value), Some(record.version));
         let outcome = self
             .writer

@@ -86,6 +86,8 @@ impl Transactions {
         let mut record = self.records.take().map_err(unchanged)?;
         let round = record.next_round();
         let keys = Vec::from_iter(writes.iter().map(|write| write.key.clone()));
+        // Mutation: `&mut writes` → `{ writes.iter_mut().for_each(|it| it.condition = None); &mut writes }`
+        // fails `of_rival_nodes`.
         for write in &mut writes {
             (write.update, write.id) = (Some(Update::Step(Step::Lock(round))), next_id());
         }
@@ -94,6 +96,7 @@ impl Transactions {
         let locks = Vec::from_iter(locks.map(|(key, result)| Locked { key, result }));
 
         match self.check_locks(seen, &locks, keeps_tombstones) {
+            // Mutation: `Instant::now() < deadline` → `true` fails `outlasted_the_receipt`.
             Ok(contested) if contested.is_empty() && Instant::now() < deadline => (),
             failed => {
                 let restored = self.abort(round, &locks, Some(record), next_id);
@@ -124,6 +127,7 @@ impl Transactions {
         self.commits.fetch_add(1, Relaxed);
         let released = self.release(round, Verdict::Committed, locks.iter(), next_id);
         // An intent that is left needs the record to keep this round's number.
+        // Mutation: `released.iter().all(Result::is_ok)` → `true` fails `record_is_not_used_again`.
         if released.iter().all(Result::is_ok) {
             self.records.put_back(record);
         }
@@ -177,6 +181,7 @@ impl Transactions {
         if !unmet.is_empty() {
             return Ok(unmet);
         }
+        // Mutation: `expected.extend_from_slice(seen)` → `()` fails `of_rival_nodes`.
         expected.extend_from_slice(seen);
         self.changed_keys(&expected, keeps_tombstones)
     }
@@ -221,6 +226,7 @@ impl Transactions {
             })?;
         // The round of another intent may have taken effect already, unless it is known to be aborted.
         for (seen, held) in covered {
+            // Mutation: `!self.resolver.stays_aborted(&held, deadline)?` → `false` fails `of_rival_nodes`.
             if !self.resolver.stays_aborted(&held, deadline)? {
                 differing.push(seen);
             }

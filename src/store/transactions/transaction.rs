@@ -180,6 +180,7 @@ impl<'a> Transaction<'a> {
                 write.id = next_id();
                 self.write_alone(writes)?
             }
+            // Mutation: `seen` → `&seen[..0]` fails `of_rival_nodes`.
             (_, []) => match transactions.changed_keys(seen, keeps_tombstones)? {
                 contested if contested.is_empty() => Ending::Committed,
                 contested => Ending::Lost(Loss {

@@ -286,6 +286,7 @@ impl Primary {
         keys.retain_mut(|locked| {
             locked
                 .indexes
+                // Mutation: `now < requests[*index].deadline` → `true` fails `after_a_minute`.
                 .retain(|index| now < requests[*index].deadline && !answered.contains(index));
             !locked.indexes.is_empty()
         });
@@ -347,6 +348,7 @@ fn reply_unless_primary(routing: &Routing, may_write: bool, key: Key<'_>) -> Opt
     }
     // The key's previous primary may still have a write in progress. A key lock works only
     // within one node, so two primaries could otherwise both accept the same condition.
+    // Mutation: `routing.has_other_writer(key)` → `false` fails `two_primaries`.
     routing.has_other_writer(key).then_some(WriteReply::Pending)
 }
 

@@ -47,6 +47,8 @@ impl Core {
             let is_standby =
                 |it: &Configuration| it.standbys.iter().any(|standby| standby.node == *me);
             let is_removed = before.contains(me) || (is_standby(before) && !is_standby(&next));
+            // Mutation: `is_removed || has_skipped || !self.served_placement.is_empty()`
+            // → `{ let _ = has_skipped; false }` fails `removed_primary_that_returns`.
             if is_removed || has_skipped || !self.served_placement.is_empty() {
                 me.generation = self.view.generation.max(me.generation.saturating_add(1));
             }
@@ -80,6 +82,7 @@ impl Core {
         // Once this node has accepted a next configuration, others may count its vote at any moment. A
         // later grant could extend the lease of a member that the vote removes.
         let may_grant =
+            // Mutation: `self.paxos.accepted.is_none()` → `true` fails `only_the_others`.
             self.paxos.accepted.is_none() && self.configuration.member(self.me.voter).is_some();
         // A restarted member has the same voter but a new `ProcessId`. It gets no lease until a configuration
         // includes that `ProcessId`.

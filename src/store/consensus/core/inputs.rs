@@ -38,6 +38,7 @@ impl Core {
         self.peers.prune(now, &self.configuration);
         self.view = view;
         self.note_contact(now);
+        // Mutation: `self.is_configuration_abandoned(now)` → `false` fails `does_not_overrule_them`.
         if self.is_configuration_abandoned(now) {
             self.learn(now, Configuration::default());
             self.me.voter = random;
@@ -103,6 +104,7 @@ impl Core {
         {
             // Measure the grant's lifetime from when the request was sent. The reply may have been delayed,
             // or this process paused, for so long that the sender already regards the grant as expired.
+            // Mutation: `asked_at` → `now` fails `is_no_lease`.
             self.leases.receive(asked_at, sender.voter);
             self.on_relayed(now, (asked_at, request), reply);
         }
@@ -181,6 +183,7 @@ impl Core {
             return false;
         };
         let has_exited = first.is_exiting || self.exit_statuses.contains_key(&first.sender.node);
+        // Mutation: `!has_exited` → `!has_exited && false` fails `starts_behind_a_partition`.
         first.sender.node.location != sender.node.location && !has_exited
     }
 
@@ -209,6 +212,7 @@ impl Core {
             && newer.id > self.configuration.id
             && !must_reject(newer, self.me.voter, &self.served_placement)
         {
+            // Mutation: `self.has_forgotten_votes(newer)` → `false` fails `ordinary_outages`.
             if self.has_forgotten_votes(newer) {
                 self.me.voter = random;
             }

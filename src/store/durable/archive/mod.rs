@@ -363,6 +363,8 @@ impl State {
             && let Some(mut of_base) = patch.base.and_then(|base| self.known_place(&base))
         {
             if !of_base.wants_snapshot(link) {
+                // Mutation: `added.push(of_base.last().add(Part::Patch, patch.bytes()))` → `()`
+                // fails `middle_of_changes`.
                 added.push(of_base.last().add(Part::Patch, patch.bytes()));
                 place = Some(of_base);
             } else if link.is_long() && of_base.0.len() < MAX_SEGMENTS {

@@ -179,6 +179,7 @@ impl Recovered {
         Digested(mut marks): Digested,
         same: &BTreeSet<usize>,
     ) -> io::Result<()> {
+        // Mutation: `same.contains(&bucket_at(mark.point))` → `false` fails `compares_its_disk`.
         marks.retain(|mark| same.contains(&bucket_at(mark.point)));
         for marks in marks.chunk_by(|one, next| stripe_at(one.point) == stripe_at(next.point)) {
             let points = marks[0].point..=marks[marks.len() - 1].point;
@@ -292,6 +293,8 @@ impl Recovered {
             kept.sort();
             // The marks go before the rows, or the removals would displace the stale entries into memory.
             *self.marks[stripe].lock() = kept;
+            // Mutation: `storage.disk().append(removed.into_inner())` → `Default::default()`
+            // fails `network_has_forgotten`.
             storage.disk().append(removed.into_inner());
             Ok(())
         })?;

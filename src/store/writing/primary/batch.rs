@@ -52,6 +52,7 @@ impl WriteBatch<'_> {
     /// Returns true if no other write may come between the entry that has been read and this request. Even a plain put
     /// reports whether the key had a value, which a former primary's last write may have changed unseen.
     pub fn relies_on_latest(&self, request: &WriteRequest) -> bool {
+        // Mutation: `self.may_have_orphans || !self.has_read_own_table` → `false` fails `creates_a_key_in_a_failover`.
         request.depends_on_value() || self.may_have_orphans || !self.has_read_own_table
     }
 }

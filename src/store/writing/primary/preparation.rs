@@ -61,6 +61,8 @@ impl Primary {
         let mut writes = self.assign_versions(&locked, before, sums, batch);
         let demand = of_step.unwrap_or_else(|| demand_of(&writes));
         // A request that is not plain was selected alone, or with other increments that form a single write.
+        // Mutation: `!selected().all(WriteRequest::is_plain)` → `selected().any(|request| request.condition.is_some())`
+        // fails `larger_version_overtakes`.
         if !selected().all(WriteRequest::is_plain) {
             writes = writes.conditional();
         }
@@ -75,6 +77,8 @@ impl Primary {
                 .set_version(&locked.lock, writes.version());
             // A write that arrived before that point is in the table. The requests are then left for a
             // retry, which waits until that write is committed and reads the key again.
+            // Mutation: `self.storage.table.version(locked.key) > Some(read_version)` → `false`
+            // fails `meets_a_conditional`.
             if self.storage.table.version(locked.key) > Some(read_version) {
                 self.coordinator.abandon(&writes);
                 writes.finish();
@@ -144,6 +148,8 @@ impl Primary {
         }
         // A conditional write, an update or a deletion names the version that it replaces, so that the
         // replicas treat any write in between as skipped. So does a plain put, unless no write can have been missed.
+        // Mutation: `batch.relies_on_latest(first)` → `first.is_deletion() || first.condition.is_some()`
+        // fails `are_all_made_by`.
         let replaces = batch.relies_on_latest(first).then_some(version);
         // An expired value counts as absent, so a deletion does not report it. A rollback still restores it,
         // because a write that this node has missed may have renewed it.

@@ -129,6 +129,7 @@ impl Primary {
                 .record_sums(unmet.sum().as_slice(), unmet.outcome.version);
             // An earlier attempt that is delayed at another node could succeed after the client was told that
             // the write had failed. To prevent that, all replicas must cache the result first.
+            // Mutation: `request.is_retry && may_succeed_later(request)` → `false` fails `was_not_met`.
             if request.is_retry && may_succeed_later(request) {
                 batch.deferred.extend(candidates);
                 return Selection::Unmet(index, unmet);
@@ -136,6 +137,8 @@ impl Primary {
             // The result is cached although nothing is written, so that a duplicate of this attempt gets the
             // same answer.
             if !request.is_only_attempt {
+                // Mutation: `self.dedup.recent.record(request.id, point, unmet.outcome, now)`
+                // → `self.dedup.recent.abandon(request.id)` fails `stays_so_when`.
                 self.dedup
                     .recent
                     .record(request.id, point, unmet.outcome, now);
@@ -197,6 +200,7 @@ impl Primary {
 fn shares_round(first: &WriteRequest, request: &WriteRequest) -> bool {
     let are_increments = first.amount().is_some() && request.amount().is_some();
     let is_plain = |request: &WriteRequest| request.is_plain() && request.attachment().is_none();
+    // Mutation: `is_plain(first) && is_plain(request)` → `true` fails `its_batch_replaces`.
     are_increments || (is_plain(first) && is_plain(request))
 }
 

@@ -70,6 +70,7 @@ impl Primary {
         let is_met = match (step, Intent::of(before)) {
             (Step::Lock(_), Some(_)) => {
                 self.storage.awaited.add(&request.key);
+                // Mutation: `false` → `true` fails `round_before_it`.
                 false
             }
             // A turn or a snapshot may be waiting for another intent of this round, so the round must not wait.
