@@ -7,8 +7,8 @@ pub use crate::service::plain_locator::PlainLocator;
 pub mod bulk {
     use std::io::{Read, Write};
 
-    use crate::RingClient;
     use crate::base::error::Error;
+    use crate::client::RingClient;
     use crate::client::bulk::dump::{DumpFormat, dump_as};
     use crate::client::bulk::format::ReadOptions;
     use crate::client::bulk::load::{Stopped, Writes, store};
@@ -45,7 +45,10 @@ pub mod bulk {
     /// Does what `storeload` does with a pipe whose first line shows that it is a dump.
     pub fn load(client: &RingClient, input: impl Read) -> Result<(), Stopped> {
         let pairs = Pairs::open(input, &ReadOptions::default(), 1).expect("the input is a dump");
-        store(client, &mut Writes::new(pairs, false), &Progress::of(None))
+        let mut writes = Writes::new(pairs, false);
+        store(client, &mut writes, &Progress::of(None))?;
+        writes.warn();
+        Ok(())
     }
 }
 

@@ -119,7 +119,7 @@ pub fn command_path(name: &str) -> &'static str {
 /// when it runs a single test file.
 pub fn example(name: &str) -> PathBuf {
     let mut build = Command::new(env!("CARGO"));
-    build.args(["build", "--quiet", "--example", name]);
+    build.args(["build", "--quiet", "--profile=test", "--example", name]);
     build.arg("--message-format=json-render-diagnostics");
     for (variable, _) in std::env::vars_os() {
         // Cargo sets these for a test. Build scripts that read them would run again, and

@@ -128,5 +128,5 @@ fn no_dependency_needs_a_newer_rust_than_the_stated_one() {
     }
     let [major, minor, _] = stated;
     let readme = include_str!("../../README.md");
-    assert!(readme.contains(&format!("a Rust toolchain ({major}.{minor} or newer)")));
+    assert!(readme.contains(&format!("Rust {major}.{minor} or newer")));
 }

@@ -93,6 +93,7 @@ fn gossip(network: &str) -> Gossip {
         )
     };
     let members: Vec<_> = (9901..).zip(statuses).map(member).collect();
+    let protocol = network.starts_with("diststore").then_some(PROTOCOL);
     let network = network.to_owned();
     Gossip::new(
         location(9901),
@@ -104,7 +105,7 @@ fn gossip(network: &str) -> Gossip {
         None,
         None,
         None,
-        None,
+        protocol,
     )
 }
 

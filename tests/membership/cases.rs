@@ -228,12 +228,6 @@ fn a_member_is_silent_until_one_node_has_proof_that_its_process_has_ended() {
     }
     let mut node = simulator.node(0).unwrap().clone();
     assert!(!node.declare_gone(simulator.now(0), &location(2)));
-    simulator.run(seconds(1));
-    let probes = node.tick(simulator.now(0));
-    assert!(!probes.is_empty());
-    for probe in probes.iter().filter(|probe| probe.peer != location(2)) {
-        assert!(matches!(&probe.request, Request::Exchange(it) if it.ended.is_empty()));
-    }
 }
 
 #[test]

@@ -45,7 +45,7 @@ fn each_kind_of_refusal_reaches_the_log_the_metrics_and_the_status() {
         "EXEC",
     ]);
     let status = status();
-    for command in ["JSON.GET", "CONFIG SET", "WATCH", "HTTL", "MULTI", "SADD"] {
+    for command in ["JSON.GET", "CONFIG SET", "WATCH", "HTTL", "MULTI", "EXEC"] {
         let words = format!("refused {command} 1 time ");
         node.wait_for(&words);
         assert!(

@@ -70,11 +70,8 @@ fn a_full_stream_refuses_entries_but_can_be_consumed() {
     let node = start(&["--max-value=100000"]);
     let mut client = connect(&node);
     client.call("XGROUP CREATE s g 0 MKSTREAM");
-    assert!(
-        client
-            .call(&fill(9_999, 100))
-            .contains("exceeds maximum allowed size")
-    );
+    let replies = client.pipeline(&vec![fill(10, 100); 200]);
+    assert!(replies[199].contains("exceeds maximum allowed size"));
     // All entries at once would need too many pending entries, and the refusal must change nothing.
     assert!(
         client

@@ -119,7 +119,6 @@ def build(changed: dict[Path, str]) -> str:
             copy.parent.mkdir(parents=True, exist_ok=True)
             copy.write_bytes(content)
     command = ["cargo", "test", "--no-run", "--locked", "--test=simulation", "--features=mutations"]
-    command += ["--profile=simulation"]
     # The copy shares the crate's dependencies, which are then not built again.
     command += ["--target-dir", os.path.abspath(os.environ.get("CARGO_TARGET_DIR", ROOT / "target"))]
     command += ["--message-format=json-render-diagnostics"]

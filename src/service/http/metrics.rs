@@ -278,8 +278,7 @@ impl Metrics {
         let failed = methods.iter().map(|(name, times)| (&**name, failed(times)));
         self.add_all(failures, label, failed);
         let histograms = methods.iter().map(|(name, times)| {
-            // The encoder writes the largest number as `+Inf`.
-            let bounds = BOUNDS.into_iter().chain([f64::MAX]);
+            let bounds = BOUNDS.into_iter().chain([f64::INFINITY]);
             let buckets = bounds.zip(times.buckets.iter().map(|calls| calls.load(Relaxed)));
             let total = times.nanos.load(Relaxed) as f64 / 1e9;
             (

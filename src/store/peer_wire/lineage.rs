@@ -120,6 +120,7 @@ fn from_branch(wire::Branch { terms, gaps }: wire::Branch) -> Result<Lineage, De
     Lineage::try_from(wire::Lineage {
         terms,
         gaps,
+        foundings: Some(Vec::new()),
         ..wire::Lineage::default()
     })
 }

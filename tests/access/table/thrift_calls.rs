@@ -279,7 +279,7 @@ impl<'a> Calls<'a> {
     fn gossip(&self, members: Vec<Member>) -> Gossip {
         let (sender, network) = (self.peer.location.clone(), self.network.clone());
         Gossip::new(
-            sender, network, 0, members, false, None, None, None, None, None,
+            sender, network, 0, members, false, None, None, None, None, PROTOCOL,
         )
     }
 
