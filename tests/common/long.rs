@@ -1,4 +1,4 @@
-//! Long tests, which are left out unless `LONG_TESTS=1` is set, as in `.ci/run`.
+//! Long tests, which are left out unless `LONG_TESTS=1` is set.
 
 #![allow(dead_code, unused_macros)] // No test file uses all of it.
 

@@ -32,17 +32,13 @@ fn the_service_builds_elsewhere_without_warnings_and_its_nodes_share_the_pages()
         directory.join("Cargo.lock"),
     )
     .unwrap();
-    // Kept from one run to the next. `.ci/run` has already built the dependencies there.
-    let target = Path::new(env!("CARGO_TARGET_TMPDIR")).join("unoptimized");
+    // Kept from one run to the next.
+    let target = Path::new(env!("CARGO_TARGET_TMPDIR")).join("service");
     let mut build = Command::new(env!("CARGO"));
     build.args(["build", "--offline"]).current_dir(&directory);
     build.env("CARGO_TARGET_DIR", &target);
     // All is built once and not debugged.
     build.envs([("CARGO_INCREMENTAL", "0"), ("CARGO_PROFILE_DEV_DEBUG", "0")]);
-    build
-        .env("CARGO_PROFILE_DEV_OPT_LEVEL", "0")
-        .env_remove("CARGO_PROFILE_DEV_CODEGEN_UNITS")
-        .env_remove("RUSTC_WRAPPER");
     let built = build.output().unwrap();
     let printed = String::from_utf8_lossy(&built.stderr);
     assert!(built.status.success(), "{printed}");

@@ -8,7 +8,7 @@ use crate::simulator;
 use crate::simulator::{Id, Simulator, location, record};
 use thrifty_p2p::location::Location;
 use thrifty_p2p::membership::{Member, Status, Tags};
-use thrifty_p2p::testing::membership::{Config, Failure, Gossip, Membership, Now, Reply, Request};
+use thrifty_p2p::testing::membership::{Config, Failure, Gossip, Membership, Now, Reply};
 
 const fn millis(millis: u64) -> Duration {
     Duration::from_millis(millis)

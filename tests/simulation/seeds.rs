@@ -3,6 +3,7 @@
 //! | variables | scenarios | seeds of each |
 //! |---|---|---|
 //! | none | all but the long ones | one of its usual seeds |
+//! | `SIMULATION_ALL` | all | one of its usual seeds |
 //! | `LONG_TESTS` | all | its usual seeds |
 //! | `SIMULATION_SEED` | all | that seed |
 //! | `SIMULATION_FIRST`, `SIMULATION_TIMES` | all | that multiple of its usual number, from that seed on |
@@ -25,7 +26,10 @@ macro_rules! long_test {
 }
 
 pub fn is_quick_run() -> bool {
-    !is_long_run() && only().is_none() && sweep().is_none()
+    !is_long_run()
+        && only().is_none()
+        && sweep().is_none()
+        && env::var_os("SIMULATION_ALL").is_none()
 }
 
 /// Returns the seed of the run that is to be repeated, if there is one.
