@@ -185,11 +185,6 @@ impl Placement {
         Some(&self.members[self.ring.owner_index_at(key.point)?])
     }
 
-    /// Returns the location of the primary of `key`, or None if the placement is empty.
-    pub fn primary_location(&self, key: Key<'_>) -> Option<&Location> {
-        self.ring.owner_at(key.point)
-    }
-
     /// Returns the member at `location`, if there is one.
     pub fn member_at(&self, location: &Location) -> Option<&ProcessId> {
         Some(&self.members[self.find(location)?])

@@ -23,8 +23,7 @@ const NO_EXPIRY: &str = "a value cannot expire while the cluster has legacy node
 
 /// The unique id of a write, by which nodes recognize a retry.
 ///
-/// Both halves are random, except that the writes of one call may have consecutive values of `number`. Clients
-/// of older versions use the same `origin` for all their writes.
+/// Both halves are random, except that the writes of one call may have consecutive values of `number`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct WriteId {
     /// The first 64 bits of the id.

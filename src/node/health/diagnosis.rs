@@ -54,7 +54,7 @@ pub(super) enum Sample {
     NoReply,
     /// A small call was answered, but a large call was not.
     NoLargeReply,
-    /// The probe says nothing about the member, which may be a node of the Python package.
+    /// The probe says nothing about the member.
     Unknown,
 }
 

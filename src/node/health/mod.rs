@@ -62,7 +62,6 @@ mod probe;
 mod review;
 mod timing;
 
-use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering::SeqCst};
 
 use self::examiner::Examiner;
@@ -72,7 +71,6 @@ use self::probation::OwnHealth;
 pub use self::probe::Vitals;
 use self::review::Reviews;
 use super::Node;
-use crate::base::location::Location;
 use crate::sys::Mutex;
 
 /// The state of a node's health checks. Each lock is held briefly, and never during a call.
@@ -92,9 +90,6 @@ pub(super) struct Health {
     reviews: Mutex<Reviews>,
     /// The examinations that this node runs for accusers, and its vote.
     examiner: Examiner,
-    /// The members that do not know the health checks, with their generations. They are not asked again,
-    /// because they log each such call as an error.
-    unsupported: Mutex<BTreeMap<Location, i64>>,
 }
 
 impl Node {

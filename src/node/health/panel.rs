@@ -106,9 +106,6 @@ impl Node {
             reply: EXAMINATION_TIMEOUT,
         };
         let findings = parallel_map(&examiners, examiners.len(), |examiner| {
-            if !self.knows_health_checks(examiner) {
-                return None;
-            }
             // Among four members, a removal needs the vote of an examiner behind a cut link too.
             let finding = self.member_dialer().call_by_detour(
                 timeouts,
@@ -123,7 +120,7 @@ impl Node {
                 },
             );
             finding
-                .inspect_err(|e| self.on_failed_health_call(examiner, e))
+                .inspect_err(|e| debug!("an examiner has not answered: {e}"))
                 .ok()
         });
         let mut tally = Tally {

@@ -40,9 +40,6 @@ impl Node {
     }
 
     fn take_sample(&self, member: &Location) -> Sample {
-        if !self.knows_health_checks(member) {
-            return Sample::Unknown;
-        }
         let timeouts = Timeouts {
             connect: PROBE_TIMEOUT,
             reply: PROBE_TIMEOUT,
@@ -83,7 +80,7 @@ impl Node {
             }),
             Err(thrift::Error::Transport(_)) => Sample::NoLargeReply,
             Err(e) => {
-                self.on_failed_health_call(member, &Error::of_call(member, e));
+                debug!("a health probe has failed: {}", Error::of_call(member, e));
                 Sample::Unknown
             }
         }
@@ -100,25 +97,6 @@ impl Node {
             is_transferring: Some(vitals.is_transferring),
             is_disk_full: Some(self.is_disk_full()),
             has_spare_room: Some(vitals.has_spare_room),
-        }
-    }
-
-    /// Returns false if the current process at `member` has shown that it does not know the health checks.
-    pub(super) fn knows_health_checks(&self, member: &Location) -> bool {
-        let unsupported = self.shared.health.unsupported.lock().get(member).copied();
-        unsupported.is_none() || unsupported != self.generation_of(member)
-    }
-
-    /// Remembers `member` if `error` shows that it does not know the health checks.
-    pub(super) fn on_failed_health_call(&self, member: &Location, error: &Error) {
-        debug!("a call for a health check has failed: {error}");
-        if error.is_unknown_method()
-            && let Some(generation) = self.generation_of(member)
-        {
-            let ring = self.ring();
-            let mut unsupported = self.shared.health.unsupported.lock();
-            unsupported.retain(|other, _| ring.contains(other));
-            unsupported.insert(member.clone(), generation);
         }
     }
 

@@ -61,10 +61,7 @@ impl Node {
         }
         let accusers = if is_own { 1 } else { self.ring().len() as u32 };
         let pause = MAX_REVIEW_PAUSE.min(REVIEW_PAUSE_PER_MEMBER * accusers);
-        if !self.may_review(member)
-            || !self.knows_health_checks(member)
-            || !self.shared.health.reviews.lock().begin(member, pause)
-        {
+        if !self.may_review(member) || !self.shared.health.reviews.lock().begin(member, pause) {
             return;
         }
         let (node, reviewed) = (self.clone(), member.clone());
@@ -193,7 +190,7 @@ impl Node {
             });
             match delivered {
                 Err(e) if e.is_unreachable() => debug!("cannot deliver a verdict yet: {e}"),
-                Err(e) => return self.on_failed_health_call(member, &e),
+                Err(e) => return debug!("a verdict was refused: {e}"),
                 Ok(()) => return,
             }
         }

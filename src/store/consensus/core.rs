@@ -263,7 +263,7 @@ impl Core {
             grants_covered: false,
             is_out_of_service: self.view.is_out_of_service,
             holds_store: self.configuration.is_dormant() && self.view.holds_store,
-            cluster_size: Some(self.view.cluster_size),
+            cluster_size: self.view.cluster_size,
         }
     }
 

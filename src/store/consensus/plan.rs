@@ -115,15 +115,12 @@ impl Plan<'_> {
     }
 
     /// Returns the largest `--cluster-size` of the `members`. The cluster keeps its size if none of them has the
-    /// option, and has no size while one of them runs a release without it.
+    /// option.
     fn cluster_size(&self, members: &[VotingMember]) -> usize {
         let mut sizes = Vec::new();
         for report in &self.reports {
             if members.iter().any(|it| it.voter == report.sender.voter) {
-                let Some(size) = report.cluster_size else {
-                    return 0;
-                };
-                sizes.push(size);
+                sizes.push(report.cluster_size);
             }
         }
         if sizes.len() < members.len() {

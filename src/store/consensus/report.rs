@@ -46,21 +46,13 @@ pub struct Report {
     /// True if the store is running on the sender without consensus: the sender holds keys, and has enough members
     /// to serve those keys.
     pub holds_store: bool,
-    /// The sender's `--cluster-size`, or 0. It is `None` if the sender's release lacks that option.
-    pub cluster_size: Option<usize>,
+    /// The sender's `--cluster-size`, or 0.
+    pub cluster_size: usize,
 }
 
 impl Report {
     pub(super) fn is_in_service(&self) -> bool {
         !self.is_out_of_service
-    }
-
-    /// Returns true if the sender may have dropped the cluster size and some standbys from a configuration that it
-    /// passes on. A configuration has neither if a node of such a release is among its members.
-    pub(super) fn may_have_dropped_fields(&self) -> bool {
-        let accepted = self.vote.accepted.iter().map(|(_, next)| next);
-        let mut passed_on = accepted.chain(&self.configuration);
-        self.cluster_size.is_none() && passed_on.any(|it| !it.contains(&self.sender.node))
     }
 }
 

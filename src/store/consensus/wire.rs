@@ -190,7 +190,7 @@ pub(super) fn to_report(report: &Report, network: String) -> wire::Report {
         is_out_of_service: Some(report.is_out_of_service),
         holds_store: Some(report.holds_store),
         protocol: Some(PROTOCOL),
-        cluster_size: report.cluster_size.map(|size| size as i32),
+        cluster_size: Some(report.cluster_size as i32),
     }
 }
 
@@ -228,7 +228,7 @@ pub(super) fn from_report(report: wire::Report, network: &str) -> Decoded<Report
         grants_covered: report.grants_covered.unwrap_or(false),
         is_out_of_service: report.is_out_of_service.unwrap_or(false),
         holds_store: report.holds_store.unwrap_or(false),
-        cluster_size: report.cluster_size.map(node_count),
+        cluster_size: report.cluster_size.map_or(0, node_count),
     })
 }
 

@@ -1,6 +1,6 @@
 //! Encodes and decodes the messages of a rebalance.
 //!
-//! Three Thrift fields keep their released names, which differ from the names in the code: `settlement` is
+//! Three Thrift fields have other names than in the code: `settlement` is
 //! the switch number, `lives` lists processes, and `gave_up` means that the sender considers the receiver gone.
 
 use std::collections::BTreeSet;

@@ -200,10 +200,6 @@ impl Core {
         if self.view.exited.contains(&process) {
             return;
         }
-        // Up to this size there is at most one standby, which every release passes on.
-        if self.configuration.cluster_size > 3 && report.may_have_dropped_fields() {
-            return;
-        }
         // Check for lost contact before recording the report. Otherwise the first reports after a pause would
         // restore contact, and this node would never notice that it had been cut off.
         self.note_contact(now);
