@@ -10,11 +10,10 @@ use nix::sys::time::TimeValLike;
 use super::limits::field;
 
 fn is_simulated() -> bool {
-    #[cfg(feature = "testing")]
-    if crate::sys::simulated::kernel::KERNEL.get().is_some() {
-        return true;
+    cfg_select! {
+        feature = "testing" => crate::sys::simulated::kernel::KERNEL.get().is_some(),
+        _ => false,
     }
-    false
 }
 
 /// Returns the bytes for which a line of kilobytes in `/proc` stands.

@@ -142,7 +142,7 @@ impl Ledger {
             4 => vec![format!("MSET {} {amount} {} {amount}", TWINS[0], TWINS[1])],
             5 => vec![format!("DEL {}", TWINS.join(" "))],
             6 | 7 => {
-                let reply = send(redis, &vec![format!("MGET {}", audited_keys().join(" "))])?;
+                let reply = send(redis, &[format!("MGET {}", audited_keys().join(" "))])?;
                 if !reply.starts_with('-') {
                     audit(&strings(&reply));
                 }

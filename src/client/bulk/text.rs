@@ -154,7 +154,9 @@ fn unmarked_utf16(head: &[u8]) -> Option<&'static Encoding> {
     let least = head.len() * if has_break { 1 } else { 3 } / 8;
     let fits = |low: usize| {
         let ascii = head
-            .chunks_exact(2)
+            .as_chunks::<2>()
+            .0
+            .iter()
             .filter(|unit| unit[1 - low] == 0 && unit[low] != 0);
         let ascii: Vec<u8> = ascii.map(|unit| unit[low]).collect();
         ascii.len() > least.max(1) && breaks(&ascii) * 3 >= breaks(head) * 2

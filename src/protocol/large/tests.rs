@@ -178,7 +178,7 @@ proptest! {
         let positions = start..start + length.index(model.len() - start + 1);
         model[positions.clone()].sort();
         let expected = start + model[positions.clone()].partition_point(|record| *record < wanted);
-        let by_head = |head: Head| Some(head[0] < *wanted.first()?).filter(|_| head[0] != wanted[0]);
+        let by_head = |head: Head| (head[0] != *wanted.first()?).then_some(head[0] < wanted[0]);
         let content = content_of(&model);
         for content in [remote(&content, None).0, content] {
             let (found, record) = content.tree.search(positions.clone(), by_head, |record| *record < *wanted).unwrap();

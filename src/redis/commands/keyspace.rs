@@ -295,7 +295,11 @@ pub(crate) fn count(store: &Store) -> Result<[Count; DATABASES], Reply> {
 /// Returns the names that `SCAN` visits with these options, of which the last `MATCH` counts.
 fn scanned<'a>(options: &[&'a [u8]]) -> Names<'a> {
     let last = options
-        .chunks_exact(2)
-        .rfind(|option| is(option[0], "match"));
-    last.map_or(Names::ALL, |option| Names::Prefix(glob::prefix(option[1])))
+        .as_chunks()
+        .0
+        .iter()
+        .rfind(|[name, _]| is(name, "match"));
+    last.map_or(Names::ALL, |[_, pattern]| {
+        Names::Prefix(glob::prefix(pattern))
+    })
 }

@@ -166,7 +166,7 @@ impl LegacyNodes {
         let all = (!doubt.is_repeat).then_some(0);
         let missed = doubt.again_since.into_iter().chain([doubt.since]);
         for written_since in missed.chain(all) {
-            let mut cursor = Some(Cursor::default()).filter(|_| has_all());
+            let mut cursor = has_all().then(Cursor::default);
             while let Some(at) = cursor {
                 let (keys, next) = self.keys_for(&doubt.peer, &at, PAGE, written_since);
                 match self.sync_keys(&doubt.peer, BACKGROUND, doubt.since, &keys) {

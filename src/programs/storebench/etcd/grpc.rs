@@ -173,7 +173,7 @@ impl GrpcConnection {
                 reply.append(&mut payload);
             }
             SETTINGS if flags & ACKNOWLEDGED == 0 => {
-                for setting in payload.chunks_exact(6) {
+                for setting in payload.as_chunks::<6>().0 {
                     if setting.starts_with(&INITIAL_WINDOW) {
                         let window = number(&setting[2..]);
                         self.stream_window += window - self.initial_window;

@@ -87,7 +87,7 @@ impl Place {
         let digit = |number: u32| {
             b"0123456789bcdefghjkmnpqrstuvwxyz"[(bits >> (52 - 5 * number)) as usize % 32]
         };
-        (1..=10).map(digit).chain([b'0']).collect()
+        (1..=10).map(digit).chain(*b"0").collect()
     }
 
     /// Returns the metres along a great circle, by the haversine formula.

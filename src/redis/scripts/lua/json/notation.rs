@@ -16,8 +16,8 @@ pub(super) const ESCAPES: [(u8, u8); 8] = [
 pub(super) fn unicode_escape(text: &[u8]) -> Option<char> {
     let add_digit =
         |unit: u16, &digit: &u8| Some(unit << 4 | char::from(digit).to_digit(16)? as u16);
-    let unit = |escape: &[u8]| escape.strip_prefix(b"\\u")?.iter().try_fold(0, add_digit);
-    char::decode_utf16(text.chunks_exact(6).map_while(unit))
+    let unit = |escape: &[u8; 6]| escape.strip_prefix(b"\\u")?.iter().try_fold(0, add_digit);
+    char::decode_utf16(text.as_chunks().0.iter().map_while(unit))
         .next()?
         .ok()
 }
