@@ -1,7 +1,8 @@
 //! Tests that all released options, exit statuses, JSON fields and Thrift definitions still exist.
 //!
 //! `interface.txt` lists them as the functions here read them from each release's full help, schemas and
-//! `thrift/`. Only what nodes send to each other may be removed. Other tests compare the commands with their help and schemas.
+//! `thrift/`. Only what nodes send to each other may be removed. Other tests compare the commands with their help
+//! and schemas.
 
 use std::collections::BTreeSet;
 use std::fs;

@@ -346,3 +346,13 @@ fn no_key_counts_as_missing_while_all_its_replicas_on_this_host_have_crashed() {
     // The key has a value if a survivor has not swept its copy from the first crash yet.
     assert!(client.get(hidden).is_ok());
 }
+
+#[test]
+fn a_restart_after_a_clean_stop_logs_no_warning() {
+    let mut stores = Durable::start(1);
+    stores.client(0).put(b"key", b"value").unwrap();
+    stores.nodes[0].take().unwrap().interrupt();
+    stores.spawn(0, &["--bootstrap"]);
+    stores.settle();
+    assert!(!stores.node(0).says("WARN"), "{:?}", stores.node(0).lines());
+}

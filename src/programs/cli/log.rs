@@ -58,6 +58,8 @@ pub(super) fn start(level: LevelFilter, format: LogFormat, is_plain: bool) {
         // The storage engine's own log is only interesting when something goes wrong.
         .filter_module("fjall", LevelFilter::Warn)
         .filter_module("lsm_tree", LevelFilter::Warn)
+        // This module warns at each start that our cache is too small for filter blocks, which our tables do not have.
+        .filter_module("lsm_tree::tree", LevelFilter::Error)
         .write_style(default_style())
         .parse_default_env()
         .format_target(false);

@@ -1,8 +1,8 @@
 //! `Reply`: what a command returns, and its encoding in RESP2 and RESP3.
 //!
 //! No error may have a code after which stock clients send commands again: `TRYAGAIN`, `LOADING`, `READONLY`,
-//! `CLUSTERDOWN`, `MASTERDOWN`, `NOREPLICAS`, `UNBLOCKED`, `MOVED` or `ASK`. go-redis resends a whole pipeline whose first
-//! reply is one of these, although the other commands have run, and a server cannot tell where a pipeline ends.
+//! `CLUSTERDOWN`, `MASTERDOWN`, `NOREPLICAS`, `UNBLOCKED`, `MOVED` or `ASK`. go-redis resends a whole pipeline whose
+//! first reply is one of these, although the other commands have run, and a server cannot tell where a pipeline ends.
 
 use core::fmt::NumBuffer;
 use std::borrow::Cow;

@@ -266,7 +266,9 @@ pub(super) mod tests {
             replicas: Some(2),
             phase: Some(phase),
             serving: Some(true),
+            stops_on_split: Some(false),
             server: Some(ServerStats {
+                calls: Some(0),
                 evicted: Some(3),
                 too_large: Some(1),
                 idle: Some(0),

@@ -207,13 +207,13 @@ mod tests {
 
     #[test]
     fn the_table_counts_redis_traffic_only_where_a_node_reports_it() {
-        let older = node(3, Phase::SETTLED, 100);
-        let table = status(vec![older.clone()]).table();
+        let plain = node(3, Phase::SETTLED, 100);
+        let table = status(vec![plain.clone()]).table();
         assert!(
             table.contains("CALLS  TAGS\n") && !table.contains("redis"),
             "{table}"
         );
-        let table = status(vec![with_commands(1, 100), with_commands(2, 300), older]).table();
+        let table = status(vec![with_commands(1, 100), with_commands(2, 300), plain]).table();
         for text in [
             "CALLS  CLIENTS  COMMANDS  TAGS\n",
             "    0        7       300\n",

@@ -291,6 +291,7 @@ impl<'a> Calls<'a> {
             sender: Some(Seat::new(1, sender, false, false)),
             stamp: Some(Stamp::default()),
             vote: Some(Vote::new(Ballot::default(), None, None)),
+            protocol: Some(PROTOCOL),
             ..Report::default()
         }
     }

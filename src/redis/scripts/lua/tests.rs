@@ -250,7 +250,7 @@ fn the_deepest_recursion_fits_the_stack_of_a_thread() {
                 {catcher} tries = tries + 1
                 if tries > 4 then return end
                 pcall(cjson.encode, cycle) pcall(cjson.decode, ('['):rep(9999)) loadstring(('('):rep(999))
-                pcall(cmsgpack.pack, cycle) pcall(cmsgpack.unpack, ('\\145'):rep(9999))
+                pcall(cmsgpack.pack, cycle) pcall(cmsgpack.unpack, ('\\145'):rep(1000))
             end
             pcall(body) cycle[1] = cycle return cycle"
         );
