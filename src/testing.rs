@@ -4,6 +4,10 @@ pub use crate::base::parallel::parallel_map;
 pub use crate::redis::wire::request::{Parser, ProtocolError};
 pub use crate::service::plain_locator::PlainLocator;
 
+pub fn tls_provider() -> std::sync::Arc<rustls::crypto::CryptoProvider> {
+    crate::rpc::tls::provider()
+}
+
 pub mod bulk {
     use std::io::{Read, Write};
 

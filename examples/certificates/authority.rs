@@ -16,7 +16,7 @@ use rcgen::{
 const NAME: &str = "thrifty-p2p network CA";
 
 /// How long the CA's certificate is valid.
-const CA_VALIDITY: Duration = Duration::from_hours(87600);
+const CA_VALIDITY: Duration = Duration::from_hours(10 * 365 * 24);
 
 /// Certificates are backdated by this much, so that hosts with slow clocks accept them.
 const CLOCK_TOLERANCE: Duration = Duration::from_hours(1);

@@ -140,8 +140,8 @@ pub const MAX_ATTEMPTS: u32 = 5;
 /// The maximum number of locations that wait for a probe outside the regular schedule.
 pub const MAX_QUEUED_PROBES: usize = 64;
 
-/// How far an incarnation may be ahead of this node's time. The limit is generous because nodes of
-/// earlier releases use their wall clocks.
+/// How far an incarnation may be ahead of this node's time. The limit is generous because the wall clocks
+/// of hosts can be hours apart.
 pub const MAX_CLOCK_SKEW: Duration = Duration::from_hours(24);
 
 /// The minimum interval between two events about rejected gossip from the same sender.

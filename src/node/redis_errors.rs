@@ -37,6 +37,7 @@ pub(crate) enum Refusal {
     OverLimit,
     OutOfSpace,
     LegacyNodes,
+    Unavailable,
 }
 
 impl Refusal {
@@ -55,6 +56,7 @@ impl Refusal {
             Refusal::OverLimit => ("over_limit", "it exceeds a limit on size or time"),
             Refusal::OutOfSpace => ("out_of_space", "a node's memory or disk is full (OOM)"),
             Refusal::LegacyNodes => ("older_nodes", "a legacy node is a member"),
+            Refusal::Unavailable => ("unavailable", "the cluster is unavailable"),
         }
     }
 }
@@ -109,7 +111,10 @@ impl RedisErrors {
             command
         };
         let command = plain(command).to_ascii_lowercase();
-        if refusal == Refusal::Unsupported && is_probe(&command) {
+        // An outage is reported by itself, and is not the fault of a command.
+        if refusal == Refusal::Unavailable
+            || (refusal == Refusal::Unsupported && is_probe(&command))
+        {
             return;
         }
         if let Some(sentence) = self.refusals.record(&(refusal, command), client) {

@@ -211,6 +211,7 @@ pub trait LocatorHandler: BaseHandler {
 
     /// Returns the source of the data that the service shows over HTTP (see
     /// [`BindOptions::http`](crate::node::endpoint::BindOptions::http)). Called once, before the node joins.
+    #[doc(hidden)]
     fn source(&self) -> Arc<dyn Source> {
         Arc::new(self.node().clone())
     }

@@ -123,10 +123,16 @@ impl StoreStatus {
     /// tombstones have to be kept for them.
     ///
     /// # Errors
-    /// Fails if a node cannot be called, or is not settled.
+    /// Fails if a node cannot be called, is not settled, or is a legacy node.
     pub fn forget_directories(dialer: &Dialer, peer: &Location) -> Result<(), Error> {
         for location in ring(dialer, peer)?.nodes() {
-            call(dialer, location, |node| node.forget_directories())?;
+            match call(dialer, location, |node| node.forget_directories()) {
+                Err(e) if e.is_unknown_method() => {
+                    let message = format!("{location} is a legacy node; stop it first");
+                    return Err(Error::Usage(message));
+                }
+                forgotten => forgotten?,
+            }
         }
         Ok(())
     }

@@ -92,7 +92,7 @@ impl DirectoryClaim {
     ///
     /// # Errors
     /// Returns [`Error::Data`] if a peer belongs to a different cluster, and [`Error::Usage`] if the node would
-    /// break one of the two rules, or if the cluster runs a retired release.
+    /// break one of the two rules, or if the cluster speaks another protocol.
     pub fn check(
         &self,
         view: &View,

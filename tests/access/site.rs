@@ -11,8 +11,8 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 use thrifty_p2p::rpc::dialer::Dialer;
-use thrifty_p2p::rpc::tls::provider;
 use thrifty_p2p::status::store::StoreStatus;
+use thrifty_p2p::testing::tls_provider;
 
 use crate::common::authority::Role;
 use crate::common::certificates::{Certificates, DAY, with};
@@ -145,7 +145,7 @@ impl Site {
         };
         let mut roots = RootCertStore::empty();
         roots.add(certificate("ca")).unwrap();
-        let config = ClientConfig::builder_with_provider(provider())
+        let config = ClientConfig::builder_with_provider(tls_provider())
             .with_safe_default_protocol_versions()
             .unwrap()
             .with_root_certificates(roots);

@@ -74,6 +74,11 @@ fn a_write_that_depends_on_a_version_is_refused_beside_legacy_nodes() {
     });
     assert_eq!(refused.status.code(), Some(4));
     assert!(put("-v").status.success(), "other writes are made");
+    let forget = run("storestatus", &["-h", node.at(), "--forget-directories"]);
+    assert!(
+        String::from_utf8_lossy(&forget.stderr).contains("is a legacy node"),
+        "{forget:?}"
+    );
     legacy.leave();
     eventually("the legacy node has left", SOON, || {
         run("storeput", &["-h", node.at(), "--if-absent", "b", "1"])

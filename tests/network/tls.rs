@@ -26,9 +26,9 @@ use thrifty_p2p::handler::serve;
 use thrifty_p2p::locator::{BaseSyncClient, LocatorSyncProcessor, TBaseSyncClient};
 use thrifty_p2p::node::Node;
 use thrifty_p2p::rpc::dialer::{Timeouts, call};
-use thrifty_p2p::rpc::tls::provider;
 use thrifty_p2p::testing::PlainLocator;
 use thrifty_p2p::testing::rpc::Pool;
+use thrifty_p2p::testing::tls_provider;
 
 /// Waits until the node logs that it has closed a connection for this reason, and checks that the
 /// line names the peer.
@@ -128,7 +128,7 @@ fn a_peer_without_a_certificate_gets_no_reply_even_to_a_ping() {
         let mut roots = RootCertStore::empty();
         let authority = CertificateDer::from_pem_file(certificates.path("ca.pem"));
         roots.add(authority.unwrap()).unwrap();
-        ClientConfig::builder_with_provider(provider())
+        ClientConfig::builder_with_provider(tls_provider())
             .with_safe_default_protocol_versions()
             .unwrap()
             .with_root_certificates(roots)

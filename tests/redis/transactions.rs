@@ -162,6 +162,9 @@ fn a_request_that_reaches_a_limit_of_the_server_changes_nothing() {
         script("redis.call('setrange', 'c', 200000, 'x')"),
         script("redis.pcall('setrange', 'c', 200000, 'x')"),
         script("local t = {} for i = 1, 7500 do t[i] = i end redis.call('rpush', 'c', unpack(t))"),
+        script(
+            "local t = {} for i = 1, 7990 do t[i] = 'x' end redis.call('rpush', 'c', unpack(t))",
+        ),
         "SETRANGE c 200000 x".into(),
         format!("MSET b 1 {long_key} 1"),
         format!("PUBLISH {long_key} message"),
@@ -174,6 +177,14 @@ fn a_request_that_reaches_a_limit_of_the_server_changes_nothing() {
         }
         assert_eq!(client.call("DBSIZE"), ":0", "{command:.80}");
     }
+}
+
+#[test]
+fn an_error_that_a_script_returns_leaves_its_transaction_in_place() {
+    let node = start(&[]);
+    let script = eval("return redis.error_reply('UNAVAILABLE sold out')", "0");
+    let replies = connect(&node).pipeline(&["MULTI", "SET a 1", &script, "EXEC", "GET a"]);
+    assert_eq!(replies[3..], ["[+OK, -UNAVAILABLE sold out]", "\"1"]);
 }
 
 #[test]

@@ -122,7 +122,7 @@ pub struct RunLength {
 
 impl RunLength {
     /// A duration that is longer than any run.
-    pub const UNLIMITED: Duration = Duration::from_hours(8760);
+    pub const UNLIMITED: Duration = Duration::from_hours(365 * 24);
 
     /// A run that continues until the workers have no calls left.
     pub const UNTIL_DONE: RunLength = RunLength {

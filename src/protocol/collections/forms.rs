@@ -66,8 +66,7 @@ pub(crate) fn to_flat(value: Value, max_len: usize) -> Result<Value, StoreError>
     };
     if size > max_len {
         return Err(RefusalKind::OverLimit.because(format!(
-            "the value has {size} bytes, but at most {max_len} can be read as a whole; use Redis commands, or storedump \
-            "
+            "the value has {size} bytes, but at most {max_len} can be read as a whole; use Redis commands or storedump"
         )));
     }
     match value.large().map(flat_bytes) {

@@ -38,7 +38,7 @@ const FLUSH_INTERVAL: Duration = Duration::from_millis(20);
 const PROGRESS: usize = 8 * 1024;
 
 /// Stands for a timeout that never ends.
-pub(crate) const NO_TIMEOUT: Duration = Duration::from_hours(876000);
+pub(crate) const NO_TIMEOUT: Duration = Duration::from_hours(100 * 365 * 24);
 
 /// Further requests are expected for this long after bytes have arrived.
 const EXPECTED_WITHIN: Duration = Duration::from_secs(5);

@@ -43,8 +43,9 @@ use crate::sys::Instant;
 /// The most keys that are read or updated at once.
 const KEYS_PER_NEED: usize = 128;
 
-const NOT_EXECUTED: Reply =
-    Reply::error("UNAVAILABLE the command was not executed, because an earlier command has failed");
+const NOT_EXECUTED: Reply = Reply::unavailable(
+    "UNAVAILABLE the command was not executed, because an earlier command has failed",
+);
 const PANICKED: Reply =
     Reply::error("OUTCOMEUNKNOWN a command for this key has panicked; see the node's log");
 

@@ -45,7 +45,7 @@ const MAX_LOSSES: u32 = 16;
 /// The least time for a read, however long the jobs have waited for their round.
 const MIN_READ_TIME: Duration = Duration::from_secs(1);
 
-const CONTENDED: Reply = Reply::error(
+const CONTENDED: Reply = Reply::unavailable(
     "UNAVAILABLE other clients kept changing the key, so the command was not executed",
 );
 

@@ -18,7 +18,7 @@ use crate::sys::Instant;
 
 /// The error with which an interrupt passes through a procedure, or through a round that starts again. No client sees
 /// it.
-const INTERRUPTED: Reply = Reply::error("UNAVAILABLE the command was interrupted");
+const INTERRUPTED: Reply = Reply::unavailable("UNAVAILABLE the command was interrupted");
 
 const TOO_MANY_LISTINGS: Reply = Reply::error(
     "ERR the script or transaction has spent ten seconds on commands on all keys, and has changed nothing",

@@ -209,7 +209,10 @@ impl Transaction {
             self.key = self.only_key(database, &command.keys(arguments), SEVERAL_KEYS)?;
         }
         if let Handler::Select(select) = command.handler {
-            self.database = select(service, arguments).unwrap_or(database);
+            self.database = match select(service, arguments) {
+                Err(error) if error.aborts_request() => return Err(error),
+                selected => selected.unwrap_or(database),
+            };
         }
         if let Stage::Open(queue) = &mut self.stage {
             let sizes = arguments.iter().map(|argument| argument.len() + OVERHEAD);

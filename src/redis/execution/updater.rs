@@ -153,7 +153,7 @@ impl Updater {
     fn hand_to_worker(self: &Arc<Self>, group: Group) {
         if let Err((_, mut group)) = self.workers.run((self.clone(), group)) {
             while self.queues.lock().arrivals.refill(&mut group) {
-                group.fail(&Reply::error(
+                group.fail(&Reply::unavailable(
                     "UNAVAILABLE the node could not start a thread, so the command was not executed",
                 ));
             }

@@ -6,8 +6,9 @@ use crate::diststore::{BusAnswer, BusMessage, BusTopic};
 use crate::redis::wire::reply::Reply;
 use crate::store::bus::{Answers, Bus};
 
-const UNANSWERED: Reply =
-    Reply::error("UNAVAILABLE a member has neither answered nor been removed within ten seconds");
+const UNANSWERED: Reply = Reply::unavailable(
+    "UNAVAILABLE a member has neither answered nor been removed within ten seconds",
+);
 pub(crate) const UNDELIVERED: Reply = Reply::error(
     "OUTCOMEUNKNOWN the command was executed, but its message may not have reached every node",
 );

@@ -27,7 +27,7 @@ const HASH_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_WAITING: usize = 10_000;
 
 const BUSY: Reply =
-    Reply::error("UNAVAILABLE too many logins are waiting for their passwords to be checked");
+    Reply::unavailable("UNAVAILABLE too many logins are waiting for their passwords to be checked");
 
 pub(crate) struct Logins {
     gate: Arc<Gate>,

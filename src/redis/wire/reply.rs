@@ -97,6 +97,11 @@ impl Reply {
         Reply::Error(Cow::Borrowed(text), Some(refusal))
     }
 
+    /// Returns an error whose `text` begins with the code `UNAVAILABLE`.
+    pub const fn unavailable(text: &'static str) -> Reply {
+        Reply::refusal(Refusal::Unavailable, text)
+    }
+
     /// Returns an error with the generic code `ERR`.
     pub fn failure(message: impl AsRef<str>) -> Reply {
         Reply::Error(format!("ERR {}", message.as_ref()).into(), None)
@@ -137,15 +142,19 @@ impl Reply {
         matches!(self, Reply::Error(..))
     }
 
-    /// Returns true for the code of a command that has had no effect, because the cluster is unavailable.
+    /// Returns true for the error of a command that has had no effect, because the cluster is unavailable.
     pub fn is_unavailable(&self) -> bool {
-        matches!(self, Reply::Error(text, _) if text.starts_with("UNAVAILABLE "))
+        matches!(self, Reply::Error(_, Some(Refusal::Unavailable)))
     }
 
     /// Returns true for an error that is due to a limit of this server or to the state of the cluster. Redis would have
     /// run the command, so a transaction or a script must not take effect without it.
     pub fn aborts_request(&self) -> bool {
-        matches!(self, Reply::Error(_, Some(Refusal::OverLimit))) || self.is_unavailable()
+        use Refusal::{LegacyNodes, OverLimit, Unavailable};
+        matches!(
+            self,
+            Reply::Error(_, Some(OverLimit | LegacyNodes | Unavailable))
+        )
     }
 
     /// Returns the bytes that this reply keeps in memory: stored values, computed strings and nested replies.
@@ -234,6 +243,7 @@ impl From<StoreError> for Reply {
             RefusalKind::OutOfSpace => Some(Refusal::OutOfSpace),
             RefusalKind::OverLimit => Some(Refusal::OverLimit),
             RefusalKind::Unsupported => Some(Refusal::LegacyNodes),
+            RefusalKind::Unavailable | RefusalKind::Aborted => Some(Refusal::Unavailable),
             _ => None,
         };
         Reply::Error(format!("{code} {error}").into(), refusal)

@@ -22,7 +22,6 @@ pub(crate) use homemade::Homemade;
     deprecated,
     reason = "ring has no post-quantum key exchange, but AWS-LC would add a large C library to every build"
 )]
-#[doc(hidden)]
-pub fn provider() -> Arc<CryptoProvider> {
+pub(crate) fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }

@@ -265,7 +265,8 @@ mod tests {
         let mut status = status(vec![missing(1, &[3]), missing(2, &[])]);
         status.down = locations(&[3]);
         let fault = ("10.0.0.1:3".to_owned(), "it is slow".to_owned());
-        status.nodes[0].stats.as_mut().unwrap().stalled_by = Some(vec![fault.0.clone()]);
+        status.nodes[0].stats.as_mut().unwrap().stalled_by =
+            Some(status.down.iter().map(Into::into).collect());
         status.nodes[1].stats.as_mut().unwrap().out_of_service = Some([fault].into());
         assert_eq!(
             status.verdict(),

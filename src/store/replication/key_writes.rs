@@ -45,6 +45,7 @@
 //! another source, it finds the writes there too, because all other replicas had them before it was asked.
 //!
 //! If no other replica is alive, the writes do wait for the copy, because they would otherwise be on a single disk.
+//! The newcomer then begins it once they are older than `EXCUSE_TIMEOUT_MS` (`receiver`).
 
 use std::sync::Arc;
 

@@ -5,8 +5,8 @@ use std::io::Write;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, Stream};
-use thrifty_p2p::rpc::tls::provider;
 use thrifty_p2p::testing::sys::simulated::net::TcpStream;
+use thrifty_p2p::testing::tls_provider;
 
 use super::denials::Site;
 use super::redis::resp::Resp;
@@ -340,7 +340,7 @@ fn an_isolated_sentinel_closes_a_tls_connection_without_waiting_for_its_command(
         let key = PrivateKeyDer::from_pem_file(site.path("0")).unwrap();
         let mut roots = RootCertStore::empty();
         roots.add(certificate("ca")).unwrap();
-        let config = ClientConfig::builder_with_provider(provider())
+        let config = ClientConfig::builder_with_provider(tls_provider())
             .with_safe_default_protocol_versions()
             .unwrap()
             .with_root_certificates(roots);

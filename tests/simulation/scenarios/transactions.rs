@@ -11,6 +11,7 @@ use thrifty_p2p::diststore::{self, TStoreSyncClient};
 use thrifty_p2p::rpc::dialer::Dialer;
 use thrifty_p2p::testing::sys::simulated::net::TcpStream;
 
+use super::original::Original;
 use super::redis::resp::{Resp, encode, eval};
 use super::redis::transaction_workload::Ledger;
 use super::redis::{OPTIONS, connect};
@@ -655,5 +656,28 @@ fn a_client_that_resends_a_pipeline_after_an_error_runs_no_command_twice() {
         cluster.settle();
         let visits = call(2, "GET visits");
         assert!(["$-1", "\"1"].contains(&&*visits), "{visits}");
+    });
+}
+
+#[test]
+fn a_transaction_that_a_legacy_node_rules_out_changes_nothing() {
+    simulate(1, || {
+        let cluster = Cluster::of(1, OPTIONS);
+        assert_eq!(call(1, "SET key old"), "+OK");
+        let _legacy = Original::start(cluster.new_host(), Some(1));
+        sleep(ms(3_000));
+        let script = eval(
+            "redis.call('del', KEYS[1]) redis.pcall('rpush', KEYS[1], 1)",
+            "1 key",
+        );
+        for commands in [
+            &["MULTI", "DEL key", "RPUSH key item", "EXEC"][..],
+            &["MULTI", "SELECT 1", "SET key new", "EXEC"],
+            &[&script],
+        ] {
+            let replies = Resp::new(&connect(1)).pipeline(commands);
+            assert!(replies.concat().contains("legacy nodes"), "{replies:?}");
+            assert_eq!(call(1, "GET key"), "\"old", "{commands:?}");
+        }
     });
 }

@@ -66,6 +66,9 @@ fn the_records_of_a_stream_keep_their_bytes() {
 }
 
 proptest! {
+    // Each case has thousands of records, and seeks 50 keys.
+    #![proptest_config(ProptestConfig::with_cases(32))]
+
     #[test]
     fn a_large_stream_finds_the_same_records_as_a_flat_one(
         mut records in vec(vec(prop_oneof![0..2_u8, Just(255)], 0..11), 1..3_000),
@@ -79,7 +82,9 @@ proptest! {
             prop_assert_eq!(large.seek(&key), records.partition_point(|record| *record < key));
         }
     }
+}
 
+proptest! {
     /// A Thrift client can write any records.
     #[test]
     fn foreign_records_cause_no_panic(mutations in vec((0..6_usize, 0..6_usize, 0..45_usize, any::<Option<u8>>()), 1..4)) {

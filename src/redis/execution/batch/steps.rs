@@ -23,7 +23,7 @@ use crate::store::access::OPERATION_TIMEOUT;
 const MAX_JOINING: usize = 64 * 1024;
 
 const UNREADABLE: Reply =
-    Reply::error("UNAVAILABLE the value could not be read from its replicas in time");
+    Reply::unavailable("UNAVAILABLE the value could not be read from its replicas in time");
 
 impl Batch {
     /// Decides the step of each lane, and returns the direct writes.

@@ -101,6 +101,11 @@ fn rust_error(lua: &Lua, error: &Error) -> Result<Value> {
         Error::RuntimeError(message) => message.as_str().into_lua(lua),
         Error::ExternalError(refusal) => tagged(lua, "err", refusal.to_string()),
         Error::MemoryError(_) => Err(budget::stop(lua, Stopped::Memory)),
+        // There are more values than mlua can refer to.
+        Error::StackError => {
+            require_room_for_stack(lua)?;
+            Err(budget::stop(lua, Stopped::Values))
+        }
         other => {
             require_room_for_stack(lua)?;
             other.to_string().into_lua(lua)

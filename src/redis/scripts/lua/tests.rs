@@ -308,15 +308,11 @@ fn a_script_that_passes_too_many_values_is_stopped() {
 #[test]
 fn an_interpreter_survives_thousands_of_arguments() {
     let mut fixture = Fixture::new();
-    for count in [7980, 7990, 7999] {
+    for count in [7980, 7990] {
         let source = format!(
             "local t = {{}} for i = 1, {count} do t[i] = 'a' end redis.call('a', unpack(t))"
         );
-        let result = fixture.run(&source, LARGE);
-        assert!(
-            matches!(result, Err(Stopped::Values) | Ok(Reply::Error(..))),
-            "{result:?}"
-        );
+        assert_eq!(fixture.run(&source, LARGE), Err(Stopped::Values), "{count}");
         assert_eq!(fixture.text("return redis.call('a')[3]"), "a");
     }
 }

@@ -1,10 +1,9 @@
 //! Prevents a restarted node from imposing saved votes that its cluster has left behind.
 //!
-//! The release 659c03a ignores the promise file. While a cluster is downgraded to that release, its members can
-//! change, and the configuration in the file becomes outdated. This is usually harmless. Eras are numbered by the
-//! cluster time, so when consensus starts again, the new era ranks above the saved era. But the saved configuration
-//! could still win if the store is running without consensus, or if the new era was started by an older release
-//! that does not number eras by time.
+//! A directory may have been used by 659c03a, which ignores the promise file, so that the configuration in the file is
+//! outdated. This is usually harmless. Eras are numbered by the cluster time, so when consensus starts again, the new
+//! era ranks above the saved era. But the saved configuration could still win if the store is running without
+//! consensus, or if the other nodes have saved an era from before eras were numbered by time.
 //!
 //! A process therefore distrusts its saved configuration until it has *confirmed* that configuration, by making
 //! contact with a quorum of the voters. Until then:

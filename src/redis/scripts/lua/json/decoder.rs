@@ -3,9 +3,9 @@
 use mlua::{Error, Lua, Result, Table, Value};
 
 use super::notation::{ESCAPES, is_invalid_number, number_length, unicode_escape};
-use super::settings::{OFF, Setting, Settings};
+use super::settings::{MAX_NESTING, OFF, Setting, Settings};
 use crate::redis::scripts::lua::binding::Call;
-use crate::redis::scripts::lua::budget::{self, Meter, append};
+use crate::redis::scripts::lua::budget::{self, Meter, Stopped, append};
 
 pub(super) fn decode(call: &Call<'_>, settings: &Settings) -> Result<Value> {
     if call.arguments.len() != 1 {
@@ -60,7 +60,7 @@ struct Decoder<'a> {
 
 impl Decoder<'_> {
     fn document(&mut self) -> Result<Value> {
-        let (mut open, max_depth) = (Vec::new(), self.settings.depth(Setting::DecodeDepth)?);
+        let (mut open, max_depth) = (Vec::new(), self.settings.get(Setting::DecodeDepth)?);
         let mut finished = None;
         loop {
             finished = match finished {
@@ -85,6 +85,9 @@ impl Decoder<'_> {
             return Err(Error::runtime(format!(
                 "Found too many nested data structures ({depth}) at character {end}"
             )));
+        }
+        if depth > MAX_NESTING {
+            return Err(budget::stop(self.lua, Stopped::Values));
         }
         self.advance()?;
         let table = self.lua.create_table()?;

@@ -5,9 +5,9 @@ use std::ops::RangeInclusive;
 use mlua::{Error, Function, Lua, LuaString, Result, Table, Value};
 
 use super::notation::{ESCAPES, rounded};
-use super::settings::{OFF, ON, Setting, Settings};
+use super::settings::{MAX_NESTING, OFF, ON, Setting, Settings};
 use crate::redis::scripts::lua::binding::{Call, as_number, type_name};
-use crate::redis::scripts::lua::budget::{self, Meter};
+use crate::redis::scripts::lua::budget::{self, Meter, Stopped};
 
 /// Lua's own `next`. An iterator of mlua borrows its table, so the two could not be kept in one list.
 pub(super) struct Next(pub Function);
@@ -25,7 +25,7 @@ pub(super) fn encode(call: &Call<'_>, settings: &Settings) -> Result<LuaString> 
             .0
             .clone(),
         settings,
-        max_depth: settings.depth(Setting::EncodeDepth)?,
+        max_depth: settings.get(Setting::EncodeDepth)?,
         precision: settings.get(Setting::Precision)?,
         meter: Meter::new(lua),
         open: Vec::new(),
@@ -84,6 +84,9 @@ impl Encoder<'_> {
         if depth > self.max_depth {
             let message = format!("Cannot serialise, excessive nesting ({depth})");
             return Err(Error::runtime(message));
+        }
+        if depth > MAX_NESTING {
+            return Err(budget::stop(self.lua, Stopped::Values));
         }
         let length = self.array_length(&table)?;
         if length == 0 {

@@ -6,7 +6,7 @@ use crate::redis::scripts::lua::binding::Call;
 use crate::redis::scripts::lua::convert::line;
 
 /// The deepest nesting, whatever a script asks for. A level takes two of the 8000 values that mlua can refer to.
-const MAX_NESTING: usize = 2000;
+pub(super) const MAX_NESTING: usize = 2000;
 
 const MAX_INTEGER: usize = i32::MAX as usize;
 
@@ -100,11 +100,6 @@ impl Settings {
     pub fn get(&self, setting: Setting) -> Result<usize> {
         let changed: Option<usize> = self.0.raw_get(setting as u8)?;
         Ok(changed.unwrap_or(setting.kind_and_default().1))
-    }
-
-    /// Returns the deepest nesting that a depth setting allows.
-    pub fn depth(&self, setting: Setting) -> Result<usize> {
-        Ok(self.get(setting)?.min(MAX_NESTING))
     }
 
     /// Changes each parameter whose argument is not nil, and returns the values of all.

@@ -1,6 +1,6 @@
 //! Tests the depths, the settings and the numbers of `cjson`.
 
-use super::Fixture;
+use super::{Fixture, LARGE, Stopped};
 
 #[test]
 fn a_document_may_have_a_thousand_levels() {
@@ -8,13 +8,13 @@ fn a_document_may_have_a_thousand_levels() {
     let text = r#"[{"a":"#.repeat(500) + "1" + &"}]".repeat(500);
     let source = format!("return cjson.encode(cjson.decode('{text}'))");
     assert_eq!(fixture.text(&source), text);
-    for (depth, refused) in [("nil", "(1001)"), ("1e9", "(2001)")] {
-        for source in [
-            format!("cjson.encode_max_depth({depth}) local t = {{}} t.a = t cjson.encode(t)"),
-            format!(r#"cjson.decode_max_depth({depth}) cjson.decode(('{{"a":'):rep(1e4))"#),
-        ] {
-            assert!(fixture.text(&source).contains(refused), "{source}");
-        }
+    for (setting, call) in [
+        ("encode", "local t = {} t.a = t cjson.encode(t)"),
+        ("decode", r#"cjson.decode(('{"a":'):rep(1e4))"#),
+    ] {
+        assert!(fixture.text(call).contains("(1001)"), "{call}");
+        let source = format!("cjson.{setting}_max_depth(1e9) {call}");
+        assert_eq!(fixture.run(&source, LARGE), Err(Stopped::Values), "{call}");
     }
 }
 

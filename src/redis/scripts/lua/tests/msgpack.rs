@@ -39,7 +39,7 @@ fn an_interpreter_survives_thousands_of_results() {
         r"cmsgpack.unpack(('\144'):rep(7000) .. ('\129\161a'):rep(999) .. '\1')",
         r"cmsgpack.unpack(('\144'):rep(7000), cmsgpack.unpack(('\144'):rep(4000)))",
     ] {
-        assert!(fixture.text(source).starts_with("ERR"), "{source}");
+        assert_eq!(fixture.run(source, LARGE), Err(Stopped::Values), "{source}");
         assert_eq!(fixture.text(r"return cmsgpack.unpack('\162ok')"), "ok");
     }
 }
