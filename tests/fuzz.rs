@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use common::isolation::isolated_test;
 use fuzzing::campaign::campaign;
-use fuzzing::corpus::{corpus, path, to_hex};
+use fuzzing::corpus::{corpus, path};
 use fuzzing::decoder::{Coverage, Decoder, name_of};
 use fuzzing::largest;
 use fuzzing::methods::METHODS;
@@ -99,7 +99,7 @@ fn the_corpus_has_every_message_of_the_interface() {
         if std::env::var("FUZZ_CORPUS").as_deref() == Ok("write") {
             let mut text = fs::read_to_string(path(name)).unwrap();
             for (name, input) in missing {
-                text.push_str(&format!("{name}\t{}\n", to_hex(&input)));
+                text.push_str(&format!("{name}\t{}\n", hex::encode(&input)));
             }
             fs::write(path(name), text).unwrap();
         } else {

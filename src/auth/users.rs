@@ -272,10 +272,7 @@ impl Version {
         let policy = Policy::parse(&file.contents, earlier).map_err(|why| unusable(&file, why))?;
         let digest = digest(&SHA256, &file.contents);
         Ok(Version {
-            digest: digest.as_ref()[..6]
-                .iter()
-                .map(|byte| format!("{byte:02x}"))
-                .collect(),
+            digest: hex::encode(&digest.as_ref()[..6]),
             file,
             policy,
         })

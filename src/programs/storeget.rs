@@ -6,7 +6,6 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use crate::base::error::Error;
-use crate::client::bulk::json::hex;
 use crate::client::{StoreClient, Versioned};
 use crate::programs::cli::{self, ClientOptions};
 use crate::protocol::collections::{Collection, display};
@@ -158,9 +157,9 @@ fn json(key: &[u8], read: &Versioned) -> Value {
     // The version is a string, because many JSON parsers lose precision on 64-bit numbers.
     let (found, version) = (value.is_some(), read.version.to_string());
     let mut object = json!({ "key": String::from_utf8_lossy(key), "found": found, "version": version,
-        "expires_at": read.expires_at, "value": text, "hex": value.map(hex) });
+        "expires_at": read.expires_at, "value": text, "hex": value.map(hex::encode) });
     if str::from_utf8(key).is_err() {
-        object["key_hex"] = hex(key).into();
+        object["key_hex"] = hex::encode(key).into();
     }
     if let Some(collection) = value.and_then(collection_in) {
         object["type"] = collection.kind().name().into();

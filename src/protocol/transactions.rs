@@ -438,7 +438,7 @@ mod tests {
     fn an_intent_of_encoding_1_keeps_its_bytes() {
         let (old, new) = (old_entry(), Value::of(b"", b"n"));
         let intent = Intent::new(ROUND, Some(&old), Some(&new), Some(Lifetime::For(6)), 0);
-        let hex = String::from_iter(intent.encode(b"k").iter().map(|it| format!("{it:02x}")));
+        let hex = hex::encode(&*intent.encode(b"k"));
         let expected = "999c2a7a797a0ff2f8d0953a883ec015 ff 01 50000000 \
                         0100000000000000 feffffffffffffff 0300000000000000 0400000000000000 \
                         02 0500000000000000 03 0600000000000000 03000000 6f6c64 6e";

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use thrifty_p2p::membership::Rng;
 
-use super::corpus::{corpus, to_hex};
+use super::corpus::corpus;
 use super::decoder::{Coverage, Decoder};
 use super::mutation::mutated;
 use super::targets::Target;
@@ -52,7 +52,7 @@ impl fmt::Display for Finding {
             "{} {} at {}",
             self.target,
             self.fault,
-            to_hex(&self.input)
+            hex::encode(&self.input)
         )
     }
 }
@@ -112,7 +112,7 @@ fn wait_for_result(receiver: &Receiver<CampaignResult>, current: &Current) -> Ca
             last.replace(*number),
             Some(*number),
             "does not end: {}",
-            to_hex(input)
+            hex::encode(input)
         );
     }
 }

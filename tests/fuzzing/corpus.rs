@@ -20,7 +20,7 @@ pub fn corpus(name: &str) -> Vec<(String, Vec<u8>)> {
         .filter(|line| !line.starts_with('#'))
         .map(|line| {
             let (name, hex) = line.split_once('\t').expect("a name, a tab and an input");
-            (name.to_owned(), from_hex(hex))
+            (name.to_owned(), hex::decode(hex).unwrap())
         })
         .collect()
 }
@@ -29,15 +29,4 @@ pub fn corpus(name: &str) -> Vec<(String, Vec<u8>)> {
 pub fn path(name: &str) -> PathBuf {
     let root = PathBuf::from(env!("CARGO_MANIFEST_DIR"));
     root.join("tests/data/fuzz").join(format!("{name}.tsv"))
-}
-
-pub fn to_hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
-pub fn from_hex(text: &str) -> Vec<u8> {
-    (0..text.len())
-        .step_by(2)
-        .map(|at| u8::from_str_radix(&text[at..at + 2], 16).expect("two hexadecimal digits"))
-        .collect()
 }

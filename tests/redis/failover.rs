@@ -59,27 +59,15 @@ impl Client {
 }
 
 /// Keys and values are sent in hexadecimal digits, because the test's client splits commands at spaces.
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
 fn write_command(key: &[u8], value: Option<&[u8]>) -> String {
     match value {
-        Some(value) => format!("SET {} {}", hex(key), hex(value)),
-        None => format!("DEL {}", hex(key)),
+        Some(value) => format!("SET {} {}", hex::encode(key), hex::encode(value)),
+        None => format!("DEL {}", hex::encode(key)),
     }
 }
 
 fn from_hex(reply: &str) -> Option<Vec<u8>> {
-    let byte = |pair| u8::from_str_radix(str::from_utf8(pair).unwrap(), 16).unwrap();
-    Some(
-        reply
-            .strip_prefix('"')?
-            .as_bytes()
-            .chunks(2)
-            .map(byte)
-            .collect(),
-    )
+    Some(hex::decode(reply.strip_prefix('"')?).unwrap())
 }
 
 /// Keeps all keys as the fields of one hash, so that a lost update of any field is a violation.
@@ -87,7 +75,9 @@ struct Fields(Client);
 
 impl KeyValueStore for Fields {
     fn get(&mut self, key: &[u8]) -> Result<Option<Vec<u8>>, CallError> {
-        Ok(from_hex(&self.0.call(&format!("HGET hash {}", hex(key)))?))
+        Ok(from_hex(
+            &self.0.call(&format!("HGET hash {}", hex::encode(key)))?,
+        ))
     }
 
     fn put(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<(), CallError> {
@@ -101,13 +91,15 @@ struct Lists(Client);
 
 impl KeyValueStore for Lists {
     fn get(&mut self, key: &[u8]) -> Result<Option<Vec<u8>>, CallError> {
-        Ok(from_hex(&self.0.call(&format!("LINDEX {} -1", hex(key)))?))
+        Ok(from_hex(
+            &self.0.call(&format!("LINDEX {} -1", hex::encode(key)))?,
+        ))
     }
 
     fn put(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<(), CallError> {
         let command = match value {
-            Some(value) => format!("RPUSH {} {}", hex(key), hex(value)),
-            None => format!("LTRIM {} 1 0", hex(key)),
+            Some(value) => format!("RPUSH {} {}", hex::encode(key), hex::encode(value)),
+            None => format!("LTRIM {} 1 0", hex::encode(key)),
         };
         self.0.call(&command).map(drop)
     }
@@ -115,7 +107,7 @@ impl KeyValueStore for Lists {
 
 impl KeyValueStore for Client {
     fn get(&mut self, key: &[u8]) -> Result<Option<Vec<u8>>, CallError> {
-        Ok(from_hex(&self.call(&format!("GET {}", hex(key)))?))
+        Ok(from_hex(&self.call(&format!("GET {}", hex::encode(key)))?))
     }
 
     fn put(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<(), CallError> {
@@ -127,7 +119,7 @@ impl KeyValueStore for Client {
                 .map(drop),
             Style::Batches => {
                 let (other, back) = (
-                    format!("INCR {}", hex(key)),
+                    format!("INCR {}", hex::encode(key)),
                     format!("SELECT {}", self.database),
                 );
                 let commands = [
@@ -143,7 +135,7 @@ impl KeyValueStore for Client {
     /// The connection remembers the version, so the checker only gets a stand-in.
     fn read(&mut self, key: &[u8]) -> Result<Option<Versioned>, CallError> {
         self.call("UNWATCH")?;
-        self.call(&format!("WATCH {}", hex(key)))?;
+        self.call(&format!("WATCH {}", hex::encode(key)))?;
         self.last_read = self.get(key)?;
         Ok(Some((self.last_read.clone(), 1)))
     }
@@ -165,8 +157,8 @@ impl KeyValueStore for Client {
                 "return redis.call('get', KEYS[1]) == ARGV[1] and redis.call(unpack(ARGV, 2))";
             let arguments = format!(
                 "1 {} {} {}",
-                hex(key),
-                hex(expected),
+                hex::encode(key),
+                hex::encode(expected),
                 write_command(key, value)
             );
             return Ok(self.call(&eval(script, &arguments))? != "$-1");

@@ -8,7 +8,7 @@ use std::io::Write;
 
 use log::warn;
 
-use super::json::{self, hex};
+use super::json;
 use super::marks::Mark;
 use super::progress::Progress;
 use super::redis_commands::{self, Commands, Untranslatable, early_databases};
@@ -248,7 +248,7 @@ fn csv_row(key: &[u8], value: &[u8], expires_at: Option<i64>) -> String {
         (Some(key), Some(value)) if key.len() + value.len() > 0 => {
             format!("{key},{value},{time},\n")
         }
-        _ => format!("{},{},{time},hex\n", hex(key), hex(value)),
+        _ => format!("{},{},{time},hex\n", hex::encode(key), hex::encode(value)),
     }
 }
 

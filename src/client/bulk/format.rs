@@ -95,10 +95,8 @@ impl From<&str> for BadRow {
 pub(super) type Parsed = Result<Option<Pair>, BadRow>;
 
 pub(super) fn from_hex(digits: &[u8]) -> Result<Vec<u8>, String> {
-    let digit = |digit: &u8| Some(char::from(*digit).to_digit(16)? as u8);
-    let byte = |two: &[u8]| Some(digit(&two[0])? << 4 | digit(two.get(1)?)?);
-    let bytes: Option<Vec<u8>> = digits.chunks(2).map(byte).collect();
-    bytes.ok_or_else(|| "a hex field must consist of two hexadecimal digits per byte".into())
+    hex::decode(digits)
+        .map_err(|_| "a hex field must consist of two hexadecimal digits per byte".into())
 }
 
 /// Creates an error that blames the content of the file, as opposed to a failure to read it.

@@ -170,7 +170,7 @@ pub(super) fn begins(sample: &Sample) -> Result<bool, String> {
 pub(super) fn encode(key: &[u8], value: &[u8], expires_at: Option<i64>, lines: &mut Vec<u8>) {
     let member = |bytes, as_text, as_hex| match str::from_utf8(bytes) {
         Ok(text) => (as_text, quoted(text)),
-        Err(_) => (as_hex, quoted(&hex(bytes))),
+        Err(_) => (as_hex, quoted(&hex::encode(bytes))),
     };
     let pair = [member(key, "key", "key_hex"), member(value, "value", "hex")];
     let time = expires_at.map(|time| ("expires_at", time.to_string()));
@@ -189,12 +189,4 @@ pub(super) fn object_of(members: impl IntoIterator<Item = (impl AsRef<str>, Stri
 /// Formats text as a JSON string, with quotes and escapes.
 pub(super) fn quoted(text: &str) -> String {
     serde_json::Value::from(text).to_string()
-}
-
-/// Formats bytes in hexadecimal, with two digits per byte.
-pub(crate) fn hex(bytes: &[u8]) -> String {
-    let digits = bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]);
-    digits
-        .map(|digit| char::from(b"0123456789abcdef"[usize::from(digit)]))
-        .collect()
 }

@@ -38,7 +38,7 @@ pub(super) fn is_too_long(line: &[u8]) -> bool {
     escape(&MARKER, &mut escaped);
     let start = &line[..MAX_KEY * 2 * MAX_ESCAPE];
     let has = |marker: &[u8]| memmem::find(start, marker).is_some();
-    let hex = String::from_iter(MARKER.map(|byte| format!("{byte:02x}")));
+    let hex = hex::encode(MARKER);
     !(has(&escaped) || has(hex.as_bytes())) || (line.len() - MAX_LINE) / MAX_ESCAPE > MAX_COLLECTION
 }
 

@@ -98,10 +98,9 @@ impl<W: Write> Listing<W> {
             }
             Format::Text(end) => [key, &[end]].concat(),
             Format::Json => {
-                let hex = |_| String::from_iter(key.iter().map(|byte| format!("{byte:02x}")));
                 let mut line = to_vec(&json!({
                     "key": String::from_utf8_lossy(key),
-                    "key_hex": str::from_utf8(key).err().map(hex),
+                    "key_hex": str::from_utf8(key).is_err().then(|| hex::encode(key)),
                     "owners": owners(),
                     "change": self.follows.then_some(change),
                 }))?;

@@ -260,7 +260,7 @@ fn a_link_and_a_patch_of_encoding_1_keep_their_bytes() {
         size: 5,
         ..content.link
     };
-    let hex = String::from_iter(link.encode().iter().map(|it| format!("{it:02x}")));
+    let hex = hex::encode(&*link.encode());
     let expected = "999c2a7a797a0ff2f8d0953a883ec015 fe 01 3b000000 04 09090909090909090909090909090909 \
                     05000000 01000000 02000000 bf686fd93b5e7722";
     assert_eq!(hex, expected.replace(' ', ""));

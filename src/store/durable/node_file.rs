@@ -175,8 +175,7 @@ fn write_state(state: &State, provenance: Option<&Provenance>, rows: Rows) -> Ve
 
 /// Returns the md5 of `state`, which is the compact JSON of all fields except the checksum.
 fn checksum(state: &str) -> String {
-    let digest = Md5::digest(state);
-    digest.iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(Md5::digest(state))
 }
 
 /// Returns the text that a file's checksum covers: all other fields, in file order, as compact JSON.

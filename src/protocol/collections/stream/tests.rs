@@ -44,7 +44,6 @@ fn sample() -> Collection<'static> {
 
 #[test]
 fn the_records_of_a_stream_keep_their_bytes() {
-    let hex = |bytes: &[u8]| String::from_iter(bytes.iter().map(|byte| format!("{byte:02x}")));
     let [id, zero] = [1 << 64 | 2, 0_u128].map(|number| format!("{number:032x}"));
     let [one, three, seven, eight, unknown] =
         [1, 3, 7, 8, -1_i64].map(|number| format!("{number:016x}"));
@@ -59,7 +58,7 @@ fn the_records_of_a_stream_keep_their_bytes() {
     ];
     let records = sample();
     assert_eq!(
-        Vec::from_iter(records.iter().map(|record| hex(record.name))),
+        Vec::from_iter(records.iter().map(|record| hex::encode(record.name))),
         expected
     );
     assert_eq!(records.encode().unwrap()[16..18], [5, 1]);
