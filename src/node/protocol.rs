@@ -55,6 +55,7 @@ fn mismatch(own: Option<i32>, other: Option<i32>) -> Option<String> {
     }
     let age = if other < own { "an earlier" } else { "a later" };
     Some(format!(
-        "it runs {age} version; stop all nodes, install one version everywhere, and start them again"
+        "it runs {age} version; stop all nodes, install one version everywhere, and start them again \
+         (without --data, dump the store first)"
     ))
 }

@@ -48,7 +48,7 @@ impl<R: BufRead> Read for Unzipped<R> {
         self.0.read(bytes).map_err(|e| match e.raw_os_error() {
             Some(_) => e,
             None => invalid(format!(
-                "the gzip file is truncated, corrupt or padded: {e}; try it through zcat"
+                "the gzip file is truncated, corrupt or padded: {e}"
             )),
         })
     }

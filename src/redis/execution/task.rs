@@ -188,6 +188,7 @@ impl Interrupt {
             Interrupt::Moved(key) => Some(Progress::Moved(key)),
             Interrupt::NeedsMemory(shortfall) => Some(Progress::NeedsMemory(shortfall)),
             Interrupt::TooEarly => Some(Progress::TooEarly),
+            // Mutation: `OUT_OF_ORDER` → `Reply::error("TRYAGAIN later")` fails `resends_a_pipeline`.
             Interrupt::TooLate => Some(Progress::Answered(vec![OUT_OF_ORDER])),
             Interrupt::Failed(error) => Some(Progress::Failed(1, error)),
         }

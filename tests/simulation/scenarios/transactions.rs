@@ -616,7 +616,8 @@ fn no_reader_sees_a_part_of_a_huge_mset_that_is_slow_to_commit() {
 }
 
 /// Sends a pipeline to host 1, and repeats all of it if the first reply has a code that go-redis retries.
-fn send_like_go_redis(pipeline: &[&str]) {
+/// Returns how often it has repeated the pipeline.
+fn send_like_go_redis(pipeline: &[&str]) -> usize {
     let codes = [
         "-TRYAGAIN ",
         "-LOADING ",
@@ -625,12 +626,11 @@ fn send_like_go_redis(pipeline: &[&str]) {
         "-MASTERDOWN ",
     ];
     let stream = connect(1);
-    for _ in 0..4 {
+    let must_repeat = |_: &usize| {
         let replies = Resp::new(&stream).pipeline(pipeline);
-        if !codes.iter().any(|code| replies[0].starts_with(code)) {
-            return;
-        }
-    }
+        codes.iter().any(|code| replies[0].starts_with(code))
+    };
+    (0..4).take_while(must_repeat).count()
 }
 
 #[test]
@@ -651,7 +651,10 @@ fn a_client_that_resends_a_pipeline_after_an_error_runs_no_command_twice() {
                 sleep(ms(12_000));
                 return cluster.heal();
             }
-            send_like_go_redis(&["MSET a 1 b 1", "PING", "INCR visits"]);
+            assert_eq!(
+                send_like_go_redis(&["MSET a 1 b 1", "PING", "INCR visits"]),
+                0
+            );
         });
         cluster.settle();
         let visits = call(2, "GET visits");
