@@ -35,7 +35,7 @@ mod history;
 mod join;
 mod local_peers;
 mod log;
-mod protocol;
+pub(crate) mod protocol;
 pub(crate) mod redis_errors;
 mod reports;
 mod seeds;
@@ -242,8 +242,8 @@ impl Node {
         self.shared.requires_proof.store(true, Relaxed);
     }
 
-    /// Declares, on an operator's behalf, that a member is gone for good. Returns false unless the
-    /// member is down and may still be running.
+    /// Declares, on an operator's behalf, that a member is gone for good. Returns true if the
+    /// member is down but may still be running.
     pub(crate) fn declare_gone(&self, location: &Location) -> bool {
         self.decide(|membership, now| membership.declare_gone(now, location))
     }

@@ -5,6 +5,10 @@ use crate::base::location::Location;
 use crate::locator;
 use crate::membership::Gossip;
 
+/// What an operator must do about nodes with different numbers.
+pub(crate) const UPGRADE_ADVICE: &str = "stop all nodes, install one version everywhere, and start them again \
+                                         (without --data, dump the store first)";
+
 impl Node {
     /// Makes this node state `number` to its peers, and require it from them. Call this before the node serves calls.
     pub(crate) fn set_protocol(&self, number: i32) {
@@ -30,8 +34,8 @@ impl Node {
 
     /// Decodes a peer's gossip. Also returns the cluster name for the reply, if the peer is refused.
     ///
-    /// A peer with another protocol is treated as a member of another cluster, whose name is the reason. Each of the
-    /// two nodes then ignores the other, and logs that name once. Every earlier version does so too.
+    /// Every version ignores the gossip of another cluster, and logs that cluster's name once. So a peer with another
+    /// protocol is treated as a member of another cluster, and the reason for the refusal serves as the name.
     pub(super) fn decode_gossip(
         &self,
         encoded: locator::Gossip,
@@ -54,8 +58,5 @@ fn mismatch(own: Option<i32>, other: Option<i32>) -> Option<String> {
         return None;
     }
     let age = if other < own { "an earlier" } else { "a later" };
-    Some(format!(
-        "it runs {age} version; stop all nodes, install one version everywhere, and start them again \
-         (without --data, dump the store first)"
-    ))
+    Some(format!("it runs {age} version; {UPGRADE_ADVICE}"))
 }

@@ -7,7 +7,8 @@ use crate::base::location::Location;
 use crate::base::parallel::parallel_map;
 use crate::base::plural::counted;
 use crate::diststore::StoreSyncClient;
-use crate::locator::TBaseSyncClient;
+use crate::locator::{TBaseSyncClient, TLocatorSyncClient};
+use crate::protocol::SERVICE;
 use crate::rpc::dialer::{Dialer, Input, Output, Timeouts};
 use crate::rpc::discover::reaches;
 
@@ -25,6 +26,34 @@ pub fn call<T>(
     body: impl FnOnce(&mut StoreSyncClient<Input, Output>) -> thrift::Result<T>,
 ) -> Result<T, Error> {
     dialer.call_with_timeouts(TIMEOUTS, StoreSyncClient::new, node, body)
+}
+
+/// Returns the `members` that are running, but with another protocol than `peer`. The nodes take them for absent.
+pub(super) fn other_versions(
+    dialer: &Dialer,
+    peer: &Location,
+    members: &[Location],
+) -> Vec<Location> {
+    // Most of these members are dead, and would hold up the status for the usual timeouts.
+    let timeouts = Timeouts::of_millis(500, 500);
+    let protocol_of = |node: &Location| {
+        let gossip = dialer
+            .call_with_timeouts(timeouts, StoreSyncClient::new, node, |it| it.members())
+            .ok()?;
+        gossip
+            .network?
+            .starts_with(SERVICE)
+            .then_some(gossip.protocol)
+    };
+    let Some(own) = protocol_of(peer) else {
+        return Vec::new();
+    };
+    let if_other = |member: &Location| (protocol_of(member)? != own).then(|| member.clone());
+    Vec::from_iter(
+        parallel_map(members, PARALLEL, if_other)
+            .into_iter()
+            .flatten(),
+    )
 }
 
 /// Logs a warning if `peer` reaches any of the `silent` members, which have not answered this host. Their state

@@ -7,6 +7,7 @@ mod traffic;
 mod verdict;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::slice;
 use std::time::Duration;
 
 use crate::base::error::Error;
@@ -16,11 +17,12 @@ use crate::diststore::{NodeStats, Phase, TStoreSyncClient};
 use crate::hashing::hash_ring::HashRing;
 use crate::locator::TLocatorSyncClient;
 use crate::membership::{Gossip, Status, Tags};
+use crate::node::protocol::UPGRADE_ADVICE;
 use crate::protocol::limits::COUNTED;
 use crate::protocol::placement::{zone_of, zones};
 use crate::protocol::types::unix_millis;
 use crate::rpc::dialer::Dialer;
-use crate::status::calls::{PARALLEL, call};
+use crate::status::calls::{PARALLEL, call, other_versions};
 use crate::sys::{Instant, thread};
 
 /// The pause between the two queries that measure the speed of a rebalance.
@@ -39,6 +41,8 @@ pub struct StoreStatus {
     /// The members that the node that was asked counts as down or cannot reach, and has not forgotten yet. Such a
     /// member can also be on the ring for a while, and may answer this host.
     pub down: Vec<Location>,
+    /// The members that cannot work with the node that was asked, because they run another version.
+    other_versions: Vec<Location>,
     /// Keys copied per second, if the store is not settled.
     pub keys_per_second: Option<f64>,
     /// When the nodes were asked, in milliseconds since 1970.
@@ -87,6 +91,12 @@ impl StoreStatus {
         before: Option<&StoreStatus>,
     ) -> Result<StoreStatus, Error> {
         let mut status = ask(dialer, peer)?;
+        let awaited = &status.silent() | &status.missing();
+        if !awaited.is_empty() {
+            let mut members = BTreeSet::from_iter(awaited.iter().flat_map(|name| name.parse()));
+            members.extend(status.nodes.iter().map(|node| node.location.clone()));
+            status.other_versions = other_versions(dialer, peer, &Vec::from_iter(members));
+        }
         if let Some(before) = before.filter(|_| !status.is_settled()) {
             let copied = status.copies().saturating_sub(before.copies());
             let millis = (status.asked_at - before.asked_at).max(1);
@@ -102,8 +112,13 @@ impl StoreStatus {
     ///
     /// # Errors
     /// Fails if the peer or any other node cannot be called, or if a node keeps the member on its ring. Such a
-    /// node would tell the others about the member again.
+    /// node would tell the others about the member again. Also fails if the member runs with another version.
     pub fn declare_gone(dialer: &Dialer, peer: &Location, gone: &Location) -> Result<usize, Error> {
+        if !other_versions(dialer, peer, slice::from_ref(gone)).is_empty() {
+            return Err(Error::Usage(format!(
+                "cannot declare {gone} gone, because it is running another version; {UPGRADE_ADVICE}"
+            )));
+        }
         let deadline = Instant::now() + SUSPICION_TIMEOUT;
         let mut accepted = BTreeSet::new();
         loop {
@@ -254,8 +269,8 @@ impl StoreStatus {
         counts.sum::<i64>().max(fullest) as u64
     }
 
-    /// Returns true if the number of keys is an estimate. That has two possible causes. A node with many
-    /// keys only estimates for how many it is the primary, and during a rebalance a primary may not have all its keys.
+    /// Returns true if the number of keys is an estimate. A node with many keys only estimates for how many it is the
+    /// primary, and during a rebalance a primary may not have all its keys.
     pub fn are_keys_estimated(&self) -> bool {
         let has_many = self.stats().any(|stats| stats.keys > Some(COUNTED as i64));
         !self.is_whole() || has_many && !self.has_each_all_keys()
@@ -331,28 +346,20 @@ impl NodeStatus {
     }
 
     fn full_disk(&self) -> Option<&str> {
-        self.reason(|stats| &stats.full_disk)
+        self.stats.as_ref()?.full_disk.as_deref()
     }
 
     fn waiting(&self) -> Option<&str> {
-        self.reason(|stats| &stats.waiting)
+        self.stats.as_ref()?.waiting.as_deref()
     }
 
     fn full_memory(&self) -> Option<&str> {
-        self.reason(|stats| &stats.full_memory)
-    }
-
-    /// Returns the reason for refusing writes that the given field of the node's statistics holds.
-    fn reason(&self, field: impl Fn(&NodeStats) -> &Option<String>) -> Option<&str> {
-        // The generated Thrift code uses an empty string as the default, which means that there is no reason.
-        let reason = field(self.stats.as_ref()?).as_deref();
-        reason.filter(|why| !why.is_empty())
+        self.stats.as_ref()?.full_memory.as_deref()
     }
 
     /// Returns the fault of a node that stays in service because the cluster needs it.
     fn fault(&self) -> Option<String> {
-        let fault = self.stats.as_ref()?.fault.as_deref();
-        fault.filter(|fault| !fault.is_empty()).map(printable)
+        self.stats.as_ref()?.fault.as_deref().map(printable)
     }
 
     /// Returns true if the node serves clients without a problem, and has finished its last rebalance.
@@ -457,6 +464,7 @@ fn ask(dialer: &Dialer, peer: &Location) -> Result<StoreStatus, Error> {
         down: Vec::from_iter(down),
         network: gossip.as_ref().map(|gossip| gossip.network.to_string()),
         nodes,
+        other_versions: Vec::new(),
         keys_per_second: None,
         asked_at: unix_millis(),
     })

@@ -114,8 +114,22 @@ fn a_store_upgrades_by_a_full_stop_and_not_node_by_node() {
     assert_eq!(early.wait().code(), Some(2));
     early.wait_for(ADVICE);
 
+    // A current node that is there first waits for the others, which must not be declared gone.
     nodes[1..].iter_mut().for_each(NodeProcess::kill);
-    let _upgraded = [ports[0], ports[1]].map(|port| node(today(), port));
+    let mut first = node(today(), ports[0]);
+    first.wait_until_it_serves();
+    let mut late = [ports[1], ports[2]].map(|port| node(&old, port));
+    late.iter_mut().for_each(NodeProcess::wait_until_it_serves);
+    eventually("the status names the versions", SOON, || {
+        let table = String::from_utf8(run("storestatus", &["-h", first.at()]).stdout).unwrap();
+        table.contains("mixed versions: ") && !table.contains("--declare-gone")
+    });
+    let declare = ["-h", first.at(), "--declare-gone", late[0].at()];
+    let (status, errors) = ended(&run("storestatus", &declare));
+    assert!(status == Some(2) && errors.contains(ADVICE), "{errors}");
+
+    late.iter_mut().for_each(NodeProcess::kill);
+    let _second = node(today(), ports[1]);
     let mut forgotten = node(&old, ports[2]);
     forgotten.wait_for(ADVICE);
     forgotten.kill();

@@ -298,6 +298,7 @@ pub(super) mod tests {
             network: None,
             nodes,
             down: vec![Location::new("10.0.0.9", 9).unwrap()],
+            other_versions: Vec::new(),
             keys_per_second: Some(20.0),
             asked_at: 1_709_210_096_000,
         }

@@ -5,16 +5,24 @@ use std::collections::BTreeSet;
 use jiff::Timestamp;
 
 use super::{NodeStatus, StoreStatus, printable};
+use crate::base::location::Location;
 use crate::base::plural::counted;
 use crate::diststore::NodeStats;
+use crate::node::protocol::UPGRADE_ADVICE;
 use crate::status::table::list;
 
 impl StoreStatus {
     /// Returns a one-line summary. It gives the number of replicas if the store is settled, and otherwise
     /// describes the problem.
     pub fn verdict(&self) -> String {
-        let mut outdated = self.stats().filter_map(|stats| stats.outdated.as_ref());
-        if let Some(reason) = outdated.find(|reason| !reason.is_empty()) {
+        let others = Vec::from_iter(self.other_versions.iter().map(Location::name));
+        if !others.is_empty() {
+            return format!(
+                "mixed versions: another version runs at {}; {UPGRADE_ADVICE}",
+                list(&others)
+            );
+        }
+        if let Some(reason) = self.stats().find_map(|stats| stats.outdated.as_ref()) {
             return format!("outdated: {}", printable(reason));
         }
         if let Some(split) = self.split().or_else(|| self.split_elsewhere()) {
@@ -194,7 +202,6 @@ fn serves(stats: &NodeStats) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::location::Location;
     use crate::diststore::Phase;
     use crate::status::store::output::tests::{node, status, without_stats};
 
