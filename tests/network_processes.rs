@@ -75,6 +75,9 @@ fn a_node_that_was_started_by_nohup_outlives_its_terminal() {
 fn fifty_nodes_keep_every_bound_of_time_and_cost() {
     long_test!();
     let _machine = machine();
+    if cfg!(debug_assertions) {
+        common::optimize_location();
+    }
     evict_from_page_cache(command_path("location"));
     let mut nodes = start_network(NODES);
     check_processor_time(&nodes);
@@ -234,8 +237,8 @@ fn check_memory(nodes: &[NodeProcess]) {
     let (median, largest) = (resident[nodes.len() / 2], resident[nodes.len() - 1]);
     let own = nodes.iter().map(anonymous_kilobytes).max().unwrap();
     eprintln!("a node has {median} kB resident, up to {largest} kB, and up to {own} kB of its own");
-    // The bound is for a release build. The test profile optimizes less, and has almost 2 MB more code resident.
-    let unoptimized = if cfg!(debug_assertions) { 2048 } else { 0 };
+    // The bound is for a release build. Of a debug build, half a megabyte more is resident.
+    let unoptimized = if cfg!(debug_assertions) { 512 } else { 0 };
     let bound = 6 * 1024 + unoptimized;
     assert!(median < bound, "{median} kB resident of {bound}");
     assert!(own < 3 * 1024, "a node has {own} kB of its own");

@@ -7,7 +7,7 @@ use std::io::{self, BufRead, BufReader, Read, Write};
 use std::path::PathBuf;
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
@@ -92,10 +92,24 @@ impl Drop for SetOnDrop<'_> {
     }
 }
 
+static OPTIMIZED_LOCATION: OnceLock<PathBuf> = OnceLock::new();
+
+/// Makes this process use a `location` that is optimized more than the test profile's. The first build takes minutes.
+pub fn optimize_location() {
+    let options = [
+        "--bin=location",
+        "--config=profile.dev.opt-level=2",
+        "--config=profile.dev.codegen-units=1",
+        concat!("--target-dir=", env!("CARGO_TARGET_TMPDIR"), "/optimized"),
+    ];
+    OPTIMIZED_LOCATION.get_or_init(|| build("location", &options));
+}
+
 /// The path of one of the crate's commands.
 pub fn command_path(name: &str) -> &'static str {
     match name {
         "locatekeys" => env!("CARGO_BIN_EXE_locatekeys"),
+        "location" if let Some(path) = OPTIMIZED_LOCATION.get() => path.to_str().unwrap(),
         "location" => env!("CARGO_BIN_EXE_location"),
         "locationstatus" => env!("CARGO_BIN_EXE_locationstatus"),
         "storeserver" => env!("CARGO_BIN_EXE_storeserver"),
@@ -118,8 +132,13 @@ pub fn command_path(name: &str) -> &'static str {
 /// The path of one of the crate's examples. Builds it first, because Cargo builds no examples
 /// when it runs a single test file.
 pub fn example(name: &str) -> PathBuf {
+    build(name, &["--profile=test", "--example", name])
+}
+
+/// Runs `cargo build` with these options, and returns the path of the program `name`.
+fn build(name: &str, options: &[&str]) -> PathBuf {
     let mut build = Command::new(env!("CARGO"));
-    build.args(["build", "--quiet", "--profile=test", "--example", name]);
+    build.args(["build", "--quiet"]).args(options);
     build.arg("--message-format=json-render-diagnostics");
     for (variable, _) in std::env::vars_os() {
         // Cargo sets these for a test. Build scripts that read them would run again, and
@@ -130,7 +149,7 @@ pub fn example(name: &str) -> PathBuf {
         }
     }
     let built = build.stderr(Stdio::inherit()).output().unwrap();
-    assert!(built.status.success(), "cannot build the example {name}");
+    assert!(built.status.success(), "cannot build {name}");
     serde_json::Deserializer::from_slice(&built.stdout)
         .into_iter::<serde_json::Value>()
         .map(Result::unwrap)

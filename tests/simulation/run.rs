@@ -21,9 +21,10 @@ use crate::{kernel, seeds, story};
 const CHILD: &str = "SIMULATION_CHILD";
 /// One thread runs at a time, and thousands come and go: they share one heap and keep their stacks.
 const ALLOCATOR: &str = "glibc.malloc.arena_max=1:glibc.pthread.stack_cache_size=4000000000";
-/// A run that takes so long in real time has a thread that never blocks, or blocks outside the kernel. `.ci/run` gives
-/// the simulator a processor only while no other test needs it.
-const REAL_TIME: Duration = Duration::from_mins(15);
+/// A run that takes so long in real time has a thread that never blocks, or blocks outside the kernel.
+const REAL_TIME: Duration = Duration::from_mins(5);
+/// The same outside the quick run. `.ci/run` gives the simulator a processor only while no other test needs it.
+const LONG_REAL_TIME: Duration = Duration::from_mins(15);
 
 /// The processors that no run uses. Threads hand over much faster on one than between two.
 static FREE: LazyLock<Mutex<Vec<usize>>> = LazyLock::new(|| {
@@ -142,8 +143,13 @@ fn run_child(test: &str, seed: u64, cpu: usize) -> Run {
         .stderr(File::create(&path).unwrap())
         .spawn()
         .unwrap();
+    let limit = if seeds::is_quick_run() {
+        REAL_TIME
+    } else {
+        LONG_REAL_TIME
+    };
     let began = Instant::now();
-    while child.try_wait().unwrap().is_none() && began.elapsed() < REAL_TIME {
+    while child.try_wait().unwrap().is_none() && began.elapsed() < limit {
         thread::sleep(Duration::from_millis(10));
     }
     child.kill().unwrap();

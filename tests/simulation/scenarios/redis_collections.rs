@@ -95,11 +95,11 @@ fn a_pipeline_that_must_wait_for_memory_still_shares_its_writes() {
     simulate_seeds(2, |seed| {
         let cluster = cluster_of(3, seed, "--max-work-memory 67108864 --max-value 2097152");
         let (key, stream) = (key_at([2, 3]), connect(1));
-        let push = |length| format!("RPUSH {key} {}", "x".repeat(length));
-        Resp::new(&stream).call(&push(800_000));
+        // A value that was written as a whole is flat, so each change needs memory for all of it.
+        Resp::new(&stream).call(&format!("SET {key} {}", "x".repeat(800_000)));
         cluster.spoil(&[1], &[2], Link::DelaysCalls("write_as_primary", ms(500)));
-        let began = now();
-        assert_eq!(Resp::new(&stream).pipeline(&vec![push(100); 30])[29], ":31");
+        let (began, append) = (now(), format!("APPEND {key} {}", "x".repeat(100)));
+        assert_eq!(Resp::new(&stream).pipeline(&[&append; 30])[29], ":803000");
         assert!(now() - began < 10 * ms(500), "{:?}", now() - began);
     });
 }

@@ -1,3 +1,5 @@
+use std::ops::Range;
+
 use proptest::collection::vec;
 use proptest::prelude::*;
 
@@ -64,14 +66,18 @@ fn the_records_of_a_stream_keep_their_bytes() {
     assert_eq!(records.encode().unwrap()[16..18], [5, 1]);
 }
 
-proptest! {
-    // Each case has thousands of records, and seeks 50 keys.
-    #![proptest_config(ProptestConfig::with_cases(32))]
+/// Strings of the bytes 0, 1 and 255. They are the digits of one number, because a strategy for each byte is slow.
+fn similar_bytes(lengths: Range<u32>) -> impl Strategy<Value = Vec<u8>> {
+    let byte = |number: u32, place| [0, 1, 255][(number / 3_u32.pow(place) % 3) as usize];
+    (lengths, any::<u32>())
+        .prop_map(move |(length, number)| (0..length).map(|place| byte(number, place)).collect())
+}
 
+proptest! {
     #[test]
     fn a_large_stream_finds_the_same_records_as_a_flat_one(
-        mut records in vec(vec(prop_oneof![0..2_u8, Just(255)], 0..11), 1..3_000),
-        keys in vec(vec(prop_oneof![0..2_u8, Just(255)], 1..11), 50),
+        mut records in vec(similar_bytes(0..11), 1..3_000),
+        keys in vec(similar_bytes(1..11), 50),
     ) {
         records.sort();
         let mut large = Collection::empty(Kind::Stream);
@@ -81,9 +87,7 @@ proptest! {
             prop_assert_eq!(large.seek(&key), records.partition_point(|record| *record < key));
         }
     }
-}
 
-proptest! {
     /// A Thrift client can write any records.
     #[test]
     fn foreign_records_cause_no_panic(mutations in vec((0..6_usize, 0..6_usize, 0..45_usize, any::<Option<u8>>()), 1..4)) {

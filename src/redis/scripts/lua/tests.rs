@@ -308,13 +308,16 @@ fn a_script_that_passes_too_many_values_is_stopped() {
 #[test]
 fn an_interpreter_survives_thousands_of_arguments() {
     let mut fixture = Fixture::new();
+    let source = |count| {
+        format!("local t = {{}} for i = 1, {count} do t[i] = 'a' end redis.call('a', unpack(t))")
+    };
     for count in [7980, 7990] {
-        let source = format!(
-            "local t = {{}} for i = 1, {count} do t[i] = 'a' end redis.call('a', unpack(t))"
-        );
-        assert_eq!(fixture.run(&source, LARGE), Err(Stopped::Values), "{count}");
+        assert_eq!(fixture.run(&source(count), LARGE), Err(Stopped::Values));
         assert_eq!(fixture.text("return redis.call('a')[3]"), "a");
     }
+    // This is Lua's own limit, which Redis has too.
+    assert!(fixture.text(&source(7999)).contains("too many results"));
+    assert_eq!(fixture.text("return redis.call('a')[3]"), "a");
 }
 
 #[test]
