@@ -148,6 +148,12 @@ fn a_command_on_very_many_keys_changes_all_of_them_or_none() {
         assert!(reply.contains("at most 65536 keys"), "{reply}");
         assert_eq!(client.call("DBSIZE"), ":0");
     }
+    for half in keys.chunks(33_000) {
+        client.call(&format!("MSET {} v", half.join(" v ")));
+    }
+    let reply = client.call(&format!("DEL {}", keys.join(" ")));
+    assert!(reply.contains("at most 65536 keys"), "{reply}");
+    assert_eq!(client.call("DBSIZE"), ":66000");
 }
 
 #[test]
