@@ -334,33 +334,20 @@ fn an_invalid_location_is_refused() {
 #[test]
 fn implausible_gossip_adds_no_member() {
     let node = NodeProcess::start_bootstrap("location");
-    let member = |port: i16, incarnation: i64| {
-        let location = locator::Location::new("127.0.0.1".to_owned(), port);
-        locator::Member::new(
-            location,
-            incarnation,
-            locator::Status::ALIVE,
-            incarnation,
-            None,
-            None,
-            None,
-            None,
-        )
+    let member = |port: i16, incarnation: i64| locator::Member {
+        location: Some(locator::Location::new("127.0.0.1".to_owned(), port)),
+        incarnation: Some(incarnation),
+        status: Some(locator::Status::ALIVE),
+        generation: Some(incarnation),
+        ..locator::Member::default()
     };
-    let gossip = |network: &str, members| {
-        let sender = locator::Location::new("127.0.0.1".to_owned(), 1);
-        locator::Gossip::new(
-            sender,
-            network.to_owned(),
-            0,
-            members,
-            false,
-            None,
-            None,
-            None,
-            None,
-            None,
-        )
+    let gossip = |network: &str, members| locator::Gossip {
+        sender: Some(locator::Location::new("127.0.0.1".to_owned(), 1)),
+        network: Some(network.into()),
+        membership_digest: Some(0),
+        members: Some(members),
+        full: Some(false),
+        ..locator::Gossip::default()
     };
     let exchange = |gossip: locator::Gossip| {
         call(LocatorSyncClient::new, &node.location, |peer| {

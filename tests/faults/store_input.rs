@@ -138,33 +138,20 @@ fn a_pull_that_cannot_be_answered_is_refused() {
 /// The status of a process that is not a member. It claims to be admitted, and to be ahead of all
 /// members.
 fn status_of(sender: impl Into<Option<NodeId>>, placement_ids: Vec<i64>) -> RebalanceStatus {
-    let status = RebalanceStatus::new(
-        sender,
-        5,
-        Phase::SETTLED,
-        true,
-        5,
-        placement_ids,
-        1,
-        3,
-        9,
-        false,
-        false,
-        None,
-        None,
-        None,
-        None,
-        None,
-        None,
-        None,
-        None,
-        None,
-        None,
-        None,
-    );
     RebalanceStatus {
+        sender: sender.into(),
+        placement_id: Some(5),
+        phase: Some(Phase::SETTLED),
+        admitted: Some(true),
+        read_placement_id: Some(5),
+        placement_ids: Some(placement_ids),
+        seen_generation: Some(1),
+        replicas: Some(3),
+        sequence: Some(9),
+        gave_up: Some(false),
+        stops_on_split: Some(false),
         protocol: Some(PROTOCOL),
-        ..status
+        ..RebalanceStatus::default()
     }
 }
 

@@ -93,20 +93,15 @@ fn gossip(network: &str) -> Gossip {
         )
     };
     let members: Vec<_> = (9901..).zip(statuses).map(member).collect();
-    let protocol = network.starts_with("diststore").then_some(PROTOCOL);
-    let network = network.to_owned();
-    Gossip::new(
-        location(9901),
-        network,
-        PLACEMENT_ID,
-        members,
-        true,
-        None,
-        None,
-        None,
-        None,
-        protocol,
-    )
+    Gossip {
+        sender: Some(location(9901)),
+        network: Some(network.into()),
+        membership_digest: Some(PLACEMENT_ID),
+        members: Some(members),
+        full: Some(true),
+        protocol: network.starts_with("diststore").then_some(PROTOCOL),
+        ..Gossip::default()
+    }
 }
 
 /// The gossip of a reply.
@@ -119,32 +114,26 @@ fn reply_gossip() -> Gossip {
 }
 
 fn status() -> RebalanceStatus {
-    let mut status = RebalanceStatus::new(
-        process(9901),
-        PLACEMENT_ID,
-        Phase::SYNCED,
-        true,
-        PLACEMENT_ID,
-        vec![PLACEMENT_ID, 1],
-        UNIX_MILLIS,
-        3,
-        77,
-        false,
-        false,
-        7,
-        saved(),
-        true,
-        saved(),
-        PROTOCOL,
-        None,
-        None,
-        None,
-        None,
-        None,
-        None,
-    );
-    status.report = Some(LineageReport::new(true, 2, 3, 4, lineage(), true));
-    status
+    RebalanceStatus {
+        sender: Some(process(9901)),
+        placement_id: Some(PLACEMENT_ID),
+        phase: Some(Phase::SYNCED),
+        admitted: Some(true),
+        read_placement_id: Some(PLACEMENT_ID),
+        placement_ids: Some(vec![PLACEMENT_ID, 1]),
+        seen_generation: Some(UNIX_MILLIS),
+        replicas: Some(3),
+        sequence: Some(77),
+        gave_up: Some(false),
+        stops_on_split: Some(false),
+        settlement: Some(7),
+        saved: Some(saved()),
+        is_forced: Some(true),
+        saved_in_join: Some(saved()),
+        protocol: Some(PROTOCOL),
+        report: Some(LineageReport::new(true, 2, 3, 4, lineage(), true)),
+        ..RebalanceStatus::default()
+    }
 }
 
 fn lineage() -> Lineage {
@@ -181,18 +170,10 @@ fn saved() -> Saved {
 fn report() -> Report {
     let member = |port: i16| Seat::new(i64::from(port), process(port), true, false);
     let configuration = |epoch| {
-        let members = vec![member(9901), member(9902)];
+        let (stamp, members) = (Stamp::new(1, epoch, 9901), vec![member(9901), member(9902)]);
         Configuration {
             tie_breaker: Some(member(9903)),
-            ..Configuration::new(
-                Stamp::new(1, epoch, 9901),
-                members,
-                vec![member(9903)],
-                None,
-                None,
-                None,
-                None,
-            )
+            ..Configuration::new(stamp, members, vec![member(9903)], None, None, None, None)
         }
     };
     let ballot = || Ballot::new(2, 9901);
@@ -248,31 +229,20 @@ fn write(value: Option<Vec<u8>>) -> Write {
     )
 }
 
+fn write_result(version: i64, existed: bool, differs: bool) -> WriteResult {
+    WriteResult::new(version, existed, None, differs, None, None)
+}
+
 fn updates() -> Vec<Update> {
     let unconditional = Write {
         if_version: None,
         ..write(None)
     };
+    let update = |kind, write, amount| Update::new(kind, write, amount, None, None, None, None);
     vec![
-        Update::new(
-            UpdateKind::INCREMENT,
-            unconditional,
-            -7,
-            None,
-            None,
-            None,
-            None,
-        ),
-        Update::new(UpdateKind::TOUCH, write(None), None, None, None, None, None),
-        Update::new(
-            UpdateKind::KEEP_TTL,
-            write(Some(b"value".to_vec())),
-            None,
-            None,
-            None,
-            None,
-            None,
-        ),
+        update(UpdateKind::INCREMENT, unconditional, Some(-7)),
+        update(UpdateKind::TOUCH, write(None), None),
+        update(UpdateKind::KEEP_TTL, write(Some(b"value".to_vec())), None),
     ]
 }
 
@@ -659,7 +629,7 @@ fn replies() -> Vec<Seed> {
     );
     let sum = || WriteResult {
         number: Some(-7),
-        ..WriteResult::new(VERSION, true, None, false, None, None)
+        ..write_result(VERSION, true, false)
     };
     let exception = reply_or_call(
         "get",
@@ -688,10 +658,7 @@ fn replies() -> Vec<Seed> {
         }),
         reply("read_chunk", TType::String, &|o| o.write_bytes(b"\0\x02bc")),
         empty_reply("write_piece"),
-        record(
-            "write_link",
-            &WriteResult::new(VERSION, true, None, false, None, None),
-        ),
+        record("write_link", &write_result(VERSION, true, false)),
         record("write_atomically", &TransactionResult::new(true, value())),
         records(
             "fetch_atomically",
@@ -747,18 +714,12 @@ fn replies() -> Vec<Seed> {
         reply("write", TType::I64, &|o| o.write_i64(VERSION)),
         record("fetch", &ReadResult::new(value(), VERSION, EXPIRES_AT)),
         reply("unset", TType::Bool, &|o| o.write_bool(true)),
-        record(
-            "write_if",
-            &WriteResult::new(VERSION, true, None, true, None, None),
-        ),
-        record(
-            "unset_if",
-            &WriteResult::new(VERSION, true, None, false, None, None),
-        ),
+        record("write_if", &write_result(VERSION, true, true)),
+        record("unset_if", &write_result(VERSION, true, false)),
         records(
             "write_many",
             &[
-                WriteResult::new(VERSION, true, None, true, None, None),
+                write_result(VERSION, true, true),
                 WriteResult::new(0, false, "full".to_owned(), false, None, None),
             ],
         ),
@@ -800,17 +761,14 @@ fn replies() -> Vec<Seed> {
             "write_as_primary",
             &PrimaryReply::new(
                 vec![
-                    WriteResult::new(VERSION, true, None, false, None, None),
-                    WriteResult::new(-1, false, None, false, None, None),
+                    write_result(VERSION, true, false),
+                    write_result(-1, false, false),
                 ],
                 77,
             ),
         ),
         reply("wait_until_finished", TType::Bool, &|o| o.write_bool(true)),
-        records(
-            "recall_writes",
-            &[WriteResult::new(-2, false, None, false, None, None)],
-        ),
+        records("recall_writes", &[write_result(-2, false, false)]),
         records("count_keys", &[KeyCount::new(2, 1, EXPIRES_AT)]),
         record(
             "scan_from",

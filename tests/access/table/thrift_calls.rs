@@ -203,7 +203,7 @@ impl<'a> Calls<'a> {
             "fetch_as_owner" => node.fetch_as_owner(vec![key], placement)?[0].version == Some(version),
             "wait_as_owner" => node.wait_as_owner(key, 0, 0)?.version == Some(version),
             "wait_for_commits" => node.wait_for_commits(prefix, 0, 0)?.settled_in == Some(placement),
-            // A node either confirms placements or runs the consensus, depending on `--on-split`.
+            // A node runs the consensus only with `--on-split stop`.
             "report" => match node.report(self.report()) {
                 Err(e) if is_refusal(&e, "consensus is not running on this node") => !self.stops_on_split,
                 reply => reply?.configuration.is_some(),

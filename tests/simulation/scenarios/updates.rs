@@ -16,16 +16,16 @@ use crate::kernel::{self, Host, ms, sleep};
 use crate::run::{simulate, simulate_seeds, simulate_timed};
 use crate::scene::{CLIENT, NO_PULLS, NO_REPLICATION, Scene, next_call};
 
+fn update_of(kind: UpdateKind, write: wire::Write, amount: Option<i64>) -> Update {
+    Update::new(kind, write, amount, None, None, None, None)
+}
+
 /// An attempt of an increment. Without a deadline, it counts as a retry.
 fn increment(id: i64, key: &str, amount: i64) -> Update {
-    Update::new(
+    update_of(
         UpdateKind::INCREMENT,
         write(id, key, None, None),
-        amount,
-        None,
-        None,
-        None,
-        None,
+        Some(amount),
     )
 }
 
@@ -139,15 +139,7 @@ fn every_update_of_a_mixed_batch_is_answered_without_a_retry() {
     simulate_timed(1, || {
         let (scene, [host]) = Scene::of("");
         let key = &scene.key;
-        let touch = Update::new(
-            UpdateKind::TOUCH,
-            write(2, key, None, None),
-            None,
-            None,
-            None,
-            None,
-            None,
-        );
+        let touch = update_of(UpdateKind::TOUCH, write(2, key, None, None), None);
         let batch = vec![
             increment(1, key, 10),
             touch,
@@ -309,10 +301,10 @@ fn a_malformed_update_is_refused_and_deletes_nothing() {
         let bare = || write(1, &scene.key, None, None);
         let malformed = [
             Update::new(None, bare(), None, None, None, None, None),
-            Update::new(UpdateKind(99), bare(), None, None, None, None, None),
-            Update::new(UpdateKind::PLAIN, bare(), 1, None, None, None, None),
-            Update::new(UpdateKind::INCREMENT, bare(), None, None, None, None, None),
-            Update::new(UpdateKind::KEEP_TTL, bare(), None, None, None, None, None),
+            update_of(UpdateKind(99), bare(), None),
+            update_of(UpdateKind::PLAIN, bare(), Some(1)),
+            update_of(UpdateKind::INCREMENT, bare(), None),
+            update_of(UpdateKind::KEEP_TTL, bare(), None),
         ];
         for update in malformed {
             let error = call(host, |node| node.update_many(vec![update])).unwrap_err();
