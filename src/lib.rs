@@ -106,8 +106,7 @@
 //! # Limits and security
 //!
 //! A node limits its connections and messages ([`rpc::limits`]), and its keys, values and memory
-//! ([`store::limits`]). It writes nothing to disk unless
-//! you give its store a data directory ([`store::Directory`]).
+//! ([`store::limits`]). It writes nothing to disk unless you give its store a data directory ([`store::Directory`]).
 //!
 //! Without a TLS [identity](rpc::tls::identity), anyone who can connect to a node can call almost every method.
 //! With TLS, a caller needs a certificate from the cluster's certificate authority. See [`guide::security`].

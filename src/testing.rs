@@ -13,7 +13,7 @@ pub mod bulk {
 
     use crate::base::error::Error;
     use crate::client::RingClient;
-    use crate::client::bulk::dump::{DumpFormat, dump_as};
+    use crate::client::bulk::dump::{DumpFormat::Tsv, dump_as};
     use crate::client::bulk::format::ReadOptions;
     use crate::client::bulk::load::{Stopped, Writes, store};
     use crate::client::bulk::pairs::Pairs;
@@ -23,27 +23,13 @@ pub mod bulk {
 
     /// Does what `storedump` does without options.
     pub fn dump(client: &RingClient, output: impl Write) -> Result<(), Error> {
-        dump_as(
-            DumpFormat::Tsv,
-            false,
-            b"",
-            (client, None),
-            output,
-            &Progress::of(None),
-        )
+        dump_as(Tsv, false, b"", (client, None), output, &Progress::of(None))
     }
 
     /// Does what `storedump --snapshot` does.
     pub fn dump_snapshot(client: &RingClient, output: impl Write) -> Result<(), Error> {
         let source = (client, Some(&Snapshot::take(client)?));
-        dump_as(
-            DumpFormat::Tsv,
-            false,
-            b"",
-            source,
-            output,
-            &Progress::of(None),
-        )
+        dump_as(Tsv, false, b"", source, output, &Progress::of(None))
     }
 
     /// Does what `storeload` does with a pipe whose first line shows that it is a dump.

@@ -2,8 +2,7 @@
 //!
 //! Most applications should use [`RingClient`], which supports every operation and sends each call directly
 //! to the key's primary. [`StoreClient`] sends all calls through one node, and also works with legacy nodes
-//! (nodes that run the Python program of 2009). `bulk` imports key-value pairs from files and exports them to
-//! files.
+//! (nodes that run the Python program of 2009).
 //!
 //! # Failed writes
 //!

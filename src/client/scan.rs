@@ -2,8 +2,8 @@
 //! a prefix, it reads the keys of all databases.
 //!
 //! A [`SortedScan`] reads only the keys with the prefix. A [`NetworkScan`] walks through all keys, which is cheaper
-//! if there is no prefix. Both call every member. If the client relays, it
-//! lets its node collect pages of keys instead, and then reads their values.
+//! if there is no prefix. Both call every member. If the client relays, it lets its node collect pages of keys instead,
+//! and then reads their values.
 //!
 //! A scan can change to the next of these three ways at any point. It then skips the keys and the stripes that it
 //! has already covered, so a key that exists during the whole scan is still read exactly once.

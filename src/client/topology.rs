@@ -31,11 +31,10 @@ pub struct Topology {
     contact: Location,
     /// True if the client cannot reach the members at their own addresses, so that `contact` gets every call.
     is_relayed: bool,
-    /// True if every call must be forwarded by a node, because the ring has legacy nodes or is still unknown.
-    is_routed_by_nodes: bool,
     /// The cluster's service type and id. Empty until a node has replied.
     network: String,
-    /// True if the cluster has legacy nodes, beside which it refuses some [features](crate::protocol::features).
+    /// True if the ring has legacy nodes or is still unknown. A node must then forward every call, and the cluster
+    /// refuses some [features](crate::protocol::features).
     pub has_legacy: bool,
 }
 
@@ -77,7 +76,6 @@ impl Topology {
             nodes: vec![node.clone()],
             contact: node,
             is_relayed: false,
-            is_routed_by_nodes: true,
             network: String::new(),
             has_legacy: true,
         }
@@ -98,7 +96,6 @@ impl Topology {
             nodes,
             contact: before.contact.clone(),
             is_relayed: false,
-            is_routed_by_nodes: reply.has_legacy.unwrap_or(false),
             network: reply.network.unwrap_or_default(),
             has_legacy: reply.has_legacy == Some(true),
         }
@@ -116,7 +113,6 @@ impl Topology {
     pub fn relayed(self) -> Topology {
         Topology {
             is_relayed: true,
-            is_routed_by_nodes: true,
             ..self
         }
     }
@@ -195,7 +191,7 @@ impl Topology {
     /// A read goes to the key's primary in the read placement. If that process is missing from the current
     /// placement, it has left the cluster, and the read goes to the current primary instead.
     fn primary(&self, key: Key<'_>, access: Access) -> Option<&ProcessId> {
-        if self.is_routed_by_nodes {
+        if self.has_legacy || self.is_relayed {
             return None;
         }
         let reader = match (access, &self.read_placement) {

@@ -62,8 +62,7 @@ pub struct BindOptions {
     pub identity: Option<Identity>,
     /// The server's limits on connections, message sizes and waiting times.
     pub limits: ServerLimits,
-    /// The address of the node's HTTP server (see `http`). With `None`, HTTP is
-    /// disabled.
+    /// The address of the node's HTTP server. With `None`, HTTP is disabled.
     pub http: Option<SocketAddr>,
     /// The labels that the operator gives the node. All members learn them, and they do not change
     /// while the node runs.

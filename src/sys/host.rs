@@ -1,7 +1,6 @@
 //! Provides the name and the size of this host.
 
-/// Returns the name of this host. All simulated hosts have the same name, so that a seed
-/// gives the same run on every machine.
+/// Returns the name of this host. All simulated hosts have the same name, so that a seed gives the same run everywhere.
 pub(crate) fn host_name() -> String {
     #[cfg(feature = "testing")]
     if crate::sys::simulated::kernel::KERNEL.get().is_some() {

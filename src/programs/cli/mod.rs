@@ -43,28 +43,25 @@ use common::CommonOptions;
 
 pub(crate) use arguments::{duration, lock_ttl};
 pub(crate) use exit::{
-    Interruptible, cancel_timeout, end_with_reader, say_if_interrupted, undo_if_interrupted,
+    Interruptible, Undo, cancel_timeout, end_with_reader, keeps_waiting, say_if_interrupted,
+    undo_at_end, undo_if_interrupted,
 };
-pub(crate) use exit::{Undo, keeps_waiting, undo_at_end};
 pub(crate) use help::after_help;
 pub(crate) use host::fit_to_threads;
 pub(crate) use log::log_above;
 pub(crate) use memory::MemoryPlan;
 pub(crate) use names::read_names;
-pub(crate) use options::NodeOptions;
-pub(crate) use options::network_name;
 pub use options::{ClientOptions, TlsOptions};
+pub(crate) use options::{NodeOptions, network_name};
 pub(crate) use password::{decode as decode_password, print_password_hash};
 pub(crate) use redis::RedisOptions;
 pub use signals::end_on_signals;
 pub(crate) use signals::{
     abort_or_end_with_success, end_as_first_process, end_node_on_signals, end_while_starting,
-    own_signals,
+    end_with_success, finish_early_on_signals, own_signals,
 };
-pub(crate) use signals::{end_with_success, finish_early_on_signals};
 pub(crate) use size::{size, size_in};
-pub(crate) use streams::{keep_streams_closed, open_file};
-pub(crate) use streams::{open, stdout};
+pub(crate) use streams::{keep_streams_closed, open, open_file, stdout};
 pub(crate) use users::UserOptions;
 pub(crate) use watch::{View, watch};
 
@@ -157,7 +154,7 @@ pub(crate) fn print_parts(parts: &[&[u8]]) -> Result<bool, Error> {
 /// Writes `parts` to stdout and flushes it. It is not an error if the reader has closed the pipe.
 ///
 /// # Errors
-/// As for `print_parts`.
+/// [`Error::Output`] if stdout is closed or cannot be written.
 pub fn print(parts: &[&[u8]]) -> Result<(), Error> {
     print_parts(parts).map(drop)
 }

@@ -210,10 +210,8 @@ impl Metrics {
 
     /// Adds a counter of the time that something has taken.
     pub fn add_nanos(&mut self, name: &'static str, nanos: u64) {
-        self.0.push((
-            name,
-            vec![(Labels::new(), Value::Seconds(nanos as f64 / 1e9))],
-        ));
+        let seconds = Value::Seconds(nanos as f64 / 1e9);
+        self.0.push((name, vec![(Labels::new(), seconds)]));
     }
 
     /// Adds a metric that has one label. Each item of `counts` is a value of the label and the metric's value for it.
@@ -251,17 +249,11 @@ impl Metrics {
         let lookups = &endpoint.redis_lookups;
         self.add("redis_keyspace_hits", lookups.hits.load(Relaxed));
         self.add("redis_keyspace_misses", lookups.misses.load(Relaxed));
-        let refusals =
-            endpoint
-                .redis_errors
-                .refusals()
-                .into_iter()
-                .map(|(reason, command, count)| {
-                    (
-                        vec![("command", command), ("reason", reason.into())],
-                        Value::count(count),
-                    )
-                });
+        let refusals = endpoint.redis_errors.refusals().into_iter();
+        let refusals = refusals.map(|(reason, command, count)| {
+            let labels = vec![("command", command), ("reason", reason.into())];
+            (labels, Value::count(count))
+        });
         self.0.push(("redis_refused_commands", refusals.collect()));
     }
 
@@ -281,10 +273,8 @@ impl Metrics {
             let bounds = BOUNDS.into_iter().chain([f64::INFINITY]);
             let buckets = bounds.zip(times.buckets.iter().map(|calls| calls.load(Relaxed)));
             let total = times.nanos.load(Relaxed) as f64 / 1e9;
-            (
-                vec![(label, name.to_string())],
-                Value::Durations(total, buckets.collect()),
-            )
+            let labels = vec![(label, name.to_string())];
+            (labels, Value::Durations(total, buckets.collect()))
         });
         self.0.push((durations, histograms.collect()));
     }
@@ -295,10 +285,8 @@ impl Metrics {
         faults.extend(node.fault().map(|fault| (node.location().clone(), fault)));
         if !faults.is_empty() {
             let samples = faults.into_iter().map(|(member, fault)| {
-                (
-                    vec![("member", member.to_string()), ("reason", fault)],
-                    Value::Count(1),
-                )
+                let labels = vec![("member", member.to_string()), ("reason", fault)];
+                (labels, Value::Count(1))
             });
             self.0.push(("member_fault", samples.collect()));
         }

@@ -71,12 +71,12 @@ fn ask(node: &Node, address: &Location) -> Option<Answer> {
     })
 }
 
-/// Fails if the cluster runs another version. A node of that version which waits in vain beside ours is no obstacle.
+/// Fails if a node of another version serves, or if no node of this version runs beside it.
 pub(crate) fn check_protocols(node: &Node, answers: &[Answer]) -> Result<(), Error> {
-    let has_own_kind = answers.iter().any(|it| it.protocol == node.protocol());
+    let has_own_version = answers.iter().any(|it| it.protocol == node.protocol());
     for answer in answers {
         if let Some(stats) = &answer.stats
-            && (stats.serving == Some(true) || !has_own_kind)
+            && (stats.serving == Some(true) || !has_own_version)
         {
             node.check_protocol(&answer.gossip.sender, answer.protocol)
                 .map_err(Error::Usage)?;

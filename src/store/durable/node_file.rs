@@ -14,9 +14,8 @@
 //! Older versions ignore unknown files and unknown fields in `node.json`, and they drop those fields when they
 //! save. An addition that is safe to ignore and drop does not need a new format.
 //!
-//! For any other change, including a new [row](super::row) flag, raise `FORMAT`. Save the new number
-//! before the feature is first used. Keep reading all older formats,
-//! and add a sample directory for each format to `tests/data/released`.
+//! For any other change, including a new [row](super::row) flag, raise `FORMAT`. Save the new number before the feature
+//! is first used. Keep reading all older formats, and add a sample directory for each to `tests/data/released`.
 
 use std::fs::{self, File};
 use std::io::{self, Write};

@@ -1,7 +1,7 @@
 //! Encodes and decodes the messages of a rebalance.
 //!
-//! Three Thrift fields have other names than in the code: `settlement` is
-//! the switch number, `lives` lists processes, and `gave_up` means that the sender considers the receiver gone.
+//! Three Thrift fields have different names in the code: `settlement` is the switch number, `lives` lists processes,
+//! and `gave_up` means that the sender considers the receiver gone.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
