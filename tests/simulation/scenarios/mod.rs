@@ -73,4 +73,5 @@ mod updates;
 mod verdicts;
 mod waits;
 mod watches;
+mod whole_requests;
 mod work;
