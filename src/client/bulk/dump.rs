@@ -119,7 +119,7 @@ impl Encoder {
 /// Writes the pairs whose keys start with `prefix` to `output`, ordered by the positions of their keys on the ring.
 /// The order is unspecified if the client cannot reach all members. Blocks until all pairs are written.
 ///
-/// With a `snapshot`, the pairs are those of one instant. With `is_marked`, a begin marker and an end marker let a
+/// With a `snapshot`, all pairs come from one instant. With `is_marked`, a begin marker and an end marker let a
 /// reader detect a truncated file.
 ///
 /// `progress` counts the exported keys. Its unit of work is the stripe, so its total should be
