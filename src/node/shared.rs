@@ -72,9 +72,6 @@ pub(super) struct State {
     pub clock: Clock,
     /// True if the timekeeper should compare clocks soon.
     pub doubts_time: bool,
-    /// The members that do not support `network_time`, with their generations. They are not asked
-    /// again, because they log each such call as an error.
-    pub timeless: BTreeMap<Location, i64>,
     /// A few nodes whose records were rejected for being too far ahead of this node's time.
     pub rejected: BTreeSet<Location>,
     /// The cluster time at which this process last resumed after a long pause.
@@ -185,7 +182,6 @@ impl Shared {
                 membership,
                 clock,
                 doubts_time: false,
-                timeless: BTreeMap::new(),
                 rejected: BTreeSet::new(),
                 hung_at: 0,
                 cut_off_at: 0,

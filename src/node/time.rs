@@ -102,29 +102,10 @@ impl Node {
     /// Asks `peer` for its clock. Returns `None` if the peer does not report a time or belongs to
     /// another cluster.
     pub(super) fn clock_of(&self, peer: &Location) -> Result<Option<Clock>, Error> {
-        let generation = self.read(|membership| {
-            membership
-                .live()
-                .find(|(member, _)| *member == peer)
-                .map(|(_, generation)| generation)
-        });
-        if generation.is_some()
-            && self.shared.state.lock().timeless.get(peer) == generation.as_ref()
-        {
-            return Ok(None);
-        }
         let began = self.monotonic();
         let reply = match self.call(CALL_TIMEOUT, peer, |peer| peer.network_time()) {
-            // Accept any remote error, not only "unknown method". A handler in another language may
-            // fail differently when its stubs have a method that it does not implement.
-            Err(Error::Remote(..)) => {
-                let (ring, mut state) = (self.ring(), self.shared.state.lock());
-                state.timeless.retain(|member, _| ring.contains(member));
-                state
-                    .timeless
-                    .extend(generation.map(|generation| (peer.clone(), generation)));
-                return Ok(None);
-            }
+            // A legacy node lacks the method. A handler in another language may report that as any error.
+            Err(Error::Remote(..)) => return Ok(None),
             reply => reply?,
         };
         let clock = self.clock().of_peer(&reply, began..=self.monotonic());

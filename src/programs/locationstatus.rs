@@ -101,7 +101,7 @@ pub fn main() -> ExitCode {
             cli::print(&[owner.name().as_bytes(), b"\n"])?;
             return Ok(ExitCode::SUCCESS);
         }
-        // Incarnations are measured in cluster time. A node that does not report it uses the wall clock.
+        // Incarnations are measured in cluster time. The wall clock stands in if the node does not answer.
         let time_at = |node: &Location| {
             let told = dialer.call(LocatorSyncClient::new, node, |peer| peer.network_time());
             told.ok()
