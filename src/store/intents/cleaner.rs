@@ -49,14 +49,12 @@ impl Cleaner {
 
     /// Removes what is due. Blocks for about ten seconds at most.
     pub fn clean(&self) {
-        if self.storage.table.internal.len() > 0 || !self.storage.awaited.is_empty() {
-            self.clean_until(call_deadline());
+        if self.storage.table.internal.len() == 0 && self.storage.awaited.is_empty() {
+            return;
         }
-    }
-
-    fn clean_until(&self, deadline: Instant) {
+        let deadline = call_deadline();
         let awaited = Vec::from_iter(self.storage.awaited.take());
-        log_failure(self.free_awaited(&awaited, OVERDUE, deadline));
+        log_failure(self.free_awaited(&awaited, deadline));
 
         let (mut intents, mut records) = (Vec::new(), Vec::new());
         let keys = self.storage.table.internal.keys();
@@ -90,12 +88,7 @@ impl Cleaner {
     }
 
     /// Ends the rounds whose intents have kept writes of `keys` waiting.
-    fn free_awaited(
-        &self,
-        keys: &[KeyBytes],
-        patience: Duration,
-        deadline: Instant,
-    ) -> Result<(), StoreError> {
+    fn free_awaited(&self, keys: &[KeyBytes], deadline: Instant) -> Result<(), StoreError> {
         let keys = Vec::from_iter(keys.iter().map(|key| Key::new(key)));
         let mut intents = Vec::new();
         let read = self
@@ -103,8 +96,8 @@ impl Cleaner {
             .read_each(&keys, Purpose::Value, deadline, |nth, entry| {
                 intents.extend(Held::of(keys[nth], entry.as_ref()));
             });
-        intents.retain(|held| self.resolver.is_older(held, patience / 10));
-        self.end_each_round(intents, patience, Asker::Writer, deadline);
+        intents.retain(|held| self.resolver.is_older(held, OVERDUE / 10));
+        self.end_each_round(intents, OVERDUE, Asker::Writer, deadline);
         read
     }
 
