@@ -173,7 +173,8 @@ fn a_slow_node_does_not_return_because_restarted_examiners_take_it_for_distant()
             trial.cluster.kill(*host);
             trial.cluster.start(*host);
         }
-        Defect::Processor(ProcessorFault::Slow(ms(10))).inflict(&trial.cluster, trial.bad);
+        // A probe wakes at least four threads, so it takes longer than the 50 ms that a probation tolerates.
+        Defect::Processor(ProcessorFault::Slow(ms(15))).inflict(&trial.cluster, trial.bad);
         trial.keep_busy();
         assert!(!has_logged(trial.bad, RETURN));
         trial.finish();
