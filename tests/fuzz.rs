@@ -181,6 +181,9 @@ fn over_a_connection(corpus: &str) -> impl Iterator<Item = &'static Target> {
 fn the_largest_messages_stay_within_the_bounds() {
     long_test!();
     let _turn = take_turn();
+    if common::has_passed_optimized() {
+        return;
+    }
     isolated_test!();
     prepare();
     let mut faults = Vec::new();

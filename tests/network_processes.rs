@@ -75,8 +75,8 @@ fn a_node_that_was_started_by_nohup_outlives_its_terminal() {
 fn fifty_nodes_keep_every_bound_of_time_and_cost() {
     long_test!();
     let _machine = machine();
-    if cfg!(debug_assertions) {
-        common::optimize_location();
+    if common::has_passed_optimized() {
+        return;
     }
     evict_from_page_cache(command_path("location"));
     let mut nodes = start_network(NODES);

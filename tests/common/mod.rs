@@ -7,7 +7,7 @@ use std::io::{self, BufRead, BufReader, Read, Write};
 use std::path::PathBuf;
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
@@ -92,24 +92,10 @@ impl Drop for SetOnDrop<'_> {
     }
 }
 
-static OPTIMIZED_LOCATION: OnceLock<PathBuf> = OnceLock::new();
-
-/// Makes this process use a `location` that is optimized more than the test profile's. The first build takes minutes.
-pub fn optimize_location() {
-    let options = [
-        "--bin=location",
-        "--config=profile.dev.opt-level=2",
-        "--config=profile.dev.codegen-units=1",
-        concat!("--target-dir=", env!("CARGO_TARGET_TMPDIR"), "/optimized"),
-    ];
-    OPTIMIZED_LOCATION.get_or_init(|| build("location", &options));
-}
-
 /// The path of one of the crate's commands.
 pub fn command_path(name: &str) -> &'static str {
     match name {
         "locatekeys" => env!("CARGO_BIN_EXE_locatekeys"),
-        "location" if let Some(path) = OPTIMIZED_LOCATION.get() => path.to_str().unwrap(),
         "location" => env!("CARGO_BIN_EXE_location"),
         "locationstatus" => env!("CARGO_BIN_EXE_locationstatus"),
         "storeserver" => env!("CARGO_BIN_EXE_storeserver"),
@@ -129,27 +115,58 @@ pub fn command_path(name: &str) -> &'static str {
     }
 }
 
-/// The path of one of the crate's examples. Builds it first, because Cargo builds no examples
-/// when it runs a single test file.
-pub fn example(name: &str) -> PathBuf {
-    build(name, &["--profile=test", "--example", name])
-}
-
-/// Runs `cargo build` with these options, and returns the path of the program `name`.
-fn build(name: &str, options: &[&str]) -> PathBuf {
-    let mut build = Command::new(env!("CARGO"));
-    build.args(["build", "--quiet"]).args(options);
-    build.arg("--message-format=json-render-diagnostics");
+/// Returns a command that runs Cargo from within a test.
+fn cargo() -> Command {
+    let mut cargo = Command::new(env!("CARGO"));
     for (variable, _) in std::env::vars_os() {
         // Cargo sets these for a test. Build scripts that read them would run again, and
         // their dependents would be rebuilt.
         let text = variable.to_string_lossy();
         if text.starts_with("CARGO_PKG_") || text.starts_with("CARGO_MANIFEST_") {
-            build.env_remove(&variable);
+            cargo.env_remove(&variable);
         }
     }
+    cargo
+}
+
+/// Runs the calling test again with more optimization than the test profile has, and returns true once it has passed.
+/// Returns false if the caller is optimized already. The first build takes minutes.
+pub fn has_passed_optimized() -> bool {
+    const LEVEL: &str = "CARGO_PROFILE_TEST_OPT_LEVEL";
+    if !cfg!(debug_assertions) || std::env::var_os(LEVEL).is_some() {
+        return false;
+    }
+    let mut run = cargo();
+    run.envs([(LEVEL, "2"), ("CARGO_PROFILE_TEST_CODEGEN_UNITS", "1")]);
+    run.env(
+        "CARGO_TARGET_DIR",
+        concat!(env!("CARGO_TARGET_TMPDIR"), "/optimized"),
+    );
+    run.args(["test", "--quiet", "--test", env!("CARGO_CRATE_NAME")]);
+    run.args([
+        "--",
+        "--nocapture",
+        "--exact",
+        thread::current().name().unwrap(),
+    ]);
+    let output = run.output().unwrap();
+    eprint!("{}", String::from_utf8_lossy(&output.stderr));
+    let printed = String::from_utf8_lossy(&output.stdout);
+    assert!(
+        output.status.success() && printed.contains("ok. 1 passed"),
+        "{printed}"
+    );
+    true
+}
+
+/// The path of one of the crate's examples. Builds it first, because Cargo builds no examples
+/// when it runs a single test file.
+pub fn example(name: &str) -> PathBuf {
+    let mut build = cargo();
+    build.args(["build", "--quiet", "--profile=test", "--example", name]);
+    build.arg("--message-format=json-render-diagnostics");
     let built = build.stderr(Stdio::inherit()).output().unwrap();
-    assert!(built.status.success(), "cannot build {name}");
+    assert!(built.status.success(), "cannot build the example {name}");
     serde_json::Deserializer::from_slice(&built.stdout)
         .into_iter::<serde_json::Value>()
         .map(Result::unwrap)
