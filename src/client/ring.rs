@@ -10,7 +10,6 @@
 
 use std::cell::Cell;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use super::by_node;
@@ -53,8 +52,6 @@ pub struct RingClient {
     /// A random key whose primary coordinates this client's transactions. Rounds share their messages and disk syncs
     /// best if they start at one node, and different clients still choose different nodes. A failure draws a new key.
     coordinator_key: Mutex<Option<u128>>,
-    /// True once a lock has found out what the cluster does during a network partition.
-    pub(super) knows_split_mode: AtomicBool,
 }
 
 impl RingClient {
@@ -102,7 +99,6 @@ impl RingClient {
             router,
             ids: WriteIds::default(),
             coordinator_key: Mutex::default(),
-            knows_split_mode: AtomicBool::new(false),
         }
     }
 

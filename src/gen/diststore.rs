@@ -142,8 +142,6 @@ impl UpdateKind {
   pub const RELEASE_OLD: UpdateKind = UpdateKind(7);
   /// Writes or deletes a commit record, or writes the receipt of `write_atomically`.
   pub const RECORD: UpdateKind = UpdateKind(8);
-  /// Writes a commit record again, with a version just above an abort on another side of a partition.
-  pub const CONFIRM: UpdateKind = UpdateKind(9);
   pub const ENUM_VALUES: &'static [Self] = &[
     Self::PLAIN,
     Self::INCREMENT,
@@ -153,7 +151,6 @@ impl UpdateKind {
     Self::RELEASE_NEW,
     Self::RELEASE_OLD,
     Self::RECORD,
-    Self::CONFIRM,
   ];
 }
 
@@ -179,7 +176,6 @@ impl From<i32> for UpdateKind {
       6 => UpdateKind::RELEASE_NEW,
       7 => UpdateKind::RELEASE_OLD,
       8 => UpdateKind::RECORD,
-      9 => UpdateKind::CONFIRM,
       _ => UpdateKind(i)
     }
   }
@@ -3446,13 +3442,13 @@ pub struct NodeStats {
   pub silent: Option<Vec<locator::Location>>,
   /// The longest time for which one of the `silent` members has been down, in milliseconds.
   pub silent_for: Option<i64>,
-  /// How many keys of this primary lost a value that was written during a network partition.
+  /// Always 0, because no write is lost in a network partition.
   pub superseded: Option<i64>,
   /// Members that this node reaches only through other members, unless a denial is the reason.
   pub cut_links: Option<Vec<locator::Location>>,
   /// True if the node refuses calls because it cannot reach a majority of the members.
   pub is_stopped: Option<bool>,
-  /// True if the cluster runs with `--on-split stop`. It is absent until the node knows the mode.
+  /// Always true, because a side of a partition stops unless it has a majority.
   pub stops_on_split: Option<bool>,
   /// The version of the node's software.
   pub program: Option<String>,
@@ -3508,7 +3504,7 @@ pub struct NodeStats {
   pub denials: Option<Vec<String>>,
   /// A sentence for each of the largest collections that are near their limit and have this node as primary.
   pub size_warnings: Option<Vec<String>>,
-  /// A sentence if clients have used this node as a job queue, and the cluster runs with `--on-split continue`.
+  /// Never set.
   pub queue_warnings: Option<Vec<String>>,
   /// False if the node is so far above its memory limit that it refuses even to deliver the entries of streams.
   pub has_reserve: Option<bool>,
@@ -4897,14 +4893,17 @@ pub struct Saved {
   pub placement: Option<Vec<NodeId>>,
   /// The sequence number of that placement, as in `RebalanceStatus.settlement`.
   pub settlement: Option<i64>,
+  /// True if the directory was written with `--on-split continue`, and has not been merged since.
+  pub may_have_served_alone: Option<bool>,
 }
 
 impl Saved {
-  pub fn new<F1, F2, F3>(lives: F1, placement: F2, settlement: F3) -> Saved where F1: Into<Option<Vec<NodeId>>>, F2: Into<Option<Vec<NodeId>>>, F3: Into<Option<i64>> {
+  pub fn new<F1, F2, F3, F4>(lives: F1, placement: F2, settlement: F3, may_have_served_alone: F4) -> Saved where F1: Into<Option<Vec<NodeId>>>, F2: Into<Option<Vec<NodeId>>>, F3: Into<Option<i64>>, F4: Into<Option<bool>> {
     Saved {
       lives: lives.into(),
       placement: placement.into(),
       settlement: settlement.into(),
+      may_have_served_alone: may_have_served_alone.into(),
     }
   }
 }
@@ -4915,6 +4914,7 @@ impl TSerializable for Saved {
     let mut f_1: Option<Vec<NodeId>> = Some(Vec::new());
     let mut f_2: Option<Vec<NodeId>> = Some(Vec::new());
     let mut f_3: Option<i64> = Some(0);
+    let mut f_4: Option<bool> = None;
     loop {
       let field_ident = i_prot.read_field_begin()?;
       if field_ident.field_type == TType::Stop {
@@ -4946,6 +4946,10 @@ impl TSerializable for Saved {
           let val = i_prot.read_i64()?;
           f_3 = Some(val);
         },
+        4 => {
+          let val = i_prot.read_bool()?;
+          f_4 = Some(val);
+        },
         _ => {
           i_prot.skip(field_ident.field_type)?;
         },
@@ -4957,6 +4961,7 @@ impl TSerializable for Saved {
       lives: f_1,
       placement: f_2,
       settlement: f_3,
+      may_have_served_alone: f_4,
     };
     Ok(ret)
   }
@@ -4984,6 +4989,11 @@ impl TSerializable for Saved {
     if let Some(fld_var) = self.settlement {
       o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 3))?;
       o_prot.write_i64(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.may_have_served_alone {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 4))?;
+      o_prot.write_bool(fld_var)?;
       o_prot.write_field_end()?
     }
     o_prot.write_field_stop()?;
@@ -6023,8 +6033,6 @@ pub struct RebalanceStatus {
   pub sequence: Option<i64>,
   /// True if the receiver is leaving and the sender has stopped waiting for its keys.
   pub gave_up: Option<bool>,
-  /// True if the cluster runs with `--on-split stop`. It is absent until the sender knows the mode.
-  pub stops_on_split: Option<bool>,
   /// The sequence number of the read placement. A later read placement has a larger number.
   pub settlement: Option<i64>,
   /// What the sender has saved, if it has a data directory and has not been admitted yet.
@@ -6038,8 +6046,6 @@ pub struct RebalanceStatus {
   /// False if the sender has no keys yet, or has missed writes while it was out of service. It counts as
   /// true if it is absent.
   pub holds_store: Option<bool>,
-  /// True if the sender may have writes from another side of a network partition that are not merged yet.
-  pub brings_writes: Option<bool>,
   /// The latest processes whose keys the sender holds. They include the sender once it is synced.
   pub synced_as: Option<Vec<NodeId>>,
   pub report: Option<LineageReport>,
@@ -6051,7 +6057,7 @@ pub struct RebalanceStatus {
 }
 
 impl RebalanceStatus {
-  pub fn new<F1, F2, F3, F4, F5, F6, F7, F8, F9, F10, F11, F12, F13, F14, F15, F16, F17, F18, F19, F22, F24, F25>(sender: F1, placement_id: F2, phase: F3, admitted: F4, read_placement_id: F5, placement_ids: F6, seen_generation: F7, replicas: F8, sequence: F9, gave_up: F10, stops_on_split: F11, settlement: F12, saved: F13, is_forced: F14, saved_in_join: F15, protocol: F16, holds_store: F17, brings_writes: F18, synced_as: F19, report: F22, recurrences: F24, cluster_size: F25) -> RebalanceStatus where F1: Into<Option<NodeId>>, F2: Into<Option<i64>>, F3: Into<Option<Phase>>, F4: Into<Option<bool>>, F5: Into<Option<i64>>, F6: Into<Option<Vec<i64>>>, F7: Into<Option<i64>>, F8: Into<Option<i32>>, F9: Into<Option<i64>>, F10: Into<Option<bool>>, F11: Into<Option<bool>>, F12: Into<Option<i64>>, F13: Into<Option<Saved>>, F14: Into<Option<bool>>, F15: Into<Option<Saved>>, F16: Into<Option<i32>>, F17: Into<Option<bool>>, F18: Into<Option<bool>>, F19: Into<Option<Vec<NodeId>>>, F22: Into<Option<LineageReport>>, F24: Into<Option<i64>>, F25: Into<Option<i32>> {
+  pub fn new<F1, F2, F3, F4, F5, F6, F7, F8, F9, F10, F12, F13, F14, F15, F16, F17, F19, F22, F24, F25>(sender: F1, placement_id: F2, phase: F3, admitted: F4, read_placement_id: F5, placement_ids: F6, seen_generation: F7, replicas: F8, sequence: F9, gave_up: F10, settlement: F12, saved: F13, is_forced: F14, saved_in_join: F15, protocol: F16, holds_store: F17, synced_as: F19, report: F22, recurrences: F24, cluster_size: F25) -> RebalanceStatus where F1: Into<Option<NodeId>>, F2: Into<Option<i64>>, F3: Into<Option<Phase>>, F4: Into<Option<bool>>, F5: Into<Option<i64>>, F6: Into<Option<Vec<i64>>>, F7: Into<Option<i64>>, F8: Into<Option<i32>>, F9: Into<Option<i64>>, F10: Into<Option<bool>>, F12: Into<Option<i64>>, F13: Into<Option<Saved>>, F14: Into<Option<bool>>, F15: Into<Option<Saved>>, F16: Into<Option<i32>>, F17: Into<Option<bool>>, F19: Into<Option<Vec<NodeId>>>, F22: Into<Option<LineageReport>>, F24: Into<Option<i64>>, F25: Into<Option<i32>> {
     RebalanceStatus {
       sender: sender.into(),
       placement_id: placement_id.into(),
@@ -6063,14 +6069,12 @@ impl RebalanceStatus {
       replicas: replicas.into(),
       sequence: sequence.into(),
       gave_up: gave_up.into(),
-      stops_on_split: stops_on_split.into(),
       settlement: settlement.into(),
       saved: saved.into(),
       is_forced: is_forced.into(),
       saved_in_join: saved_in_join.into(),
       protocol: protocol.into(),
       holds_store: holds_store.into(),
-      brings_writes: brings_writes.into(),
       synced_as: synced_as.into(),
       report: report.into(),
       recurrences: recurrences.into(),
@@ -6092,14 +6096,12 @@ impl TSerializable for RebalanceStatus {
     let mut f_8: Option<i32> = None;
     let mut f_9: Option<i64> = Some(0);
     let mut f_10: Option<bool> = Some(false);
-    let mut f_11: Option<bool> = None;
     let mut f_12: Option<i64> = None;
     let mut f_13: Option<Saved> = None;
     let mut f_14: Option<bool> = None;
     let mut f_15: Option<Saved> = None;
     let mut f_16: Option<i32> = None;
     let mut f_17: Option<bool> = None;
-    let mut f_18: Option<bool> = None;
     let mut f_19: Option<Vec<NodeId>> = None;
     let mut f_22: Option<LineageReport> = None;
     let mut f_24: Option<i64> = None;
@@ -6157,10 +6159,6 @@ impl TSerializable for RebalanceStatus {
           let val = i_prot.read_bool()?;
           f_10 = Some(val);
         },
-        11 => {
-          let val = i_prot.read_bool()?;
-          f_11 = Some(val);
-        },
         12 => {
           let val = i_prot.read_i64()?;
           f_12 = Some(val);
@@ -6184,10 +6182,6 @@ impl TSerializable for RebalanceStatus {
         17 => {
           let val = i_prot.read_bool()?;
           f_17 = Some(val);
-        },
-        18 => {
-          let val = i_prot.read_bool()?;
-          f_18 = Some(val);
         },
         19 => {
           let list_ident = i_prot.read_list_begin()?;
@@ -6229,14 +6223,12 @@ impl TSerializable for RebalanceStatus {
       replicas: f_8,
       sequence: f_9,
       gave_up: f_10,
-      stops_on_split: f_11,
       settlement: f_12,
       saved: f_13,
       is_forced: f_14,
       saved_in_join: f_15,
       protocol: f_16,
       holds_store: f_17,
-      brings_writes: f_18,
       synced_as: f_19,
       report: f_22,
       recurrences: f_24,
@@ -6301,11 +6293,6 @@ impl TSerializable for RebalanceStatus {
       o_prot.write_bool(fld_var)?;
       o_prot.write_field_end()?
     }
-    if let Some(fld_var) = self.stops_on_split {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 11))?;
-      o_prot.write_bool(fld_var)?;
-      o_prot.write_field_end()?
-    }
     if let Some(fld_var) = self.settlement {
       o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 12))?;
       o_prot.write_i64(fld_var)?;
@@ -6333,11 +6320,6 @@ impl TSerializable for RebalanceStatus {
     }
     if let Some(fld_var) = self.holds_store {
       o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 17))?;
-      o_prot.write_bool(fld_var)?;
-      o_prot.write_field_end()?
-    }
-    if let Some(fld_var) = self.brings_writes {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 18))?;
       o_prot.write_bool(fld_var)?;
       o_prot.write_field_end()?
     }
@@ -6454,7 +6436,6 @@ pub struct PlacementHistory {
   pub placements: Option<Vec<Vec<NodeId>>>,
   pub read_placement_id: Option<i64>,
   pub replicas: Option<i32>,
-  pub stops_on_split: Option<bool>,
   pub settlement: Option<i64>,
   /// If the cluster restarted from disk, the saved placement from which it was restored.
   pub restored: Option<Vec<NodeId>>,
@@ -6468,12 +6449,11 @@ pub struct PlacementHistory {
 }
 
 impl PlacementHistory {
-  pub fn new<F1, F2, F3, F4, F5, F6, F7, F8, F9, F10>(placements: F1, read_placement_id: F2, replicas: F3, stops_on_split: F4, settlement: F5, restored: F6, restored_settlement: F7, restored_at: F8, gaps: F9, is_restore_unfinished: F10) -> PlacementHistory where F1: Into<Option<Vec<Vec<NodeId>>>>, F2: Into<Option<i64>>, F3: Into<Option<i32>>, F4: Into<Option<bool>>, F5: Into<Option<i64>>, F6: Into<Option<Vec<NodeId>>>, F7: Into<Option<i64>>, F8: Into<Option<i64>>, F9: Into<Option<Vec<Gap>>>, F10: Into<Option<bool>> {
+  pub fn new<F1, F2, F3, F5, F6, F7, F8, F9, F10>(placements: F1, read_placement_id: F2, replicas: F3, settlement: F5, restored: F6, restored_settlement: F7, restored_at: F8, gaps: F9, is_restore_unfinished: F10) -> PlacementHistory where F1: Into<Option<Vec<Vec<NodeId>>>>, F2: Into<Option<i64>>, F3: Into<Option<i32>>, F5: Into<Option<i64>>, F6: Into<Option<Vec<NodeId>>>, F7: Into<Option<i64>>, F8: Into<Option<i64>>, F9: Into<Option<Vec<Gap>>>, F10: Into<Option<bool>> {
     PlacementHistory {
       placements: placements.into(),
       read_placement_id: read_placement_id.into(),
       replicas: replicas.into(),
-      stops_on_split: stops_on_split.into(),
       settlement: settlement.into(),
       restored: restored.into(),
       restored_settlement: restored_settlement.into(),
@@ -6490,7 +6470,6 @@ impl TSerializable for PlacementHistory {
     let mut f_1: Option<Vec<Vec<NodeId>>> = Some(Vec::new());
     let mut f_2: Option<i64> = Some(0);
     let mut f_3: Option<i32> = Some(0);
-    let mut f_4: Option<bool> = Some(false);
     let mut f_5: Option<i64> = None;
     let mut f_6: Option<Vec<NodeId>> = None;
     let mut f_7: Option<i64> = None;
@@ -6527,10 +6506,6 @@ impl TSerializable for PlacementHistory {
         3 => {
           let val = i_prot.read_i32()?;
           f_3 = Some(val);
-        },
-        4 => {
-          let val = i_prot.read_bool()?;
-          f_4 = Some(val);
         },
         5 => {
           let val = i_prot.read_i64()?;
@@ -6579,7 +6554,6 @@ impl TSerializable for PlacementHistory {
       placements: f_1,
       read_placement_id: f_2,
       replicas: f_3,
-      stops_on_split: f_4,
       settlement: f_5,
       restored: f_6,
       restored_settlement: f_7,
@@ -6613,11 +6587,6 @@ impl TSerializable for PlacementHistory {
     if let Some(fld_var) = self.replicas {
       o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I32, 3))?;
       o_prot.write_i32(fld_var)?;
-      o_prot.write_field_end()?
-    }
-    if let Some(fld_var) = self.stops_on_split {
-      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 4))?;
-      o_prot.write_bool(fld_var)?;
       o_prot.write_field_end()?
     }
     if let Some(fld_var) = self.settlement {
@@ -7564,7 +7533,7 @@ impl TSerializable for CommittedKeys {
 // Seat
 //
 
-/// A voting member of a cluster that runs with `--on-split stop`.
+/// A voting member.
 #[derive(Clone, Debug, Default, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct Seat {
   /// A random id, which belongs to the data directory if `is_durable`, and else to the process.
@@ -8824,7 +8793,7 @@ pub trait TStoreSyncClient : locator::TLocatorSyncClient {
   /// Waits up to five seconds for this node to commit a write of a key that starts with `prefix`. The
   /// node keeps a log of these keys for as long as the calls continue. `log` is 0 in the first call.
   fn wait_for_commits(&mut self, prefix: Vec<u8>, log: i64, position: i64) -> thrift::Result<CommittedKeys>;
-  /// Exchanges votes and leases in a cluster that runs with `--on-split stop`.
+  /// Exchanges votes and leases.
   fn report(&mut self, report: Report) -> thrift::Result<Report>;
   /// Exchanges the progress of the rebalance.
   fn rebalance_status(&mut self, status: RebalanceStatus, wants_history: bool) -> thrift::Result<StatusReply>;
@@ -10534,7 +10503,7 @@ pub trait StoreSyncHandler : locator::LocatorSyncHandler {
   /// Waits up to five seconds for this node to commit a write of a key that starts with `prefix`. The
   /// node keeps a log of these keys for as long as the calls continue. `log` is 0 in the first call.
   fn handle_wait_for_commits(&self, prefix: Vec<u8>, log: i64, position: i64) -> thrift::Result<CommittedKeys>;
-  /// Exchanges votes and leases in a cluster that runs with `--on-split stop`.
+  /// Exchanges votes and leases.
   fn handle_report(&self, report: Report) -> thrift::Result<Report>;
   /// Exchanges the progress of the rebalance.
   fn handle_rebalance_status(&self, status: RebalanceStatus, wants_history: bool) -> thrift::Result<StatusReply>;

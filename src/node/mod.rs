@@ -235,11 +235,11 @@ impl Node {
         self.decide(|membership, now| membership.remove(now, location));
     }
 
-    /// Makes the node require proof before it treats a process as exited. A store that stops during a
-    /// network partition needs this, because it must not mistake a process behind a firewall for an
-    /// exited process.
+    /// Makes the node require proof before it treats a process as exited, and keep calling the members that are out of
+    /// reach until then. A store must not mistake a process behind a firewall for an exited process.
     pub(crate) fn require_proof(&self) {
         self.shared.requires_proof.store(true, Relaxed);
+        self.decide(|membership, _| membership.keep_out_of_reach());
     }
 
     /// Declares, on an operator's behalf, that a member is gone for good. Returns true if the
@@ -290,12 +290,6 @@ impl Node {
         self.read(|membership| membership.failure_of_leaver(location))
     }
 
-    /// Returns the cluster time at which this node last learned that the others had declared it down
-    /// while it was running, or 0 if that has never happened.
-    pub(crate) fn cut_off_at(&self) -> i64 {
-        self.shared.state.lock().cut_off_at
-    }
-
     /// Returns the members that are live or out of reach, apart from legacy nodes.
     pub(crate) fn expected_members(&self) -> BTreeSet<Location> {
         self.read(|membership| membership.expected().cloned().collect())
@@ -315,16 +309,6 @@ impl Node {
     /// Reports that the process of this generation has exited, because its node runs at another address.
     pub(crate) fn report_exit(&self, location: &Location, generation: i64) {
         self.decide(|membership, now| membership.process_ended(now, location, generation));
-    }
-
-    /// Reports a member that was out of reach before this node restarted.
-    pub(crate) fn recall_absent(&self, location: &Location, generation: i64) {
-        self.decide(|membership, now| membership.recall_absent(now, location, generation));
-    }
-
-    /// Makes the node remember and call the members that are out of reach, however long they are away.
-    pub(crate) fn keep_out_of_reach(&self) {
-        self.decide(|membership, _| membership.keep_out_of_reach());
     }
 
     /// Returns the location and generation of each down member whose process is proven to have exited.

@@ -5,7 +5,6 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
-use std::sync::atomic::AtomicBool;
 
 use crate::base::incidents::{Incident, Incidents, MAX_KINDS};
 use crate::base::log_limit::LogLimiter;
@@ -23,9 +22,6 @@ const OTHER: &str = "OTHER";
 const PROBES: &str = "acl client|capa client|getredir client|help client|maint_notifications \
     client|no-evict client|no-touch client|trackinginfo cluster command commandlog config|help config|resetstat \
     config|rewrite debug ft._list function|list function|stats lastsave latency lolwut memory module slowlog waitaof";
-
-pub(crate) const QUEUE_WARNING: &str = "Redis clients use this cluster as a job queue, but it runs with --on-split \
-    continue, so a network partition can lose jobs or run them twice; queues need --on-split stop";
 
 /// Why the port has refused a command that Redis may have run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -85,8 +81,6 @@ pub(crate) struct RedisErrors {
     codes: Mutex<BTreeMap<String, u64>>,
     refusals: Incidents<(Refusal, String)>,
     log: LogLimiter,
-    /// True once there has been a reason for the [`QUEUE_WARNING`].
-    pub has_unsafe_queue: AtomicBool,
 }
 
 impl RedisErrors {

@@ -74,11 +74,6 @@ pub(super) struct State {
     pub doubts_time: bool,
     /// A few nodes whose records were rejected for being too far ahead of this node's time.
     pub rejected: BTreeSet<Location>,
-    /// The cluster time at which this process last resumed after a long pause.
-    pub hung_at: i64,
-    /// The cluster time at which this node last learned that it was declared down for a reason other
-    /// than a pause.
-    pub cut_off_at: i64,
     /// The error that prevents the node from taking part in the cluster.
     pub failure: Option<Error>,
     /// The peer through which the node is joining, or `None` once it has joined. The node serves calls
@@ -108,9 +103,8 @@ pub(super) struct State {
 }
 
 impl State {
-    /// Records what an event means for the timekeeper, and the times that are needed to distinguish a
-    /// network partition from a pause of this process.
-    fn note(&mut self, event: &Event, time: i64) {
+    /// Records what an event means for the timekeeper.
+    fn note(&mut self, event: &Event) {
         match event.kind {
             // In a larger cluster, one more member does not move the median time.
             EventKind::Added | EventKind::Restarted => {
@@ -119,13 +113,6 @@ impl State {
             EventKind::GossipRejected(RejectReason::ClockSkew) if self.rejected.len() < SAMPLE => {
                 self.rejected.insert(event.location.clone());
                 self.doubts_time = true;
-            }
-            EventKind::ProcessPaused(length) if length >= ISOLATED_AFTER => self.hung_at = time,
-            EventKind::Refuted(incarnation)
-                if incarnation == self.membership.generation()
-                    && time - self.hung_at > ISOLATED_AFTER.as_millis() as i64 =>
-            {
-                self.cut_off_at = time
             }
             _ => (),
         }
@@ -143,8 +130,6 @@ struct View {
     /// True if the ring has at most one member that is not a legacy node, normally this node. It then
     /// cannot be isolated, because legacy nodes do not declare it down.
     is_alone: bool,
-    /// The number of members that are down but may be serving on the other side of a network partition.
-    silent: usize,
 }
 
 impl Shared {
@@ -161,7 +146,6 @@ impl Shared {
             revision: 0,
             has_legacy: false,
             is_alone: true,
-            silent: 0,
         };
         let local_peers = LocalPeers::new(&location);
         let joins = Some(location.clone());
@@ -183,8 +167,6 @@ impl Shared {
                 clock,
                 doubts_time: false,
                 rejected: BTreeSet::new(),
-                hung_at: 0,
-                cut_off_at: 0,
                 failure: None,
                 joins,
                 has_joined: false,
@@ -230,8 +212,7 @@ impl Shared {
         events.retain(|event| {
             !matches!(event.kind, EventKind::LinkCut(_)) || !known.contains_key(&event.location)
         });
-        let time = self.now().unix_millis;
-        events.iter().for_each(|event| state.note(event, time));
+        events.iter().for_each(|event| state.note(event));
         state.collected += events.len();
         state.new_events.extend(events);
     }
@@ -244,13 +225,13 @@ impl Shared {
             let (events, collected) = (mem::take(&mut state.new_events), state.collected);
             let live = state.membership.live();
             let live = live.map(|(location, generation)| (location.clone(), generation));
-            let (live, silent) = (live.collect(), state.membership.silent().count());
+            let live = live.collect();
             let all = state.membership.members();
             let all = all.map(|member| (member.location.clone(), member.generation));
             let all: BTreeMap<Location, i64> = all.collect();
             drop(state);
             self.local_peers.update(&all);
-            self.change_view(&live, silent);
+            self.change_view(&live);
             self.hangups.retain(|peer| live.contains_key(peer));
             state = self.state.lock();
             state.events.add(events);
@@ -262,7 +243,7 @@ impl Shared {
     }
 
     /// Replaces the view. `live` maps the location of each live member to its generation.
-    fn change_view(&self, live: &BTreeMap<Location, i64>, silent: usize) {
+    fn change_view(&self, live: &BTreeMap<Location, i64>) {
         let old = self.view.load();
         let added = live.keys().filter(|member| !old.ring.contains(member));
         let added: Vec<_> = added.map(|member| (member.clone(), 1)).collect();
@@ -283,7 +264,6 @@ impl Shared {
             revision: old.revision + 1,
             has_legacy: legacy > 0,
             is_alone: live.len() - legacy < 2,
-            silent,
         }));
     }
 
@@ -353,12 +333,6 @@ impl Node {
     /// Returns how often this node has been isolated, whether or not any request noticed the isolation.
     pub(crate) fn isolations(&self) -> u64 {
         self.shared.isolations.load(Acquire)
-    }
-
-    /// Returns the number of members that are down but may be serving on the other side of a network
-    /// partition.
-    pub(crate) fn silent_count(&self) -> usize {
-        self.shared.view.load().silent
     }
 
     /// Returns true if any member is a legacy node.

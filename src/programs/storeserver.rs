@@ -18,6 +18,7 @@ use crate::store::durable::engine::SyncMode;
 use crate::store::store::Store;
 use crate::store::thrift_port::StoreHandler;
 use crate::sys::{memory_limit, processors};
+use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use clap::{ArgGroup, Parser};
 use log::{info, warn};
 
@@ -50,15 +51,12 @@ struct Options {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=64))]
     replicas: Option<u16>,
 
-    /// Behavior in a network partition [default: the cluster's, or continue]
+    /// Has no effect
     ///
-    /// With `continue`, every side of the partition keeps serving, and an acknowledged write can be
-    /// overwritten by the other side when the partition heals. With `stop`, only a side with a majority of
-    /// the voters keeps serving, so a partition never causes an acknowledged write to be rolled back. A
-    /// side with exactly half of the voters, or fewer, refuses reads and writes. All nodes in a cluster
-    /// use the same setting, which you can change in the same way as --replicas.
-    #[arg(long, value_name = "WHAT", value_parser = ["continue", "stop"])]
-    on_split: Option<String>,
+    /// In a network partition, only a side with a majority serves. The option is accepted so that existing command
+    /// lines keep working.
+    #[arg(long = "on-split", value_name = "WHAT", value_parser = on_split(), hide_short_help = true)]
+    _on_split: Option<String>,
 
     /// Also keep the keys on disk, in this directory
     ///
@@ -207,6 +205,20 @@ impl Options {
     }
 }
 
+/// Accepts `stop`, and explains why `continue` is refused.
+fn on_split() -> impl TypedValueParser<Value = String> {
+    let modes = [
+        PossibleValue::new("stop"),
+        PossibleValue::new("continue").hide(true),
+    ];
+    PossibleValuesParser::new(modes).try_map(|mode| match mode.as_str() {
+        "stop" => Ok(mode),
+        _ => Err(
+            "remove this option. That mode lost acknowledged writes, so now only a majority serves",
+        ),
+    })
+}
+
 /// Refuses an empty prefix, which is what a shell makes of a variable that is not set.
 fn cache_prefix(text: &str) -> Result<String, &'static str> {
     if text.is_empty() {
@@ -303,15 +315,6 @@ fn run(
         options.restore_as.is_some() || directory.as_ref().is_some_and(Directory::is_copy);
     let state = directory.as_ref().and_then(Directory::state);
     let is_recovered = state.is_some();
-    let continues_on_split = match &options.on_split {
-        Some(choice) => choice == "continue",
-        None => state.is_some_and(|state| !state.stops_on_split),
-    };
-    if continues_on_split && options.cluster_size.is_some() {
-        return Err(Error::Usage(
-            "--cluster-size needs --on-split stop, because with `continue` a single node serves alone".into(),
-        ));
-    }
     if let Some((_, id)) = state.and_then(|state| state.network.split_once('/')) {
         bind.network = Some(id.to_owned());
     }
@@ -343,9 +346,6 @@ fn run(
     }
     if let Some(container) = memory.container {
         store.fit_into(container);
-    }
-    if let Some(choice) = &options.on_split {
-        store.require_stop_on_split(choice == "stop");
     }
     if let Some(size) = options.cluster_size.and_then(NonZeroU16::new) {
         store.set_cluster_size(size.into());

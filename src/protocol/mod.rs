@@ -36,7 +36,7 @@ pub(crate) mod wire;
 pub(crate) mod write_queue;
 
 /// The number of the protocol between store nodes. Raise it for any change that other nodes cannot ignore.
-pub const PROTOCOL: i32 = 6;
+pub const PROTOCOL: i32 = 7;
 
 /// The store's service type, which nodes and clients check.
 pub const SERVICE: &str = "diststore.Store";

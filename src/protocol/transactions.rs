@@ -130,8 +130,6 @@ pub enum Step {
     Release(Round, Verdict),
     /// Writes or deletes a commit record, or writes a receipt.
     Record,
-    /// Writes a commit record again, so that its commit outranks an abort on another side of a partition.
-    Confirm,
 }
 
 /// A condition of a client's transaction.

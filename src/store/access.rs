@@ -152,22 +152,6 @@ impl Store {
         Situation::of(&self.view)
     }
 
-    /// Returns true if the cluster is known to run with `--on-split continue`.
-    pub(crate) fn continues_on_split(&self) -> bool {
-        let routing = self.view.routing();
-        routing.replicas().is_some() && !routing.stops_on_split()
-    }
-
-    /// Returns true if members that this node cannot reach may be taking writes too.
-    pub(crate) fn may_have_other_side(&self) -> bool {
-        !self.view.routing().stops_on_split() && self.view.node.silent_count() > 0
-    }
-
-    /// Returns false until a node that has restarted has recalled whom it was missing. Blocks only briefly.
-    pub(crate) fn knows_absent_members(&self) -> bool {
-        self.view.rebalance().must_reload().is_none()
-    }
-
     /// Returns the number of members that are out of reach, or that the store lacks for its `--cluster-size`.
     pub(crate) fn absent_members(&self) -> usize {
         let (node, size) = (&self.view.node, self.view.routing().cluster_size);

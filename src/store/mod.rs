@@ -80,7 +80,7 @@ mod intents;
 mod large_values;
 mod legacy;
 mod lineage;
-pub(crate) mod partitions;
+mod partitions;
 pub(crate) mod peer_wire;
 pub(crate) mod rebalance;
 mod rebalance_driver;

@@ -126,13 +126,11 @@ impl Restart {
             let (network, took) = (&state.network, began.elapsed().as_secs_f64());
             info!("loaded {keys} of the cluster {network} from {path} in {took:.2} s");
             saved = state.saved.clone();
-            let (replicas, stops_on_split) = (state.replicas, state.stops_on_split);
-            self.view.rebalance().agree_on(replicas, stops_on_split);
+            self.view.rebalance().agree_on(state.replicas);
         }
         let (mut promises, storage) = (PromiseFile::open(directory.path())?, self.storage.clone());
-        // If the last run used `--on-split continue`, the members may have changed without a vote. Forget the
-        // promises, so that a later run with `stop` cannot use them.
-        if state.is_some_and(|state| !state.stops_on_split) {
+        // With `--on-split continue`, the members may have changed without a vote since the promises were made.
+        if saved.may_have_served_alone {
             promises.forget();
         }
         promises.ignore_if_outdated(&saved.processes);
@@ -184,7 +182,7 @@ impl Restart {
         // A voter takes its generation before it has heard the cluster time, so a wrong clock can put it far ahead.
         // The consensus keeps such generations in order by itself.
         if let Some(state) = directory.state()
-            && (!state.stops_on_split || last.is_none())
+            && (state.saved.may_have_served_alone || last.is_none())
         {
             last = last.max(state.saved.processes.iter().map(|it| it.generation).max());
         }
@@ -242,7 +240,7 @@ impl Restart {
         let saved = Saved {
             processes: vec![me.clone()],
             placement: Some(Arc::new(Placement::new([me]))),
-            switch_number: 0,
+            ..Saved::default()
         };
         if self.write_state(&saved) {
             let mut rebalance = self.view.rebalance();
@@ -288,14 +286,6 @@ impl Restart {
         match (&must_reload, &wanted) {
             (Some(Reload::Refused(doubt)), _) => self.view.fail((*doubt).into()),
             (Some(Reload::All), _) => {
-                // Mutation: `self.view.rebalance().facts().absent_before_restore()` → `Vec::new()`
-                // fails `lost_its_network_before`.
-                let absent = self.view.rebalance().facts().absent_before_restore();
-                for member in absent {
-                    self.view
-                        .node
-                        .recall_absent(&member.location, member.generation);
-                }
                 self.reload_all()?;
                 let keys = counted(self.storage.table.keys(), "key");
                 if self.view.rebalance().facts().is_restored() {
@@ -417,7 +407,6 @@ impl Restart {
         let state = State {
             network: self.view.node.network(),
             replicas: routing.replicas().unwrap_or(DEFAULT_REPLICAS),
-            stops_on_split: routing.stops_on_split(),
             saved: saved.clone(),
             sync: directory.sync(),
         };

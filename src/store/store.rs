@@ -22,7 +22,6 @@ use super::intents::resolver::Resolver;
 use super::large_values::LargeValues;
 use super::legacy::LegacyNodes;
 use super::partitions::guard::PartitionGuard;
-use super::partitions::losses::PartitionLosses;
 use super::rebalance_driver::clearance::Clearance;
 use super::rebalance_driver::members::Members;
 use super::rebalance_driver::puller::Puller;
@@ -64,7 +63,6 @@ pub struct Store {
     pub(super) view: Arc<View>,
     pub(super) peers: Arc<Peers>,
     pub(super) throttle: Arc<Throttle>,
-    pub(super) losses: Arc<PartitionLosses>,
     pub(super) guard: Arc<PartitionGuard>,
     pub(super) large_values: Arc<LargeValues>,
     pub(super) legacy: Arc<LegacyNodes>,
@@ -104,8 +102,8 @@ impl Store {
     /// many replicas of each key.
     pub fn new(node: Node, replicas: Option<usize>, limits: StoreLimits) -> Store {
         // Each component receives only the components that it may call. None of them refers back to the store.
-        let (throttle, losses, stopped) = (Arc::default(), Arc::default(), Shutdown::new());
-        node.keep_out_of_reach();
+        let (throttle, stopped) = (Arc::default(), Shutdown::new());
+        node.require_proof();
         let storage = Storage::new(limits.clone());
         let view = View::new(node.clone(), &storage, replicas, stopped.clone());
         let peers = Peers::new(&view);
@@ -114,16 +112,8 @@ impl Store {
         let large_values = LargeValues::new(&view, &peers, &storage);
         let lookup = Lookup::new(&view, &peers, &storage, &throttle, &legacy, &large_values);
         let dedup = Deduplicator::new(&view, &peers, &storage, &lookup);
-        let receiver = ReplicaReceiver::new(&view, &storage, &losses, &dedup, &large_values);
-        let coordinator = Coordinator::new(
-            &view,
-            &peers,
-            &storage,
-            &losses,
-            &legacy,
-            &dedup,
-            &large_values,
-        );
+        let receiver = ReplicaReceiver::new(&view, &storage, &dedup, &large_values);
+        let coordinator = Coordinator::new(&view, &peers, &storage, &legacy, &dedup, &large_values);
         let primary = Primary::new(
             &view,
             &storage,
@@ -148,7 +138,7 @@ impl Store {
             &large_values,
             &primary.turns,
         );
-        let members = Members::new(&view, &peers, &losses);
+        let members = Members::new(&view, &peers);
         let consensus = Consensus::new(node, view.agreement.clone(), members.clone(), stopped);
         let clearance = Clearance::new(&view, &peers, &storage, &receiver);
         Store {
@@ -172,15 +162,7 @@ impl Store {
             vetting: Vetting::new(&view, &peers, &storage),
             lister: Lister::new(&view, &peers, &guard),
             exchange: StatusExchange::new(&view, &peers, &members),
-            puller: Puller::new(
-                &view,
-                &peers,
-                &storage,
-                &throttle,
-                &losses,
-                &dedup,
-                &large_values,
-            ),
+            puller: Puller::new(&view, &peers, &storage, &throttle, &dedup, &large_values),
             source: PageSource::new(&view, &storage, &throttle, &lookup),
             sweeper: Sweeper::new(&view, &storage, &legacy, &lookup, &receiver, &clearance),
             restart: Restart::new(&view, &storage, &dedup, &consensus),
@@ -189,7 +171,6 @@ impl Store {
             view,
             peers,
             throttle,
-            losses,
             guard,
             large_values,
             legacy,
@@ -209,14 +190,8 @@ impl Store {
         }
     }
 
-    /// Sets the partition policy that this node requires of its cluster. If `stops` is true, nodes without a
-    /// majority stop serving during a network partition. Call this before the node joins.
-    pub fn require_stop_on_split(&self, stops: bool) {
-        self.view.rebalance().require_stop_on_split(stops);
-    }
-
-    /// Says how many machines the store is meant to have, like `storeserver --cluster-size`. The node then stops
-    /// during a network partition, and needs a directory. Call this before [`use_directory`](Store::use_directory).
+    /// Says how many machines the store is meant to have, like `storeserver --cluster-size`. The node then needs
+    /// a directory. Call this before [`use_directory`](Store::use_directory).
     pub fn set_cluster_size(&self, size: NonZeroUsize) {
         self.view.rebalance().set_cluster_size(size.get());
         self.view.node.defer_founding();

@@ -121,9 +121,6 @@ fn move_keys(store: &Store) {
         let rebalance = view.rebalance();
         let (pulls, is_settled) = (rebalance.pulls(), rebalance.is_settled());
         let has_imported_keys = rebalance.record.lineage.has_imported_keys;
-        if !pulls.is_empty() {
-            store.losses.check_divergence(&rebalance.facts());
-        }
         drop(rebalance);
         if is_settled || view.routing().lacks_founder() {
             store.members.report_moves();

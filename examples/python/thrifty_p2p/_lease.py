@@ -12,7 +12,6 @@ import math
 import os
 import sys
 import threading
-from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import suppress
 from enum import Enum, auto
@@ -48,12 +47,12 @@ class Handle(Enum):
 
 
 class Lease:
-    """The thread first calls `prepare`, and then waits for the lock until the deadline."""
+    """The thread waits for the lock until the deadline."""
 
-    def __init__(self, claim: Claim, deadline: float, prepare: Callable[[], None]) -> None:
+    def __init__(self, claim: Claim, deadline: float) -> None:
         self.name, self.value = claim.name, claim.value
         self.handle = Handle.ALIVE  # not guarded, because a finalizer must not take a lock
-        self._claim, self._deadline, self._prepare = claim, deadline, prepare
+        self._claim, self._deadline = claim, deadline
         self._process = os.getpid()
         threading.current_thread()  # makes a calling greenlet count as a daemon thread at exit
         self._may_call = threading.Event()
@@ -126,7 +125,6 @@ class Lease:
                 self._may_call.wait(None if left > threading.TIMEOUT_MAX else left)
                 if not left:
                     self._wait_for_releases()
-                self._waits.run(self._prepare)
                 grant = self._claim.acquire(self._deadline, self._waits)
         except Cancelled:
             token.set_exception(LockLost(f"this process no longer waits for the lock {self.name!r}"))

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import math
 import ssl
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -15,12 +14,12 @@ from typing import Generic, Literal, TypeVar, cast, overload
 from . import _delivery, _status, _transactions, _updates, _watches
 from ._claim import Claim
 from ._connection import MAX_VALUE, now
-from ._errors import Conflict, Error, LockLost
+from ._errors import Conflict, LockLost
 from ._keys import K, Key, Value, as_bytes, several
 from ._lease import Lease
 from ._locks import DEFAULT_TTL, BaseLock, Lock
 from ._network import MAX_TIMEOUT, Network
-from ._peers import QUESTION_TIMEOUT, STORE
+from ._peers import STORE
 from ._router import Router, at_serving_node, size_of
 from ._status import Status
 from ._tls import Tls
@@ -39,8 +38,6 @@ PAGE_WAIT = 10.0  # how many seconds a node may spend collecting a page of keys 
 
 V = TypeVar("V", bytes, str)
 T = TypeVar("T")
-
-log = logging.getLogger("thrifty_p2p")
 
 
 @dataclass(frozen=True)
@@ -119,7 +116,6 @@ class Store(Network, Generic[V]):
     ) -> None:
         super().__init__(*peers, tls=tls, timeout=timeout)
         self._is_text = text
-        self._knows_split_mode = False
         self._router = Router(self._peers, timeout)
 
     def __getitem__(self, key: Key) -> V:
@@ -239,8 +235,6 @@ class Store(Network, Generic[V]):
         The call waits while somebody else holds the lock, or the cluster is unavailable. After `timeout`
         seconds, which may be 0, it raises `LockBusy` or `Unavailable`. If this process dies, the lock becomes
         free within `ttl` seconds. Waiters are served roughly in order. Locks are not reentrant.
-
-        Unless the cluster runs with `--on-split stop`, a network partition can give a lock two holders.
         """
         lease = self._lease(name, ttl, timeout)
         try:
@@ -351,22 +345,7 @@ class Store(Network, Generic[V]):
 
     def _lease(self, name: Key, ttl: float | timedelta, timeout: float | None) -> Lease:
         claim = Claim(self._router, _key(name), (_millis(ttl) or 0) / 1000)
-        return Lease(claim, _watches.deadline_after(timeout), self._warn_about_partitions)
-
-    def _warn_about_partitions(self) -> None:
-        """Logs a warning, once, if the cluster serves on both sides of a partition."""
-        if self._knows_split_mode:
-            return
-        try:
-            stats = self._peers.ask(lambda node: node.stub.stats(False), now() + QUESTION_TIMEOUT)
-        except Error:
-            return
-        knew, self._knows_split_mode = self._knows_split_mode, stats.stops_on_split is not None
-        if stats.stops_on_split is False and not knew:
-            log.warning(
-                "a network partition can give a lock two holders, because this cluster does not run with "
-                "--on-split stop"
-            )
+        return Lease(claim, _watches.deadline_after(timeout))
 
     def _key_news(self, key: Key, timeout: float | None) -> Iterator[list[ReadResult]]:
         return _watches.watch_key(self._router, _key(key), _watches.deadline_after(timeout))

@@ -19,17 +19,12 @@ mod wait;
 
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
-
-use log::warn;
 
 pub(crate) use self::claim::Claim;
 use self::lease::Lease;
 use super::RingClient;
-use super::topology::Target;
 use crate::base::error::Error;
-use crate::diststore::TStoreSyncClient;
 use crate::sys::{process, thread};
 
 /// A lock that this process has taken with [`RingClient::lock`]. A background thread renews it, and dropping it
@@ -55,8 +50,6 @@ impl RingClient {
     /// this process dies, the lock becomes free within `ttl`. [`Lock::DEFAULT_TTL`] suits most uses.
     ///
     /// The lock is stored in the key `name`. It is not reentrant, and waiters get it roughly in order.
-    /// Unless the cluster runs with `--on-split stop`, a network partition can give a lock two holders, and the
-    /// first call on this client logs a warning about that.
     ///
     /// ```no_run
     /// use thrifty_p2p::client::{Lock, RingClient};
@@ -90,39 +83,13 @@ impl RingClient {
         timeout: Duration,
     ) -> Result<Option<Lock>, Error> {
         let claim = Claim::new(self, name, ttl, process::id())?;
-        self.warn_about_partitions(name, Lock::PARTITION_RISK);
         Lock::take(claim, timeout)
-    }
-
-    /// Logs a warning if the cluster serves on both sides of a partition. Does nothing once a node has answered.
-    pub(crate) fn warn_about_partitions(&self, name: &[u8], risk: &str) {
-        if self.knows_split_mode.load(Relaxed) {
-            return;
-        }
-        let node = self
-            .primary(name)
-            .unwrap_or_else(|| self.nodes().swap_remove(0));
-        let stats = self
-            .router
-            .call(Target::Proxy(&node), |node| node.stats(false));
-        // An idle connection takes one of the node's threads, and thousands of commands may be waiting.
-        self.router.proxies.close_idle(&node);
-        if let Some(stops) = stats.ok().and_then(|stats| stats.stops_on_split)
-            && !self.knows_split_mode.swap(true, Relaxed)
-            && !stops
-        {
-            warn!(
-                "a network partition can {risk}, because this cluster does not run with --on-split stop"
-            );
-        }
     }
 }
 
 impl Lock {
     /// A time to live with which a lock outlasts the failure of a node.
     pub const DEFAULT_TTL: Duration = Duration::from_secs(30);
-
-    pub(crate) const PARTITION_RISK: &str = "give a lock two holders";
 
     /// Takes the lock of `claim` and starts to renew it. Returns `None` if it is still busy after `timeout`.
     pub(crate) fn take(claim: Arc<Claim>, timeout: Duration) -> Result<Option<Lock>, Error> {

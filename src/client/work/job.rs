@@ -165,11 +165,6 @@ impl Job {
         Session::open(&self.store, &self.worker_prefix, ttl, stop)
     }
 
-    pub(super) fn warn_about_partitions(&self) {
-        self.store
-            .warn_about_partitions(&self.task_prefix, "make both sides run the same tasks");
-    }
-
     /// Records that a worker has listed these tasks, whose records were `seen`, and returns their new states.
     pub(super) fn register(
         &self,

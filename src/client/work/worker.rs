@@ -292,9 +292,6 @@ impl Worker {
             self.backlog.lock().peers.remove(id);
             self.has_work.notify_all();
         }
-        if !alive.is_empty() {
-            self.job.warn_about_partitions();
-        }
         Ok(())
     }
 

@@ -6,10 +6,10 @@ use std::time::Duration;
 use super::{Membership, Now};
 use crate::base::location::Location;
 use crate::membership::action::{Action, Call, Failure, Outcome, Purpose, Reply, Token};
+use crate::membership::config;
 use crate::membership::event::EventKind;
 use crate::membership::gossip::Gossip;
 use crate::membership::member::Status;
-use crate::membership::{Member, Tags, config};
 
 /// The longest time that it takes to tell all nodes that a member was declared gone. Nodes that have
 /// not been told yet keep gossiping its record, so the record is ignored for this long.
@@ -161,21 +161,6 @@ impl Membership {
     /// would eventually forget the other members and consider itself the whole cluster.
     pub fn keep_out_of_reach(&mut self) {
         self.keeps_out_of_reach = true;
-    }
-
-    /// Records a member as out of reach, unless this node has a record of its location.
-    pub(crate) fn recall_absent(&mut self, now: Now, location: &Location, generation: i64) {
-        self.advance_to(now);
-        if self.table.get(location).is_none() {
-            self.apply(Member {
-                location: location.clone(),
-                incarnation: generation,
-                status: Status::Down,
-                generation,
-                tags: Tags::default(),
-            });
-            self.has_quiet_change = true;
-        }
     }
 
     /// Handles an operator's declaration that a member which is out of reach has exited or will never

@@ -36,7 +36,7 @@
 //!
 //! - It is **no side of a partition**, because the others know that it accepts no writes.
 //! - It is a **contact and a relay**: the others probe it, and it bridges the links that are cut between them.
-//! - It is a **voter**: with `--on-split stop`, it breaks the tie between an even number of members.
+//! - It is a **voter**: it breaks the tie between an even number of members.
 //!
 //! It never judges another member, because its own fault would make every peer look bad.
 //!

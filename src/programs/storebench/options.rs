@@ -11,7 +11,7 @@ use crate::programs::cli::ClientOptions;
 
 /// The end of `--help`: an example and the exit statuses.
 const AFTER_HELP: &str = "\
-Example: to compare with etcd, start three nodes with --data and --on-split stop, and three etcd members \
+Example: to compare with etcd, start three nodes with --data, and three etcd members \
 on the same disk (see src/guide/performance.md). Then measure reads with the first command and writes \
 with the second:
 

@@ -58,8 +58,6 @@ const AFTER_HELP: &str = concat!(
 /// The lock is renewed while the command runs. If the renewals fail, the command gets SIGTERM and then SIGKILL,
 /// both before anybody else can take the lock. The variable THRIFTY_LOCK_TOKEN gives the command a fencing token,
 /// which is larger than the token of every earlier holder.
-///
-/// Run the cluster with `--on-split stop`. Otherwise a network partition can give a lock two holders.
 #[derive(Parser)]
 #[command(name = "storelock", version, disable_help_flag = true, after_help = AFTER_HELP)]
 #[command(mut_arg("timeout", |timeout| timeout.help(
@@ -80,7 +78,7 @@ struct Options {
 
     /// Exit status for a busy lock, instead of 5
     ///
-    /// With 0, nothing is printed about the holder or the cluster's --on-split mode, unless stderr is a terminal.
+    /// With 0, nothing is printed about the holder, unless stderr is a terminal.
     #[arg(
         short = 'E',
         long,

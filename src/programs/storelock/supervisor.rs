@@ -153,9 +153,6 @@ fn take(options: &Options, front: Pid, shared: &SharedClaim) -> Result<Waited, E
     shared.get_or_init(|| claim.clone());
     // cron mails whatever a command prints.
     let is_quiet = options.conflict_exit_code == 0 && !io::stderr().is_terminal();
-    if !is_quiet {
-        store.warn_about_partitions(name, Lock::PARTITION_RISK);
-    }
     if let Some(lock) = Lock::take(claim.clone(), timeout)? {
         return Ok(Waited::Taken(lock));
     }

@@ -30,8 +30,7 @@ const AFTER_HELP: &str = concat!(
 /// a machine that has listed it. The command exits when all names on its own list are finished. If you run it again,
 /// it skips the finished names.
 ///
-/// A task runs again if its machine dies. Run the cluster with `--on-split stop`. Otherwise both sides of a network
-/// partition run the remaining tasks.
+/// A task runs again if its machine dies.
 #[derive(Parser)]
 #[command(name = "storework", version, disable_help_flag = true, after_help = AFTER_HELP)]
 #[command(override_usage = USAGE)]

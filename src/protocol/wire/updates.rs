@@ -142,7 +142,6 @@ fn from_step(step: Step) -> (UpdateKind, Option<Round>) {
         Step::Release(round, Verdict::Committed) => (UpdateKind::RELEASE_NEW, Some(round)),
         Step::Release(round, Verdict::Aborted) => (UpdateKind::RELEASE_OLD, Some(round)),
         Step::Record => (UpdateKind::RECORD, None),
-        Step::Confirm => (UpdateKind::CONFIRM, None),
     }
 }
 
@@ -155,7 +154,6 @@ fn to_step(kind: Option<UpdateKind>, round: Option<wire::Round>) -> Result<Step,
         Some(UpdateKind::RELEASE_NEW) => Ok(Step::Release(round?, Verdict::Committed)),
         Some(UpdateKind::RELEASE_OLD) => Ok(Step::Release(round?, Verdict::Aborted)),
         Some(UpdateKind::RECORD) => Ok(Step::Record),
-        Some(UpdateKind::CONFIRM) => Ok(Step::Confirm),
         _ => Err("received an update without a kind that this node knows"),
     }
 }

@@ -2,8 +2,7 @@
 //!
 //! A subscription exists only at its own node, and every message goes to all members over the store's bus. A
 //! subscription is therefore in force everywhere as soon as it is made. A publisher gets its reply once all members
-//! have its message, so no later message can overtake it. With `--on-split continue`, each side of a partition is a
-//! cluster of its own, and all subscribers are disconnected when the sides merge.
+//! have its message, so no later message can overtake it.
 //!
 //! | part | job |
 //! |---|---|

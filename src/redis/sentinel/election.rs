@@ -52,10 +52,8 @@ impl Election {
         };
         let serving = reports.iter().filter(|report| !report.is_down()).count();
         let may_resume = now - since < DOWN_AFTER && serving < members;
-        // A node that has joined during a partition may not know by itself who is missing.
-        let is_outnumbered = with(State::Minority).next().is_some();
         let successor = with(State::Replica).map(|report| &report.address).min();
-        if successor == Some(own) && !may_resume && !is_outnumbered {
+        if successor == Some(own) && !may_resume {
             (self.epoch, self.has_claim) = (latest.saturating_add(1).max(cluster_seconds), true);
         }
         None
@@ -88,13 +86,12 @@ mod tests {
     }
 
     #[test]
-    fn a_master_that_pauses_is_replaced_only_after_a_while_and_not_by_a_minority() {
+    fn a_master_that_pauses_is_replaced_only_after_a_while() {
         let (mut election, start) = (Election::default(), Instant::now());
         for (first, third, after, takes_over) in [
             ("master 1", "replica 1", Duration::ZERO, false),
             ("down 1", "replica 1", Duration::ZERO, false),
             ("down 1", "replica 1", DOWN_AFTER / 2, false),
-            ("down 1", "minority 1", DOWN_AFTER, false),
             ("down 1", "replica 1", DOWN_AFTER, true),
         ] {
             survey(&mut election, &[first, "replica 1", third], start + after);

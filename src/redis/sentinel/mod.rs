@@ -8,7 +8,6 @@
 //! clients would be better off elsewhere, because many clients ask a Sentinel only when they connect.
 
 mod election;
-mod electorate;
 mod pauses;
 mod report;
 mod topology;
@@ -20,7 +19,6 @@ use std::time::Duration;
 use log::{info, warn};
 
 use self::election::Election;
-use self::electorate::Electorate;
 use self::pauses::Pauses;
 use self::report::State;
 use super::pubsub::broadcast;
@@ -65,7 +63,6 @@ pub(crate) struct Sentinel {
 #[derive(Default)]
 struct Knowledge {
     election: Election,
-    electorate: Electorate,
     health: Health,
     /// The result of the last survey that found a master.
     topology: Option<Arc<Topology>>,
@@ -79,16 +76,9 @@ struct Knowledge {
 #[derive(Default, Clone, Copy, PartialEq, Eq)]
 enum Health {
     Serving,
-    Minority,
     DoubtfulSince(Instant),
     #[default]
     Down,
-}
-
-impl Knowledge {
-    fn is_minority(&self, store: &Store) -> bool {
-        store.may_have_other_side() && self.electorate.is_minority(store.local_node())
-    }
 }
 
 impl Sentinel {
@@ -115,7 +105,7 @@ impl Sentinel {
         loop {
             let (serves, has_contact) = (store.serves_clients(), store.bus.receiver.review());
             let known = self.knowledge.lock();
-            if known.is_minority(store) || (!serves && known.health == Health::Down) {
+            if !serves && known.health == Health::Down {
                 return None;
             }
             // A node that the others have given up on may have missed an election.
@@ -137,12 +127,10 @@ impl Sentinel {
     }
 
     fn report(&self, store: &Store) -> Report {
-        let serves = store.serves_clients() && store.knows_absent_members();
+        let serves = store.serves_clients();
         let known = self.knowledge.lock();
         let state = if !serves {
             State::Down
-        } else if known.is_minority(store) {
-            State::Minority
         } else if known.election.has_claim {
             State::Master
         } else {
@@ -166,11 +154,9 @@ impl Sentinel {
             return Some(Duration::ZERO);
         }
         let (serves, mut known) = (store.serves_clients(), self.knowledge.lock());
-        known.electorate.update(store.local_node());
         let health = match known.health {
-            _ if serves && known.is_minority(store) => Health::Minority,
             _ if serves => Health::Serving,
-            Health::Serving | Health::Minority => Health::DoubtfulSince(Instant::now()),
+            Health::Serving => Health::DoubtfulSince(Instant::now()),
             Health::DoubtfulSince(since) if since.elapsed() >= GRACE => Health::Down,
             unchanged => unchanged,
         };
@@ -185,14 +171,6 @@ impl Sentinel {
                     );
                 }
                 Some(GRACE)
-            }
-            // This happens only once, because the clients that come back without a Sentinel have asked for this node.
-            Health::Minority if is_new => {
-                warn!(
-                    "most members are out of reach, so this node closes its Redis connections and names no master; \
-                     if they are dead, start them or run `storestatus --declare-gone`"
-                );
-                Some(Duration::ZERO)
             }
             _ => is_deposed.then_some(Duration::ZERO),
         }
@@ -244,8 +222,6 @@ impl Sentinel {
         let answers = answers.into_iter().flatten();
         let reports =
             Vec::from_iter(answers.filter_map(|(_, answer)| Report::parse(&answer.data?)));
-        let (has_contact, mut known) = (store.bus.receiver.review(), self.knowledge.lock());
-        known.electorate.on_survey(&reports);
-        (has_contact && !known.is_minority(store)).then_some(reports)
+        store.bus.receiver.review().then_some(reports)
     }
 }

@@ -19,8 +19,6 @@ pub(crate) struct Report {
 pub(crate) enum State {
     Master,
     Replica,
-    /// The node serves, but more members may be serving on the other side of a partition.
-    Minority,
     Down,
 }
 
@@ -29,7 +27,6 @@ impl State {
         match self {
             State::Master => "master",
             State::Replica => "replica",
-            State::Minority => "minority",
             State::Down => "down",
         }
     }
@@ -41,7 +38,7 @@ impl Report {
         match Vec::from_iter(str::from_utf8(text).ok()?.split(' '))[..] {
             [address, word, epoch, run_id, sentinel_port, ..] => Some(Report {
                 address: address.parse().ok()?,
-                state: [State::Master, State::Replica, State::Minority, State::Down]
+                state: [State::Master, State::Replica, State::Down]
                     .into_iter()
                     .find(|state| state.word() == word)?,
                 epoch: epoch.parse().ok()?,
@@ -53,7 +50,7 @@ impl Report {
     }
 
     pub fn is_down(&self) -> bool {
-        matches!(self.state, State::Minority | State::Down)
+        self.state == State::Down
     }
 }
 

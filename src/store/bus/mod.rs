@@ -3,8 +3,7 @@
 //! Each member gets the messages of a sender in order and once, or learns that it may have lost some:
 //!
 //! * A sender waits for each member until the member answers or is removed, as a write waits for its replicas.
-//! * A member that was removed finds that out itself, because it loses contact or rejoins as a new generation. After
-//!   a partition with `--on-split continue`, the members of both sides rejoin.
+//! * A member that was removed finds that out itself, because it loses contact or rejoins as a new generation.
 //! * A sender gives up after ten seconds and fails. A member that misses publications then sees a gap in their numbers.
 //!
 //! The bus also carries the [notices](super::storage::notices) that wake blocking commands, each to a single member.

@@ -52,9 +52,8 @@ struct Reception {
     /// The number of the next message of each incoming link, and when the link was last used.
     expected: BTreeMap<i64, (i64, Instant)>,
     contact: Contact,
-    /// This node's generation, and the number of silent members, at the last review.
+    /// This node's generation at the last review.
     generation: i64,
-    silent: usize,
 }
 
 #[derive(Default, Clone, Copy, PartialEq, Eq)]
@@ -88,14 +87,10 @@ impl Receiver {
     }
 
     fn review_contact(&self, reception: &mut Reception) -> Contact {
-        let (routing, node) = (self.view.routing(), &self.view.node);
-        let (generation, silent) = (routing.me().generation, node.silent_count());
+        let routing = self.view.routing();
+        let generation = routing.me().generation;
         let is_member = routing.current().contains(routing.me());
         let has_rejoined = generation != mem::replace(&mut reception.generation, generation);
-        let has_lost_members = silent > mem::replace(&mut reception.silent, silent);
-        // The larger side cannot tell a partition from dead machines, and its clients have nowhere better to go.
-        let is_cut_off =
-            has_lost_members && !routing.stops_on_split() && silent >= node.ring().len();
         let contact = match reception.contact {
             _ if is_member && is_in_contact(&self.view, &routing) => Contact::Present,
             _ if has_rejoined || !is_member => Contact::Lost,
@@ -103,7 +98,7 @@ impl Receiver {
             Contact::DoubtfulSince(since) if since.elapsed() >= MAX_ABSENCE => Contact::Lost,
             unchanged => unchanged,
         };
-        if has_rejoined || is_cut_off || [reception.contact, contact].contains(&Contact::Lost) {
+        if has_rejoined || [reception.contact, contact].contains(&Contact::Lost) {
             self.report_loss();
         }
         reception.contact = contact;

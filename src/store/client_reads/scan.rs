@@ -215,8 +215,7 @@ impl Scanner {
         let may_commit = |key: &KeyBytes| {
             let key = Key::new(key);
             routing.primary(key) == Some(routing.me())
-                && Held::of(key, table.read(key).as_ref())
-                    .is_some_and(|held| self.resolver.stays_aborted(&held, until) != Ok(true))
+                && Held::of(key, table.read(key).as_ref()).is_some()
         };
         let mut is_quiet = routing.sequence().finish_begun(until).is_some();
         while is_quiet && table.internal.keys().iter().any(may_commit) {

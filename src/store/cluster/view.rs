@@ -125,8 +125,7 @@ impl View {
             && self.node.generation() == routing.me().generation
     }
 
-    /// Returns true if this node has the lease or the members that `--on-split stop` requires. Without
-    /// that option it always returns true. Never blocks.
+    /// Returns true if this node has a lease or, before the consensus has started, reaches all members. Never blocks.
     pub fn has_quorum(&self) -> bool {
         let routing = self.routing();
         if routing.is_agreed() {

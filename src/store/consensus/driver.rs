@@ -58,9 +58,8 @@ const PARALLEL: usize = 32;
 /// What the consensus needs from the store that it belongs to. The methods are called from any thread, with
 /// no lock held, and may block briefly.
 pub trait Host: Send + Sync {
-    /// Returns what gossip and the store currently know, or `None` if the cluster does not use
-    /// `--on-split stop`.
-    fn local_view(&self) -> Option<LocalView>;
+    /// Returns what gossip and the store currently know.
+    fn local_view(&self) -> LocalView;
     /// Fails if the node at `peer` belongs to a store that this node must not join. May block for one call.
     fn check_store_of(&self, peer: &Location) -> Result<(), Error>;
     /// Records that the unreachable member at `location` will never return. Returns false if there is none.
@@ -91,8 +90,6 @@ struct State {
     core: Option<Core>,
     /// `None` if the node has no data directory.
     file: Option<PromiseFile>,
-    /// True once the store has reported that the cluster uses `--on-split stop`.
-    is_enabled: bool,
     /// True if the node was started with `--force-bootstrap` and has yet to declare the missing members gone.
     is_forced: bool,
     /// The core's latest report.
@@ -287,8 +284,7 @@ impl Consensus {
 
     /// Ticks the core and returns the nodes to call. Returns `None` if consensus is not running on this node.
     fn tick(&self) -> Option<BTreeSet<Location>> {
-        let view = self.host.local_view()?;
-        self.state.lock().is_enabled = true;
+        let view = self.host.local_view();
         let patience = self.node.patience();
         let (targets, resting_targets) = self.step(|core, now| {
             core.set_patience(patience);
@@ -372,9 +368,6 @@ impl Consensus {
         let mut guard = self.state.lock();
         // The clock is read under the lock, so the core never sees time go backwards.
         let (state, now) = (&mut *guard, self.agreement.now());
-        if !state.is_enabled {
-            return None;
-        }
         let core = state.core.as_mut()?;
         let voter = core.voter();
         let decided = decide(core, now);

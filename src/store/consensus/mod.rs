@@ -1,4 +1,4 @@
-//! Consensus on membership: with `--on-split stop`, the members of a store vote on who the next members are.
+//! Consensus on membership: the members of a store vote on who the next members are.
 //!
 //! The goal is that at most one side of a network partition serves requests. Gossip cannot ensure that,
 //! because each side would declare the other side down and carry on. So the store places keys only on nodes

@@ -35,7 +35,6 @@ use crate::diststore::{self as wire, TStoreSyncClient};
 use crate::protocol::placement::Key;
 use crate::protocol::request::{Executed, WriteId, WriteOutcome, WriteReply, WriteRequest};
 use crate::protocol::types::ATTEMPT_LIFETIME_MS;
-use crate::protocol::updates::Update;
 use crate::protocol::versions::writer_of;
 use crate::store::cluster::peers::Peers;
 use crate::store::cluster::view::View;
@@ -152,11 +151,7 @@ impl Deduplicator {
                 // Mutation: `self.lookup.wait_for_write(request.key(), outcome.version)` → `true`
                 // fails `only_the_next_primary`.
                 let is_committed = self.lookup.wait_for_write(request.key(), outcome.version);
-                if is_committed
-                    && self.look_up(request) == WriteStatus::Known(outcome)
-                    // Mutation: `self.record_replayed(request, outcome)` → `true` fails `replayed_and_acknowledged`.
-                    && self.record_replayed(request, outcome)
-                {
+                if is_committed && self.look_up(request) == WriteStatus::Known(outcome) {
                     Some(reply_of(outcome))
                 } else {
                     Some(WriteReply::Pending)
@@ -169,17 +164,6 @@ impl Deduplicator {
             WriteStatus::Forgotten => Some(WriteReply::Pending),
             WriteStatus::Unknown => self.reply_without_local_result(request, peer_reply),
         }
-    }
-
-    /// Records a value in the lineage before its retry is acknowledged. If its primary died as a network partition
-    /// began, it has been replayed only on this side. Returns false if the lineage cannot be saved.
-    fn record_replayed(&self, request: &WriteRequest, outcome: WriteOutcome) -> bool {
-        let has_value =
-            !request.is_deletion() && (outcome.existed || request.update != Some(Update::Touch));
-        if outcome.is_unmet || !has_value || !self.view.routing().may_have_other_side() {
-            return true;
-        }
-        self.view.record_write(outcome.version)
     }
 
     /// Returns the reply to a write that is not in this node's cache, or None if the primary may execute it.

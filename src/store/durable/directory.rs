@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `lock` | Locked by the process that uses the directory. Records when the node was last settled. |
 //! | `node.json` | The format, the cluster, the provenance and the node's role (`node_file`). Replaced atomically. |
-//! | `promises` | With `--on-split stop`, the agreed members and this node's vote on the next change. |
+//! | `promises` | The agreed members and this node's vote on the next change. |
 //! | `lineage` | Which writes the entries reflect, and which members are away (`lineage`). |
 //! | `legacy` | Empty. It exists while tombstones are kept for a legacy node (`legacy::retention`). |
 //! | `roster` | Versions 0.1.2 and 0.1.3 wrote this file. It is ignored. |
@@ -281,7 +281,6 @@ mod tests {
             let state = State {
                 network: "store/id".into(),
                 replicas: 1,
-                stops_on_split: false,
                 saved: Saved::default(),
                 sync: SyncMode::Always,
             };

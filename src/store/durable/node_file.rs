@@ -56,8 +56,6 @@ pub struct State {
     pub network: String,
     /// The number of replicas of each key.
     pub replicas: usize,
-    /// True if nodes without a majority stop serving during a network partition (`--on-split stop`).
-    pub stops_on_split: bool,
     /// The rebalance state, which determines the keys that the node holds.
     pub saved: Saved,
     /// The sync mode in which the entries are written.
@@ -157,7 +155,7 @@ fn write_state(state: &State, provenance: Option<&Provenance>, rows: Rows) -> Ve
         "format": format,
         "network": state.network,
         "replicas": state.replicas,
-        "stops_on_split": state.stops_on_split,
+        "stops_on_split": !saved.may_have_served_alone,
         "is_synced_always": state.sync == SyncMode::Always,
         "lives": nodes(&mut saved.processes.iter()),
         "placement": saved.placement.as_ref().map(|placement| nodes(&mut placement.members())),
@@ -242,11 +240,11 @@ fn parse_state(state: &Value) -> Option<State> {
         processes: nodes("lives")?,
         placement,
         switch_number: state["settlement"].as_u64()?,
+        may_have_served_alone: !state["stops_on_split"].as_bool()?,
     };
     Some(State {
         network: state["network"].as_str()?.to_owned(),
         replicas: state["replicas"].as_u64()?.try_into().ok()?,
-        stops_on_split: state["stops_on_split"].as_bool()?,
         saved,
         sync: match state["is_synced_always"].as_bool()? {
             true => SyncMode::Always,

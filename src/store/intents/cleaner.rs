@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use log::debug;
 
-use super::resolver::{Asker, Held, OVERDUE, READ_AT_ONCE, Resolver};
+use super::resolver::{Held, OVERDUE, READ_AT_ONCE, Resolver};
 use crate::base::refusal::StoreError;
 use crate::protocol::placement::{Key, KeyBytes};
 use crate::protocol::transactions::{Intent, Record, RecordId, Round};
@@ -77,7 +77,7 @@ impl Cleaner {
                 intents.push(held);
             }
         }
-        self.end_each_round(intents, Duration::ZERO, Asker::Reader, deadline);
+        self.end_each_round(intents, Duration::ZERO, deadline);
         // The records come last, because they wait for the intents.
         for id in records
             .into_iter()
@@ -97,23 +97,17 @@ impl Cleaner {
                 intents.extend(Held::of(keys[nth], entry.as_ref()));
             });
         intents.retain(|held| self.resolver.is_older(held, OVERDUE / 10));
-        self.end_each_round(intents, OVERDUE, Asker::Writer, deadline);
+        self.end_each_round(intents, OVERDUE, deadline);
         read
     }
 
     /// Ends the rounds one by one, so that a record which cannot be read holds up only its own intents.
-    fn end_each_round(
-        &self,
-        mut intents: Vec<Held<'_>>,
-        patience: Duration,
-        asker: Asker,
-        deadline: Instant,
-    ) {
+    fn end_each_round(&self, mut intents: Vec<Held<'_>>, patience: Duration, deadline: Instant) {
         intents.sort_by_key(|held| held.round);
         for of_round in intents.chunk_by(|one, next| one.round == next.round) {
             log_failure(
                 self.resolver
-                    .end(of_round, patience, asker, share_of(deadline))
+                    .end(of_round, patience, share_of(deadline))
                     .map(drop),
             );
         }

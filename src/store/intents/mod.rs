@@ -16,10 +16,6 @@
 //! 3. It releases the intent, on condition that the key still holds it.
 //!
 //! The `resolver` does this for readers. The `cleaner` does it for writers, and for keys that nobody asks for.
-//!
-//! With `--on-split continue`, the other side of a partition may commit a round that this side has aborted. This side
-//! then keeps the intent, and reads its old value, unless a client wants to write the key. When the sides merge, the
-//! commit prevails only if it has been confirmed by a second write. No node acts on a commit before that.
 
 pub(super) mod cleaner;
 pub(super) mod resolver;

@@ -48,14 +48,6 @@ impl<'k> Held<'k> {
     }
 }
 
-/// Who wants an intent to go.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Asker {
-    /// Someone who does not need the intent removed, and must not tear a round that another side has committed.
-    Reader,
-    Writer,
-}
-
 /// Shared between threads.
 pub(crate) struct Resolver {
     view: Arc<View>,
@@ -107,7 +99,7 @@ impl Resolver {
             }
             let late = open.iter().filter(|(_, held)| self.is_older(held, BRIEF));
             let late = Vec::from_iter(late.map(|(_, held)| *held));
-            let verdicts = self.end(&late, OVERDUE, Asker::Reader, deadline)?;
+            let verdicts = self.end(&late, OVERDUE, deadline)?;
             if verdicts.is_empty() {
                 self.view.rest(pause);
                 pause = LONGEST_PAUSE.min(2 * pause);
@@ -124,9 +116,6 @@ impl Resolver {
                 if intent.round != held.round {
                     // The key has had this entry between the two rounds. So a busy key cannot starve its readers.
                     entries[index] = intent.old_entry(held.key.bytes);
-                } else if verdicts.get(&held.round) == Some(&Verdict::Aborted) {
-                    let old = intent.old_entry(held.key.bytes);
-                    entries[index] = old.map(|entry| self.without_expired_value(entry));
                 } else {
                     still_open.push((index, held));
                 }
@@ -134,27 +123,6 @@ impl Resolver {
             open = still_open;
         }
         Ok(())
-    }
-
-    /// An intent that stays in place would hold up the deletion of its old value.
-    fn without_expired_value(&self, mut entry: Entry) -> Entry {
-        if entry.has_expired(self.view.node.time()) {
-            entry.value = None;
-        }
-        entry
-    }
-
-    /// Returns true if `held` is an aborted intent that readers leave in place.
-    pub fn stays_aborted(&self, held: &Held<'_>, deadline: Instant) -> Result<bool, StoreError> {
-        if self.is_only_side() {
-            return Ok(false);
-        }
-        let is_aborted = self.verdict(held.round, false, deadline)? == Some(Verdict::Aborted);
-        // A round that has committed and released its intents looks aborted too.
-        Ok(is_aborted
-            && self
-                .read(held.key, deadline)?
-                .is_some_and(|it| it.version == held.version))
     }
 
     /// Reads the stored entries of `keys`, intents included, and passes each to `visit` with its index.
@@ -204,11 +172,8 @@ impl Resolver {
         &self,
         intents: &[Held<'_>],
         patience: Duration,
-        asker: Asker,
         deadline: Instant,
     ) -> Result<BTreeMap<Round, Verdict>, StoreError> {
-        // The sides of a partition may merge while the verdicts are read.
-        let was_only_side = self.is_only_side();
         let (mut verdicts, mut asked) = (BTreeMap::new(), BTreeSet::new());
         for held in intents {
             if asked.insert(held.round)
@@ -218,11 +183,9 @@ impl Resolver {
                 verdicts.insert(held.round, verdict);
             }
         }
-        let may_undo = asker == Asker::Writer || (was_only_side && self.is_only_side());
         let releases = intents.iter().filter_map(|held| {
             let verdict = *verdicts.get(&held.round)?;
-            let step = Step::Release(held.round, verdict);
-            (verdict == Verdict::Committed || may_undo).then_some((held.key.bytes, step))
+            Some((held.key.bytes, Step::Release(held.round, verdict)))
         });
         self.release(releases, deadline)?;
         Ok(verdicts)
@@ -240,8 +203,7 @@ impl Resolver {
         results.try_for_each(|result| result.map(drop).map_err(not_ended))
     }
 
-    /// Returns the verdict of `round`, or None if it is undecided. If `may_abort` is true, it gets one. Beside another
-    /// side, a commit is confirmed, so that the caller may act on it.
+    /// Returns the verdict of `round`, or None if it is undecided. If `may_abort` is true, it gets one.
     pub fn verdict(
         &self,
         round: Round,
@@ -250,15 +212,11 @@ impl Resolver {
     ) -> Result<Option<Verdict>, StoreError> {
         let key = round.record.key();
         loop {
-            let was_only_side = self.is_only_side();
             let entry = self.read(Key::new(&key), deadline)?.unwrap_or_default();
             let number = entry.value.as_deref().and_then(Record::number_of);
             if number == Some(round.number) {
-                let is_final = was_only_side && self.is_only_side();
-                if is_final || self.rewrite(Step::Confirm, &key, entry, deadline)? {
-                    // Mutation: `Verdict::Committed` → `Verdict::Aborted` fails `dead_coordinator`.
-                    return Ok(Some(Verdict::Committed));
-                }
+                // Mutation: `Verdict::Committed` → `Verdict::Aborted` fails `dead_coordinator`.
+                return Ok(Some(Verdict::Committed));
             } else if number.is_none_or(|number| number > round.number) {
                 return Ok(Some(Verdict::Aborted));
             } else if may_abort {
@@ -276,23 +234,12 @@ impl Resolver {
         version: i64,
         deadline: Instant,
     ) -> Result<(), StoreError> {
-        let (key, value) = (record.key(), None);
-        self.rewrite(Step::Record, &key, Entry { version, value }, deadline)
-            .map(drop)
-    }
-
-    /// Writes the value of `entry` to a commit record. Returns false if the record no longer has the entry's version.
-    fn rewrite(
-        &self,
-        step: Step,
-        key: &[u8],
-        Entry { version, value }: Entry,
-        deadline: Instant,
-    ) -> Result<bool, StoreError> {
-        let write = self.writer.step(step, key, value, Some(version));
+        let write = self
+            .writer
+            .step(Step::Record, &record.key(), None, Some(version));
         let time = deadline.saturating_duration_since(Instant::now());
         let result = self.writer.write_all(vec![write], time).swap_remove(0);
-        Ok(!result.map_err(not_ended)?.outcome.is_unmet)
+        result.map(drop).map_err(not_ended)
     }
 
     /// Returns true if an intent is older than `age`, or its coordinator is gone.
@@ -307,12 +254,6 @@ impl Resolver {
         let mut members = routing.active_members();
         u128::from(self.view.node.time().abs_diff(written_at(version))) >= age.as_millis()
             || !members.any(|member| member.generation == record.coordinator)
-    }
-
-    /// Returns true if this node sees every commit, so that a round which it finds aborted is aborted everywhere.
-    pub fn is_only_side(&self) -> bool {
-        let routing = self.view.routing();
-        routing.stops_on_split() || (routing.is_settled() && !routing.may_have_other_side())
     }
 }
 

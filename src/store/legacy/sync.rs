@@ -285,8 +285,7 @@ impl LegacyNodes {
         synced: &mut Synced,
     ) -> thrift::Result<()> {
         let locked = self.storage.locks.lock(key, Instant::now() + LOCK_TIMEOUT);
-        // The writes of a stranded node never end, so it hands over the values that they would have replaced.
-        if locked.is_none() && !self.view.routing().is_stranded() {
+        if locked.is_none() {
             synced.open += 1;
             return Ok(());
         }

@@ -1,7 +1,6 @@
 //! `HiddenKeys`: decides whether a lookup's result can be trusted while members are out of reach.
 //!
-//! It cannot be trusted for a key in a [`Gap`](crate::store::rebalance::Gap), or for any missing key while the other
-//! side of a network partition is large enough to hold all its replicas. A read of such a key is refused. So is a
+//! It cannot be trusted for a key in a [`Gap`](crate::store::rebalance::Gap). A read of such a key is refused. So is a
 //! write whose effect depends on the key's value, because its result would replace the real value when the members
 //! return. Expiries and evictions go on, because they rank just above the entry that they remove.
 
@@ -43,7 +42,6 @@ impl HiddenKeys {
     /// Checks that this node may report every key that it does not find as missing.
     pub fn check_all_keys(&self) -> Result<(), StoreError> {
         let routing = self.view.routing();
-        check_other_side(&routing)?;
         if routing.gap_members().next().is_some() {
             return Err(gap_refusal(&routing));
         }
@@ -102,34 +100,8 @@ pub(crate) fn check_entry_in(
     key: Key<'_>,
     entry: Option<&Entry>,
 ) -> Result<(), StoreError> {
-    // A tombstone proves that a key was deleted, whereas the lack of an entry proves nothing.
-    if entry.is_none() {
-        check_other_side(routing)?;
-    }
     if routing.is_in_gap(key, entry) {
         return Err(gap_refusal(routing));
-    }
-    Ok(())
-}
-
-/// Fails if so many members went out of reach together that all replicas of a key could be among them.
-fn check_other_side(routing: &Routing) -> Result<(), StoreError> {
-    let out_of_reach = routing.other_side();
-    // Under consensus, no node answers a read if all replicas of its key are unreachable. So if a read
-    // has found no entry, the key really is missing.
-    if routing.is_agreed() {
-        return Ok(());
-    }
-    let Some(replicas) = routing.replicas() else {
-        return Ok(());
-    };
-    // Mutation: `out_of_reach >= replicas` → `false` fails `large_other_side`.
-    if out_of_reach >= replicas {
-        return Err(RefusalKind::Unavailable.because(format!(
-            "keys may be on the other side of a network partition, because this node cannot reach {} \
-             {ADVICE}",
-            counted(out_of_reach, "member")
-        )));
     }
     Ok(())
 }

@@ -88,14 +88,12 @@ impl From<&RebalanceStatus> for wire::RebalanceStatus {
             replicas: status.replicas.map(|replicas| replicas as i32),
             sequence: Some(status.sequence as i64),
             gave_up: Some(status.is_receiver_gone),
-            stops_on_split: status.stops_on_split,
             settlement: Some(status.switch_number as i64),
             saved: saved(true),
             saved_in_join: saved(false),
             is_forced: Some(status.is_forced),
             protocol: Some(PROTOCOL),
             holds_store: Some(status.holds_store),
-            brings_writes: Some(status.brings_writes),
             recurrences: Some(status.recurrences),
             cluster_size: Some(status.cluster_size as i32),
             report: Some((&status.report).into()),
@@ -126,7 +124,6 @@ impl TryFrom<wire::RebalanceStatus> for RebalanceStatus {
             replicas: status.replicas.and_then(|count| count.try_into().ok()),
             sequence: status.sequence.unwrap_or(0) as u64,
             is_receiver_gone: status.gave_up.unwrap_or(false),
-            stops_on_split: status.stops_on_split,
             switch_number: status.settlement.unwrap_or(0) as u64,
             recovered: status
                 .saved
@@ -135,7 +132,6 @@ impl TryFrom<wire::RebalanceStatus> for RebalanceStatus {
                 .transpose()?,
             is_forced: status.is_forced.unwrap_or(false),
             holds_store: status.holds_store.unwrap_or(true),
-            brings_writes: status.brings_writes.unwrap_or(false),
             synced_as: nodes(synced_as)?,
             recurrences: status.recurrences.unwrap_or(0),
             cluster_size: status.cluster_size.unwrap_or(0).max(0) as usize,
@@ -151,6 +147,7 @@ impl From<&Saved> for wire::Saved {
             lives: Some(saved.processes.iter().map(Into::into).collect()),
             placement: Some(placement.unwrap_or_default()),
             settlement: Some(saved.switch_number as i64),
+            may_have_served_alone: Some(saved.may_have_served_alone),
         }
     }
 }
@@ -170,6 +167,7 @@ impl TryFrom<wire::Saved> for Saved {
             processes: nodes(processes)?,
             placement: Some(placement(members)?).filter(|placement| !placement.is_empty()),
             switch_number: saved.settlement.unwrap_or(0) as u64,
+            may_have_served_alone: saved.may_have_served_alone.unwrap_or(false),
         })
     }
 }
@@ -181,7 +179,6 @@ impl From<&PlacementHistory> for wire::PlacementHistory {
             placements: Some(placements.map(|placement| members(placement)).collect()),
             read_placement_id: Some(history.read_placement_id as i64),
             replicas: Some(history.replicas as i32),
-            stops_on_split: Some(history.stops_on_split),
             settlement: Some(history.switch_number as i64),
             restored: history
                 .restored
@@ -231,7 +228,6 @@ impl TryFrom<wire::PlacementHistory> for PlacementHistory {
             placements,
             read_placement_id,
             replicas,
-            stops_on_split: history.stops_on_split.unwrap_or(false),
         })
     }
 }

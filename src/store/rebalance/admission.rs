@@ -70,7 +70,7 @@ impl Rebalance {
     /// Starts a new placement list that contains only the current placement, and admits this node.
     pub(super) fn start_list(&mut self, replicas: usize) {
         let current = self.current().clone();
-        self.agree_on(replicas, false);
+        self.agree_on(replicas);
         let routing = &mut self.routing;
         routing.is_admitted = true;
         routing.read_placement = Some(current.clone());
@@ -106,7 +106,7 @@ impl Rebalance {
     /// Replaces this node's placement list with the list of an admitted peer.
     pub(super) fn adopt_history(&mut self, history: PlacementHistory) {
         let current = self.current().clone();
-        self.agree_on(history.replicas, history.stops_on_split);
+        self.agree_on(history.replicas);
         let routing = &mut self.routing;
         routing.replace_list(history.placements);
         routing.read_placement = routing.placement(history.read_placement_id).cloned();
@@ -130,18 +130,17 @@ impl Rebalance {
         self.has_joined && knows_a_cluster && self.is_first_without_list()
     }
 
-    /// Starts a new placement list with the keys of all members. If a member requires a replication factor or an
-    /// `--on-split` mode, the cluster takes over that setting.
+    /// Starts a new placement list with the keys of all members. If a member requires a replication factor, the
+    /// cluster takes it over.
     fn start_store(&mut self) {
         let facts = self.facts();
         let replicas = facts.setting(|it| it.replicas).unwrap_or(DEFAULT_REPLICAS);
-        let stops_on_split = facts.setting(|it| it.stops_on_split) == Some(true);
         let (gaps, restored) = (facts.first_gaps(), facts.new_restore());
         // With a lower number, a later restart from disk could mistake an older placement for the newest.
         let statuses = self.participants.statuses.values();
         let highest = statuses.map(|node| node.switch_number).max().unwrap_or(0);
         self.switch_number = self.switch_number.max(highest) + 1;
-        self.agree_on(replicas, stops_on_split);
+        self.agree_on(replicas);
         self.offers_all = true;
         self.routing.gaps = gaps;
         self.take_part_in_restore(restored);

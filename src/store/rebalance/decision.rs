@@ -8,7 +8,7 @@
 //! |---|---|---|
 //! | has stored keys in reserve | the members have described their store | as in [`verdict`](super::verdict) |
 //! | is empty or outdated, like all its peers | one of them knows who has the writes | wait for those members |
-//! | uses `--on-split stop` | has no majority | wait for the unreachable members |
+//! | has no majority | | wait for the unreachable members |
 //! | is not voted in yet | | serve, once it is |
 //! | has a placement list | only absent members may hold some keys | wait for them, and serve the other keys |
 //! | | the store has a cluster size, but no voters yet | wait for enough nodes and the first vote |
@@ -19,7 +19,6 @@
 //! | | all directories are from unfinished joins | wait for a member |
 //! | | the only node with keys is out of service | wait for it |
 //! | | too few nodes are present for the cluster size | wait for more |
-//! | | with `continue`, a member is missing | wait for a short while |
 //! | | | start the store |
 //!
 //! # When the directories at hand have every write
@@ -28,8 +27,11 @@
 //! in that placement. But the missing members may have gone on to placements that no directory at hand has saved.
 //! Either of two facts rules out that those took a write which is now missing:
 //!
-//! * More than half of the placement is present. With `continue` that is only likely, because a minority serves too.
+//! * More than half of the placement is present.
 //! * The vote shows that every write since the store last settled reached more nodes than are absent.
+//!
+//! Neither holds for the directories of `--on-split continue`, under which any one member could go on alone. Their
+//! restore therefore waits for all members.
 
 use std::collections::BTreeSet;
 
@@ -38,9 +40,6 @@ use super::standing::{Reason, Standing, Wait};
 use crate::base::location::Location;
 use crate::protocol::placement::{Placement, ProcessId};
 use crate::store::lineage::Absentees;
-
-/// With `--on-split continue`, a restore gives a missing member this many milliseconds to boot.
-const BOOT_TIME_MS: u64 = 10_000;
 
 /// The placement that had every write when it was last heard of.
 struct Holders<'a> {
@@ -76,7 +75,7 @@ impl Facts<'_> {
             };
             return wait(reason, ahead.iter().map(|it| &it.location));
         }
-        if self.uses_stop() && !self.authority.awaited.is_empty() {
+        if !self.authority.awaited.is_empty() {
             return wait(Reason::Majority, &self.authority.awaited);
         }
         match &self.read_placement {
@@ -115,7 +114,9 @@ impl Facts<'_> {
         // Mutation: `it.have_every_key() && it.have_majority()` → `true` fails `serve_alone`.
         let is_complete = |it: &Holders<'_>| it.have_every_key() && it.have_majority();
         let is_complete = holders.as_ref().is_some_and(is_complete) || self.is_complete_by_vote();
-        if !missing.is_empty() && !is_complete {
+        // Mutation: `it.may_have_served_alone` → `false && it.may_have_served_alone` fails `that_served_alone`.
+        let needs_all = self.all_saved().any(|it| it.may_have_served_alone);
+        if !missing.is_empty() && (needs_all || !is_complete) {
             return wait(Reason::Directories, missing.iter().chain(absent));
         }
         let current = self.current();
@@ -146,26 +147,13 @@ impl Facts<'_> {
         if present < size && 2 * directories <= size && !self.is_size_overridden() {
             return wait(Reason::Nodes { present, size }, []);
         }
-        let waited_ms = self.now.abs_diff(self.term_began_at);
-        if !missing.is_empty() && !self.uses_stop() && waited_ms < BOOT_TIME_MS {
-            return wait(Reason::Latecomers, &missing);
-        }
         Standing::Start
     }
 
-    /// Returns the mode of this node, or of a peer if this node has none yet.
-    fn uses_stop(&self) -> bool {
-        self.setting(|node| node.stops_on_split) == Some(true)
-    }
-
-    /// Returns the cluster size, or 0. With `continue`, the size of a misconfigured joiner is ignored.
+    /// Returns the cluster size, or 0.
     fn size(&self) -> usize {
         let sizes = self.statuses().map(|node| node.cluster_size);
-        if self.uses_stop() {
-            sizes.max().unwrap_or(0)
-        } else {
-            0
-        }
+        sizes.max().unwrap_or(0)
     }
 
     /// Returns true if an operator has decided to go on with fewer nodes.
@@ -204,12 +192,7 @@ impl Facts<'_> {
 
     /// Returns the missing holders that a restore has to take into account.
     fn awaited_holders(&self) -> Vec<Location> {
-        // A survivor has never stopped, and has lost its list only because two sides of a partition met.
-        let newest = self.newest_placement().map(|it| it.id());
-        let has_survivor = self.witnesses().any(|(node, lineage)| {
-            node.holds_store && lineage.base_term().map(|base| base.placement) == newest
-        });
-        if self.is_any_forced() || (has_survivor && !self.uses_stop()) {
+        if self.is_any_forced() {
             return Vec::new();
         }
         let missing = self.holders().into_iter().flat_map(|it| it.missing);

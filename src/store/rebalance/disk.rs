@@ -59,6 +59,7 @@ impl DiskState {
                 lineage: Arc::new(lineage),
                 processes: saved.processes.clone(),
                 predates_lineages: !is_valid || is_made_up,
+                may_have_served_alone: saved.may_have_served_alone,
                 has_values,
                 proof: saved.is_empty().then_some(Proof::NeverSynced),
             },

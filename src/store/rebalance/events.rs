@@ -6,7 +6,6 @@ use super::attempt::AttemptId;
 use super::participants::{Authority, Liveness, MemberSnapshot};
 use super::progress::Phase;
 use super::saved::Saved;
-use super::standing::Reason;
 use super::state::Rebalance;
 use crate::base::location::Location;
 use crate::protocol::placement::{Placement, ProcessId};
@@ -33,17 +32,13 @@ impl Rebalance {
     /// Records what gossip knows at the cluster time `now`.
     pub(crate) fn observe(&mut self, liveness: Liveness, now: i64) {
         self.now = now;
-        // After a restart, gossip does not know yet whom the directory remembers.
-        if self.read_placement.is_some() && self.must_reload().is_none() {
+        // After a restart, gossip does not know whom the directory remembers, and the verdict depends on that.
+        if self.read_placement.is_some() && self.must_reload().is_none() && !self.awaits_verdict {
             self.record.set_silent(&liveness.silent);
         }
         if self.participants.liveness != liveness {
-            let silent = liveness.silent.iter().map(|node| node.location.clone());
-            self.routing.sides.silent = silent.collect();
             self.participants.liveness = liveness;
             self.changes += 1;
-            self.advance();
-        } else if self.waits_for(Reason::Latecomers) {
             self.advance();
         }
     }

@@ -51,17 +51,14 @@
 //! | Restart the copy when a source is gone. | No node would send the keys that it had not sent yet. |
 //! | Ignore a status from before a placement recurred. | A node would settle while a peer still needs its keys. |
 //!
-//! The argument assumes that a member that was declared down has really stopped, or returns as a new
-//! process. A network partition breaks this assumption, because both sides keep running. When the
-//! partition heals, the nodes that were declared down rejoin and send every key that they hold to the key's
-//! replicas, and the highest version of each key wins. With `--on-split stop`, the members are chosen by
-//! consensus and the assumption always holds.
+//! The argument assumes that a member that was removed has really stopped serving, or returns as a new process. The
+//! [`consensus`](super::consensus) ensures that. Until it has started, no node serves while a member is out of reach.
 //!
 //! # Types
 //!
 //! | type | holds |
 //! |---|---|
-//! | `Routing`, with `Sides` | The placement list, and all else that requests need. |
+//! | `Routing` | The placement list, and all else that requests need. |
 //! | `Participants` | The members, and their latest statuses. |
 //! | `Record` | The lineage: which writes this node has seen, and which absent members may hold others. |
 //! | `DiskState` | The saved placement, and what has become of the stored keys. |
@@ -82,7 +79,6 @@ mod exchange;
 mod facts;
 mod gaps;
 mod imports;
-mod merge;
 mod offer;
 mod participants;
 mod progress;
@@ -93,7 +89,6 @@ mod restore;
 mod routing;
 mod saved;
 pub mod sequence;
-mod sides;
 mod spare;
 mod standing;
 mod state;
@@ -109,7 +104,6 @@ pub use super::lineage::Gap;
 pub use attempt::AttemptId;
 pub(crate) use disk::DiskState;
 pub use disk::Reload;
-pub(crate) use facts::Facts;
 pub use participants::MemberSnapshot;
 pub(crate) use participants::{Authority, Liveness, VoteResult};
 pub(crate) use progress::{LineageReport, Role};

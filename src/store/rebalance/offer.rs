@@ -3,7 +3,7 @@
 //! | the directory | offers |
 //! |---|---|
 //! | is of the placement from which the cluster is being [restored](super::restore) | all keys |
-//! | has writes that some member has not seen, or has stopped during a merge of two sides | all keys |
+//! | has writes that some member has not seen | all keys |
 //! | has keys of which the cluster has lost all replicas | those keys |
 //! | any other | nothing |
 //!
@@ -34,7 +34,6 @@ impl Facts<'_> {
             beginners: beginners.map(|(_, lineage)| &**lineage).collect(),
             gaps: self.known_gaps(),
             listed: &self.own.placement_ids,
-            stops_on_split: self.stops_on_split(),
         };
         // A proof outlasts the witnesses that gave it. The keys that were lost with them are in a gap.
         if disk.contents.proof.is_some() && evidence.witnesses.is_empty() {

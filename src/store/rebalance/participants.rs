@@ -22,7 +22,7 @@ pub struct MemberSnapshot {
 pub(crate) struct Authority {
     /// None if each node decides for itself, based on gossip.
     pub vote: Option<VoteResult>,
-    /// The unreachable members, if a store with `--on-split stop` cannot serve without them.
+    /// The unreachable members, if the store cannot serve without them.
     pub awaited: Vec<Location>,
 }
 

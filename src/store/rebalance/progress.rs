@@ -45,9 +45,6 @@ pub struct RebalanceStatus {
     pub is_receiver_gone: bool,
     /// The sender's replication factor. None if the sender does not know it yet.
     pub replicas: Option<usize>,
-    /// The sender's setting for network partitions (see
-    /// [`Routing::stops_on_split`](super::Routing::stops_on_split)). None if the sender does not know it yet.
-    pub stops_on_split: Option<bool>,
     /// Orders the statuses of one sender. A more recent status has a higher number.
     pub sequence: u64,
     /// The number that orders the sender's read placement in time. A later read placement has a higher
@@ -59,8 +56,6 @@ pub struct RebalanceStatus {
     pub is_forced: bool,
     /// Whether the sender has keys, and does not know of any writes that it has missed.
     pub holds_store: bool,
-    /// Whether the sender may have acknowledged writes that some of the present members never saw.
-    pub brings_writes: bool,
     /// The latest processes whose keys the sender holds. They include the sender once it is synced.
     pub synced_as: Vec<ProcessId>,
     /// The sender's count of [recurrences](super::exchange).
@@ -105,8 +100,6 @@ pub struct PlacementHistory {
     pub read_placement_id: u64,
     /// The cluster's replication factor.
     pub replicas: usize,
-    /// Whether only the majority side keeps serving during a network partition.
-    pub stops_on_split: bool,
     /// The number that orders the read placement in time. A later read placement has a higher number.
     pub switch_number: u64,
     /// The saved placement from which the cluster was restored. None if it was not restored from disk.

@@ -14,14 +14,14 @@
 //!
 //! Nodes that find no admitted peer wait until their [standing](super::standing) lets them start the store.
 //! The first node then starts a new placement list. The nodes that hold acknowledged writes send all their
-//! keys to the keys' replicas, and the highest version of each key wins, just as after a network partition.
+//! keys to the keys' replicas, and the highest version of each key wins.
 //! [`offer`](super::offer) decides which nodes those are.
 
 use std::sync::Arc;
 
 use super::facts::Facts;
 use super::saved::{Restored, Saved};
-use crate::protocol::placement::{Placement, ProcessId};
+use crate::protocol::placement::Placement;
 
 impl Facts<'_> {
     /// Returns the switch number for the current placement. All members arrive at the same number, because each takes
@@ -81,17 +81,6 @@ impl Facts<'_> {
     pub fn is_restored(&self) -> bool {
         self.restored
             .is_some_and(|from| self.own.synced_as.iter().all(|it| it.generation < from.at))
-    }
-
-    /// Returns the members that were out of reach when this node stopped, if gossip has lost them because all other
-    /// nodes of its side have stopped too.
-    pub fn absent_before_restore(&self) -> Vec<ProcessId> {
-        let is_restoring = self.restored.is_some_and(|it| self.me.generation <= it.at);
-        // Under consensus no other side can serve, and the configuration has the members that matter.
-        if !is_restoring || self.stops_on_split() || self.is_any_forced() {
-            return Vec::new();
-        }
-        Vec::from_iter(self.record.lineage.absentees.silent.keys().cloned())
     }
 }
 

@@ -12,12 +12,11 @@ use smallvec::SmallVec;
 
 use super::participants::Authority;
 use super::sequence::WriteSequence;
-use super::sides::Sides;
 use super::ticket::{CountedBatch, WriteCounter, WriteTicket};
 use super::{Phase, Reason, RebalanceStatus, Wait};
 use crate::base::location::Location;
 use crate::protocol::placement::{Key, Placement, ProcessId};
-use crate::protocol::versions::{Entry, writer_of, written_at};
+use crate::protocol::versions::{Entry, written_at};
 use crate::store::lineage::{Gap, Writes};
 
 /// The node that answers a read of a key.
@@ -38,9 +37,6 @@ pub struct Routing {
     pub(super) me: ProcessId,
     /// The replication factor. None until this node knows the cluster's setting.
     pub(super) replicas: Option<usize>,
-    /// Whether only the majority side keeps serving during a network partition. None until this node
-    /// knows the cluster's setting.
-    pub(crate) stops_on_split: Option<bool>,
     pub(super) authority: Authority,
     /// The placement list, from the last settled placement to the current placement. It is never empty.
     pub(super) placements: Arc<Vec<Arc<Placement>>>,
@@ -66,7 +62,6 @@ pub struct Routing {
     /// Whether a peer may still have writes in progress as the primary in a placement that this node does not
     /// know.
     pub(super) has_unknown_writer: bool,
-    pub(super) sides: Sides,
     /// The losses of the read placement, and the earlier losses whose members may still return.
     pub(crate) gaps: Vec<Gap>,
     /// Whether this node has removed the values that its peers have deleted without it.
@@ -108,7 +103,6 @@ impl Routing {
             recorded_writes: None,
             me,
             replicas,
-            stops_on_split: None,
             placements: Arc::new(vec![alone]),
             read_placement: None,
             synced: BTreeSet::new(),
@@ -123,7 +117,6 @@ impl Routing {
             returns: 0,
             wait: None,
             authority: Authority::default(),
-            sides: Sides::default(),
             declared_gone: Vec::new(),
             cluster_size: 0,
             write_counter: Arc::default(),
@@ -166,23 +159,6 @@ impl Routing {
         self.replicas
     }
 
-    /// Returns true if only the majority side keeps serving during a network partition.
-    pub fn stops_on_split(&self) -> bool {
-        self.stops_on_split == Some(true)
-    }
-
-    /// Returns true if clients may be writing on another side of a network partition.
-    pub fn may_have_other_side(&self) -> bool {
-        !self.sides.silent.is_empty() && !self.stops_on_split()
-    }
-
-    /// Records that this node is storing a client's write, which another side may lack.
-    pub fn note_clients_write(&self) {
-        if self.may_have_other_side() && !self.sides.has_written.load(SeqCst) {
-            self.sides.has_written.store(true, SeqCst);
-        }
-    }
-
     /// Returns true if a write with this version is from the current term. A replay or an expiry may not be.
     pub(crate) fn is_of_term(&self, version: i64) -> bool {
         written_at(version) >= self.term_began_at
@@ -214,7 +190,7 @@ impl Routing {
     /// can be voted out yet, so no side of a partition may go on without the other.
     pub(crate) fn lacks_founder(&self) -> bool {
         // Mutation: `!self.is_agreed()` → `false` fails `no_side_serves_in_a_partition_before`.
-        self.stops_on_split() && !self.is_agreed() && !self.authority.awaited.is_empty()
+        !self.is_agreed() && !self.authority.awaited.is_empty()
     }
 
     /// Returns the phase that this node has reached in its current placement.
@@ -262,13 +238,6 @@ impl Routing {
     /// knows an earlier process at the same address.
     pub(super) fn is_counted_on_by(&self, status: &RebalanceStatus) -> bool {
         status.seen_generation == Some(self.me.generation)
-    }
-
-    /// Returns the largest number of silent members that one gap awaits.
-    pub(crate) fn other_side(&self) -> usize {
-        let is_silent = |node: &&ProcessId| self.sides.silent.contains(&node.location);
-        let silent = |gap: &Gap| gap.awaited.iter().filter(is_silent).count();
-        self.gaps.iter().map(silent).max().unwrap_or(0)
     }
 
     /// Returns true if a lost member may hold the real entry of `key`, for which a lookup has found `entry`.
@@ -341,22 +310,13 @@ impl Routing {
         let Some(first) = read.owners(key, factor).find(|node| !self.is_gone(node)) else {
             return ReadRoute::Unavailable;
         };
-        if self.may_lack_writes(read) {
-            ReadRoute::Unavailable
-        } else if *first != self.me {
+        if *first != self.me {
             ReadRoute::Remote(read.id(), first.clone())
         } else if self.may_read_at(read.id()) {
             ReadRoute::Local
         } else {
             ReadRoute::Unavailable
         }
-    }
-
-    /// Returns true if the replicas in `placement` have not copied the keys of some node that
-    /// [brings writes](super::merge) from another side of a network partition.
-    fn may_lack_writes(&self, placement: &Placement) -> bool {
-        let mut merging = self.sides.merging.iter();
-        merging.any(|node| !placement.contains(node))
     }
 
     /// Returns true if this node may answer a read of `key` that a peer routed by the given placement.
@@ -368,9 +328,7 @@ impl Routing {
         // The peer asks this node because it considers all earlier replicas of the key gone. This node must
         // agree, because during a rebalance two replicas can give different answers.
         let first = placement.owners(key, replicas).find(|it| !self.is_gone(it));
-        first == Some(&self.me)
-            && self.may_read_at(placement_id)
-            && !self.may_lack_writes(placement)
+        first == Some(&self.me) && self.may_read_at(placement_id)
     }
 
     /// Returns true if this node's table is complete and up to date for the keys that the given placement
@@ -401,12 +359,6 @@ impl Routing {
     /// Returns the primary of `key` in the current placement, which coordinates the key's writes.
     pub fn primary(&self, key: Key<'_>) -> Option<&ProcessId> {
         self.current().primary(key)
-    }
-
-    /// Returns true if writes may be sent to `primary`. A member that returns from another side of a network
-    /// partition executes them on that side's values until it has heard of the [merge](super::merge).
-    pub fn may_forward_to(&self, primary: &ProcessId) -> bool {
-        !self.sides.still_apart.contains(primary)
     }
 
     /// Returns true if a previous primary of `key` may still have a write of the key in progress.
@@ -534,45 +486,24 @@ impl Routing {
             .is_none_or(|replicas| self.current().owns(&self.me, key, replicas))
     }
 
-    /// Returns true if this node is the replica that counts a value in the statistics of values lost in a
-    /// network partition (see [`losses`](crate::store::partitions::losses)). `point` is the ring position of
-    /// the value's key, and `writer` identifies the process that wrote the value.
-    pub fn counts_loss(&self, point: u32, writer: u16) -> bool {
-        let key = Key { point, bytes: &[] };
-        // Several replicas may notice the same loss, but only one may count it. The replica that wrote
-        // the value does so. If the writer is not a replica, the primary does.
-        for owner in self.current().owners(key, self.replicas.unwrap_or(0)) {
-            if writer_of(owner.writer_id().into()) == writer {
-                return *owner == self.me;
-            }
-        }
-        self.primary(key) == Some(&self.me)
-    }
-
     /// Returns true if this node may commit a write that has reached all its targets.
     ///
     /// A node that was declared down since the write started must not commit it. A node that was isolated
     /// must wait until all members confirm that they have not continued without it.
     pub fn may_commit(&self, write: &WriteTicket) -> bool {
-        self.coordinates(write) && self.may_replay() && !self.is_stranded()
-    }
-
-    /// Returns true if this node is leaving, and the only members that remain are out of its reach. It will exit
-    /// without a handoff, so those members would never get a write that it committed now.
-    pub(crate) fn is_stranded(&self) -> bool {
-        self.current().is_empty() && self.may_have_other_side()
+        self.coordinates(write) && self.may_replay()
     }
 
     /// Returns true if this node may replay the pending writes of a process that is gone.
     pub fn may_replay(&self) -> bool {
-        // A node that is leaving or between two sides may replay without admission. Otherwise the writes that it holds
+        // A node that is leaving may replay without admission. Otherwise the writes that it holds
         // would stay pending, and it could never send their keys to the other nodes.
         let is_leaving = !self.current().contains(&self.me);
         // A replay would pass an outdated entry to nodes that have nothing newer.
         self.reconfirmed_by.is_none()
             && !self.waits_for(Reason::Outdated)
             && self.read_placement.is_some()
-            && (self.is_admitted || is_leaving || self.sides.is_between)
+            && (self.is_admitted || is_leaving)
     }
 
     /// Returns true if the placement list has just one placement, and had only that placement when the write

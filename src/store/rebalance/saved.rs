@@ -16,6 +16,8 @@ pub struct Saved {
     pub placement: Option<Arc<Placement>>,
     /// The number that orders `placement` among the saved placements. A later placement has a higher number.
     pub switch_number: u64,
+    /// Whether the node ran with `--on-split continue`, so that it may have taken writes without a majority.
+    pub may_have_served_alone: bool,
 }
 
 impl Saved {

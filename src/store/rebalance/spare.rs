@@ -5,8 +5,8 @@ use crate::base::location::Location;
 use crate::protocol::placement::ProcessId;
 
 impl Routing {
-    /// Returns true if every key keeps a replica without `member`, and if a store with `--on-split stop` keeps
-    /// its majority. `is_running` says whether gossip still has a member on the ring.
+    /// Returns true if every key keeps a replica without `member`, and if the store keeps its majority.
+    /// `is_running` says whether gossip still has a member on the ring.
     pub(crate) fn can_spare(
         &self,
         member: &Location,
@@ -17,7 +17,7 @@ impl Routing {
             return false;
         }
         // Before the consensus has started, the store would stop without the member.
-        if self.stops_on_split() && !self.is_agreed() && self.is_serving() {
+        if !self.is_agreed() && self.is_serving() {
             return false;
         }
         // Only the placement that routes reads is sure to have the keys. New replicas may still be copying. A node
@@ -33,7 +33,7 @@ impl Routing {
         }
 
         let voters = self.current();
-        let is_voter = self.stops_on_split() && voters.member_at(member).is_some();
+        let is_voter = voters.member_at(member).is_some();
         !is_voter
             || 2 * voters.members().filter(|node| remains(node)).count() > voters.members().len()
     }

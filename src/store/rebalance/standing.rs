@@ -62,7 +62,6 @@ pub(crate) enum Reason {
     FirstJoin,
     OutOfService,
     Nodes { present: usize, size: usize },
-    Latecomers,
 }
 
 impl Reason {
@@ -85,7 +84,7 @@ impl fmt::Display for Wait {
             ),
             Reason::Majority => write!(
                 f,
-                "this node cannot reach a majority of the members and has stopped serving (--on-split stop); try a \
+                "this node cannot reach a majority of the members and has stopped serving; try a \
                  node on the other side of the network partition; {waits_for}"
             ),
             Reason::Keys => write!(
@@ -114,11 +113,6 @@ impl fmt::Display for Wait {
                 f,
                 "the store has {present} of the {size} nodes of its --cluster-size; start {} with the same peers",
                 counted(size - present, "more node")
-            ),
-            Reason::Latecomers => write!(
-                f,
-                "the cluster is restarting from its data directories and is waiting for more members; start {names}, \
-                 which may have newer writes (otherwise the cluster goes on in a few seconds)"
             ),
         }
     }

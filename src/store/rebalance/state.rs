@@ -105,22 +105,14 @@ impl Rebalance {
         self.disk.as_ref()?.contents.proof
     }
 
-    /// Adopts the cluster's settings, except where this node already has a setting of its own.
-    pub fn agree_on(&mut self, replicas: usize, stops_on_split: bool) {
+    /// Adopts the cluster's replication factor, unless this node already has one.
+    pub fn agree_on(&mut self, replicas: usize) {
         self.routing.replicas.get_or_insert(replicas);
-        self.routing.stops_on_split.get_or_insert(stops_on_split);
-    }
-
-    /// Sets how this node requires the cluster to behave during a network partition (see
-    /// [`Routing::stops_on_split`]).
-    pub fn require_stop_on_split(&mut self, stops: bool) {
-        self.routing.stops_on_split = Some(stops);
-        self.changes += 1;
     }
 
     pub(crate) fn set_cluster_size(&mut self, size: usize) {
         self.routing.cluster_size = size;
-        self.require_stop_on_split(true);
+        self.changes += 1;
     }
 
     /// Returns a snapshot of the part of the state that requests use.

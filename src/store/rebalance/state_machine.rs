@@ -30,6 +30,8 @@ impl Rebalance {
                 processes: Vec::from_iter(is_member.then(|| self.me.clone())),
                 placement: Some(current.clone()),
                 switch_number: self.facts().next_switch_number(),
+                // All members are synced, so they have whatever this directory has brought.
+                may_have_served_alone: false,
             });
         }
         None
@@ -57,7 +59,6 @@ impl Rebalance {
         self.routing.has_unknown_writer =
             undrained.any(|node| self.may_have_unknown_placement(node));
         self.routing.declared_gone = self.record.lineage.absentees.gone.clone();
-        self.update_sides();
         debug_assert!(
             self.phase < Phase::Switched || self.read_placement.as_ref() == Some(self.current()),
             "a node that has switched must read by the current placement"
@@ -127,7 +128,6 @@ impl Rebalance {
             self.routing.synced.insert(current.id());
             self.offers_all = false;
             self.record.update(|it| it.has_imported_keys = false);
-            self.routing.sides.on_settled();
             if let Some(restored) = &mut self.restored {
                 restored.is_unfinished = false;
             }
@@ -175,17 +175,6 @@ impl Rebalance {
             self.routing.recorded_writes = self.record.durable_writes().cloned();
             self.changes += 1;
         }
-    }
-
-    fn update_sides(&mut self) {
-        let read = self.read_placement.as_ref();
-        if self.is_serving() && read.is_some_and(|read| read.contains(&self.me)) {
-            let current = self.current().clone();
-            self.routing.sides.on_serving(&current);
-        }
-        self.routing.sides.merging = self.facts().merging_nodes();
-        self.routing.sides.still_apart = self.facts().still_apart();
-        self.routing.sides.is_between = !self.is_admitted && self.facts().has_rival_lists();
     }
 
     /// Returns true if all conditions for entering `phase` are met, apart from saving the state to disk.

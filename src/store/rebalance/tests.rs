@@ -364,14 +364,13 @@ fn a_write_that_outlasts_its_rebalance_does_not_wait_for_a_node_that_died() {
     });
 }
 
-/// Three nodes run with `--on-split stop`. One node is cut off from the other two and declares them down.
+/// Before the consensus has started, one of three nodes is cut off from the other two and declares them down.
 /// Later it learns that their processes have exited.
 #[test]
 fn a_minority_keeps_the_placement_by_which_it_is_one() {
     let nodes = [1, 2, 3].map(|port| node(port, 1));
     let [one, other, third] = &nodes;
     let mut all = [one, other, third].map(rebalance);
-    all[0].require_stop_on_split(true);
     bootstrap(&mut all[0]);
     for (rebalance, me) in all.iter_mut().zip(&nodes) {
         update(rebalance, me, &[one, other, third]);
@@ -386,7 +385,7 @@ fn a_minority_keeps_the_placement_by_which_it_is_one() {
         ask(last, minority);
         ask(last, second);
     }
-    assert!(minority.is_settled() && minority.stops_on_split());
+    assert!(minority.is_settled());
     let before = minority.current().id();
 
     let alone = MemberSnapshot {

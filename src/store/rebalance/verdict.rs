@@ -28,6 +28,8 @@ pub(super) struct Contents {
     pub processes: Vec<ProcessId>,
     /// Whether a release up to 0.1.2 wrote it. Its lineage is then made up from its saved placement.
     pub predates_lineages: bool,
+    /// As in [`Saved`](super::Saved).
+    pub may_have_served_alone: bool,
     pub has_values: bool,
     /// Why the entries may be discarded. None unless the directory gives way.
     pub proof: Option<Proof>,
@@ -42,7 +44,6 @@ pub(super) struct Evidence<'a> {
     pub gaps: Vec<Gap>,
     /// The ids of the placements on the list, whose writes reach all replicas anyway.
     pub listed: &'a [u64],
-    pub stops_on_split: bool,
 }
 
 impl Contents {
@@ -64,9 +65,10 @@ impl Contents {
             }
             return Standing::GiveWay(Proof::NeverSynced);
         }
-        // With `--on-split stop`, no member serves alone, and the cluster never goes on without some keys by itself.
+        // Under consensus, every write has reached the members that went on. Only the directory's own past counts here,
+        // and not how the cluster runs today.
         if self.predates_lineages && witnesses().any(|witness| self.is_continued_by(witness)) {
-            if evidence.stops_on_split || self.is_missed(evidence) || self.has_heirs(evidence) {
+            if !self.may_have_served_alone || self.is_missed(evidence) || self.has_heirs(evidence) {
                 return Standing::GiveWay(Proof::Upgraded);
             }
             return Standing::Refuse(Doubt::Forgotten);
@@ -74,7 +76,7 @@ impl Contents {
         if witnesses().any(|witness| witness.has_outlived(own)) {
             // Version 0.1.3 folds the founding away too, so a different one does not prove that this is another store.
             let is_same_store = witnesses().any(|witness| witness.is_of_same_store(own));
-            if is_same_store && (evidence.stops_on_split || own.absentees.silent.is_empty()) {
+            if is_same_store && (!self.may_have_served_alone || own.absentees.silent.is_empty()) {
                 return Standing::GiveWay(Proof::Outlived);
             }
             return Standing::Refuse(Doubt::Forgotten);
@@ -104,7 +106,7 @@ impl Contents {
         let own = &self.lineage;
         let witnesses = evidence.witnesses.iter();
         let mut unseen = witnesses.flat_map(|witness| own.writes_unseen_by(witness));
-        (own.has_imported_keys && !evidence.stops_on_split)
+        (own.has_imported_keys && self.may_have_served_alone)
             // Mutation: `!evidence.listed.contains(&term.placement)` → `false` fails `written_on_its_side`.
             || unseen.any(|(term, _)| !evidence.listed.contains(&term.placement))
     }

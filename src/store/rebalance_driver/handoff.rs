@@ -217,8 +217,7 @@ impl Handoff<'_> {
     /// Returns true if this node has no writes to wait for, no other member remains, and there is no reason
     /// to expect another member to appear.
     fn is_last_node(&mut self) -> bool {
-        // The writes of a stranded node never end.
-        if !self.view.routing().is_stranded() && self.view.rebalance().phase() < Phase::Drained {
+        if self.view.rebalance().phase() < Phase::Drained {
             // The grace keeps running. If a member that reappears for a moment restarted it each time, this node
             // would stay and keep that member from serving.
             return false;

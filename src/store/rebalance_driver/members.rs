@@ -1,4 +1,4 @@
-//! `Members`: passes the current members to the rebalance, from either gossip or consensus.
+//! `Members`: passes the current members to the rebalance, from consensus or, until that starts, from gossip.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,7 +13,6 @@ use crate::protocol::placement::ProcessId;
 use crate::store::cluster::peers::Peers;
 use crate::store::cluster::view::View;
 use crate::store::consensus::{Host, LeaseStatus, LocalView};
-use crate::store::partitions::losses::PartitionLosses;
 use crate::store::rebalance::{
     Authority, Liveness, MemberSnapshot, Reason, Rebalance, Routing, VoteResult,
 };
@@ -22,19 +21,13 @@ use crate::store::rebalance::{
 pub(crate) struct Members {
     view: Arc<View>,
     peers: Arc<Peers>,
-    losses: Arc<PartitionLosses>,
 }
 
 impl Members {
-    pub fn new(
-        view: &Arc<View>,
-        peers: &Arc<Peers>,
-        losses: &Arc<PartitionLosses>,
-    ) -> Arc<Members> {
+    pub fn new(view: &Arc<View>, peers: &Arc<Peers>) -> Arc<Members> {
         Arc::new(Members {
             view: view.clone(),
             peers: peers.clone(),
-            losses: losses.clone(),
         })
     }
 
@@ -47,12 +40,6 @@ impl Members {
         if self.view.node.is_out_of_service() {
             return self.view.rebalance().on_out_of_service();
         }
-        if self.view.routing().stops_on_split() {
-            // A process behind a firewall must not be mistaken for a process that has exited.
-            self.view.node.require_proof();
-        }
-        // A partition must be known before the new routing lets writes commit without the other side.
-        self.losses.update(&self.view);
         let mut rebalance = self.view.rebalance();
         let has_changed = self.view.members_revision() != revision;
         let node = &self.view.node;
@@ -131,12 +118,8 @@ impl Members {
 }
 
 impl Host for Members {
-    fn local_view(&self) -> Option<LocalView> {
-        let routing = self.view.routing();
-        if !routing.stops_on_split() {
-            return None;
-        }
-        Some(local_view(&self.view, &routing))
+    fn local_view(&self) -> LocalView {
+        local_view(&self.view, &self.view.routing())
     }
 
     fn check_store_of(&self, peer: &Location) -> Result<(), Error> {
@@ -246,13 +229,12 @@ fn local_view(view: &View, routing: &Routing) -> LocalView {
     }
 }
 
-/// Returns true if the members are chosen by consensus and may be about to change. The node must then not
+/// Returns true if the members may be about to change. The node must then not
 /// report that it is settled, because an operator takes that as permission to stop the next node.
 pub(crate) fn is_decision_due(view: &View, routing: &Routing) -> bool {
     let Some(status) = view.agreement.lease_status() else {
-        // Before the first vote, a store with `--on-split stop` cannot go on without any of its members.
-        return routing.stops_on_split()
-            || routing.wait.iter().any(|it| it.reason.precedes_start());
+        // Before the first vote, the store cannot go on without any of its members.
+        return true;
     };
     let (placement, live) = (status.configuration.placement(), view.node.snapshot().live);
     let placed = placement.iter().map(|node| &node.location);

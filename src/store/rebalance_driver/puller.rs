@@ -27,7 +27,6 @@ use crate::store::cluster::view::View;
 use crate::store::dedup::deduplicator::Deduplicator;
 use crate::store::durable::committer::Receipt;
 use crate::store::large_values::{LargeValues, Missing, PATIENCE};
-use crate::store::partitions::losses::PartitionLosses;
 use crate::store::peer_wire::from_page;
 use crate::store::rebalance::Pull;
 use crate::store::storage::Storage;
@@ -51,7 +50,6 @@ pub(crate) struct Puller {
     peers: Arc<Peers>,
     storage: Arc<Storage>,
     throttle: Arc<Throttle>,
-    losses: Arc<PartitionLosses>,
     dedup: Arc<Deduplicator>,
     large_values: Arc<LargeValues>,
     /// The number of keys received in the current rebalance.
@@ -70,7 +68,6 @@ impl Puller {
         peers: &Arc<Peers>,
         storage: &Arc<Storage>,
         throttle: &Arc<Throttle>,
-        losses: &Arc<PartitionLosses>,
         dedup: &Arc<Deduplicator>,
         large_values: &Arc<LargeValues>,
     ) -> Puller {
@@ -79,7 +76,6 @@ impl Puller {
             peers: peers.clone(),
             storage: storage.clone(),
             throttle: throttle.clone(),
-            losses: losses.clone(),
             dedup: dedup.clone(),
             large_values: large_values.clone(),
             received: AtomicU64::default(),
@@ -178,7 +174,6 @@ impl Puller {
                 for (key, entry) in page.entries {
                     let key = Key::new(&key);
                     debug!("received {key}");
-                    self.losses.compare(&self.storage.table, key, &entry);
                     self.dedup.on_missed(key, entry.version);
                     last_receipt = self.storage.keep(key, entry).max(last_receipt);
                 }
@@ -224,7 +219,6 @@ impl Puller {
                     .look_up(key)
                     .filter(|it| it.entry.version > entry.version && it.is_committed)
                 {
-                    self.losses.compare(&self.storage.table, key, entry);
                     self.dedup.on_missed(key, entry.version);
                     *entry = held.entry;
                     break;

@@ -16,7 +16,6 @@ use crate::base::parallel::parallel_map;
 use crate::base::plural::counted;
 use crate::base::retry::jittered;
 use crate::diststore::{self as wire, TStoreSyncClient};
-use crate::membership::Member;
 use crate::protocol::placement::ProcessId;
 use crate::protocol::wire::{invalid, refused};
 use crate::store::cluster::peers::Peers;
@@ -40,9 +39,6 @@ const PARALLEL: usize = 8;
 /// How long an incoming call waits for the rebalance to learn the latest members, which may include the
 /// caller.
 pub(crate) const MEMBERS_TIMEOUT: Duration = Duration::from_millis(500);
-
-/// Ends the advice to a node whose settings differ from its cluster's. Leaving the option out may not help.
-const OVERRIDES: &str = "which also overrides the setting that a data directory remembers";
 
 /// The current placement id, the phase, whether the node is serving, and its role. The node sends its status to all
 /// peers whenever one of these changes.
@@ -118,12 +114,6 @@ impl StatusExchange {
                 "this node is still applying a membership change; try again shortly",
             ));
         }
-        if self.is_only_sign_of_settings(&status)
-            && let Err(e) =
-                self.check_network(&sender.location, status.replicas, status.stops_on_split)
-        {
-            self.view.fail(e);
-        }
         let is_down = self.view.node.is_down(&sender.location);
         let mut rebalance = self.view.rebalance();
         rebalance.on_status(None, status, None);
@@ -141,17 +131,6 @@ impl StatusExchange {
             wire::RebalanceStatus::from(&reply),
             history.as_ref().map(Into::into),
         ))
-    }
-
-    /// Returns true if this node must check its settings against an unsolicited `status`. A node that waits to be voted
-    /// in asks nobody for a status, and would wait forever in a cluster that has changed to `--on-split continue`.
-    fn is_only_sign_of_settings(&self, status: &RebalanceStatus) -> bool {
-        let requires_stop = self.view.routing().stops_on_split == Some(true);
-        let is_sender = |member: &Member| ProcessId::from(member) == status.sender;
-        requires_stop
-            && status.admitted
-            && self.view.rebalance().wants_history()
-            && self.view.node.snapshot().live.iter().any(is_sender)
     }
 
     /// Sends this node's status to `peer` and processes the status in its reply.
@@ -222,55 +201,28 @@ impl StatusExchange {
             return;
         }
         // A joining node checks its settings against replies, because an unsolicited status may come
-        // from a different cluster. It also learns `--on-split stop` from peers that are not admitted yet.
-        let shows_cluster_settings = status.admitted
-            || (routing.stops_on_split.is_none() && status.stops_on_split == Some(true));
-        if shows_cluster_settings && self.view.rebalance().wants_history() {
-            let (replicas, stops_on_split) = (status.replicas, status.stops_on_split);
-            if let Err(e) = self.check_network(&peer.location, replicas, stops_on_split) {
-                return self.view.fail(e);
-            }
+        // from a different cluster.
+        if status.admitted
+            && self.view.rebalance().wants_history()
+            && let Err(e) = self.check_replicas(&peer.location, status.replicas)
+        {
+            return self.view.fail(e);
         }
         self.view
             .rebalance()
             .on_status(Some(asked_at), status, history);
     }
 
-    /// Checks that this node's options are compatible with the settings of the cluster that `peer` belongs
-    /// to.
-    ///
-    /// If the cluster uses `--on-split stop` and this node has no setting of its own, the node adopts that
-    /// setting at once, because it must become a voting member before it can be admitted.
-    pub fn check_network(
-        &self,
-        peer: &Location,
-        replicas: Option<usize>,
-        stops_on_split: Option<bool>,
-    ) -> Result<(), Error> {
-        let rebalance = self.view.rebalance();
-        let required_replicas = rebalance.replicas();
-        let required_stop = rebalance.stops_on_split;
-        drop(rebalance);
-        if let (Some(ours), Some(theirs)) = (required_replicas, replicas)
+    /// Checks that this node accepts the number of `replicas` in the cluster that `peer` belongs to.
+    pub fn check_replicas(&self, peer: &Location, replicas: Option<usize>) -> Result<(), Error> {
+        if let (Some(ours), Some(theirs)) = (self.view.rebalance().replicas(), replicas)
             && ours != theirs
         {
             return Err(Error::Usage(format!(
-                "cannot join {peer}: its cluster keeps {} of each key, but this node requires {ours}. \
-                 Start this node with --replicas {theirs}, {OVERRIDES}",
+                "cannot join {peer}: its cluster keeps {} of each key, but this node requires {ours}. Start this \
+                 node with --replicas {theirs}, which also overrides the setting that a data directory remembers",
                 counted(theirs, "replica")
             )));
-        }
-        if let (Some(ours), Some(theirs)) = (required_stop, stops_on_split)
-            && ours != theirs
-        {
-            let mode = if theirs { "stop" } else { "continue" };
-            return Err(Error::Usage(format!(
-                "cannot join {peer}: its cluster uses --on-split {mode}. Start this node with \
-                 --on-split {mode}, {OVERRIDES}"
-            )));
-        }
-        if required_stop.is_none() && stops_on_split == Some(true) {
-            self.view.rebalance().require_stop_on_split(true);
         }
         Ok(())
     }

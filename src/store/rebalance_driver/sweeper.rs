@@ -10,7 +10,7 @@
 //! |---|---|
 //! | after about a minute | The members have given their [`clearance`](super::clearance). |
 //! | within seconds | The same, and the tombstones are filling their share of the memory. |
-//! | once they take some memory | The same, but another side or a lost directory may bring values never seen here. |
+//! | once they take some memory | The same, but a lost directory may bring values never seen here. |
 //! | after an hour | The same, but a legacy node has been a member within the last hour. |
 //! | not at all | Its key is in a gap that awaits a member. |
 
@@ -63,7 +63,7 @@ const BESIDE_LEGACY: Pace = Pace {
 /// For how long after a clearance the node counts on the next one, and lets writes wait for it.
 const PROMISE: Duration = Duration::from_secs(35);
 
-/// The tombstones that are kept for another side take at most this share of the memory limit, and this many bytes.
+/// The tombstones that are kept for a lost directory take at most this share of the memory limit, and this many bytes.
 const KEPT_DIVISOR: usize = 8;
 const MAX_KEPT: usize = 32 << 20;
 
@@ -172,10 +172,10 @@ impl Sweeper {
     }
 
     /// Returns how many bytes of tombstones stay although they could be cleared. Only a tombstone can win against a
-    /// value that this side has never seen.
+    /// value that the cluster has never seen.
     fn kept_bytes(&self, routing: &Routing) -> usize {
         let has_lost_directory = self.storage.disk().is_durable() && !routing.gaps.is_empty();
-        if !routing.may_have_other_side() && !has_lost_directory {
+        if !has_lost_directory {
             return 0;
         }
         (self.storage.limits.memory / KEPT_DIVISOR).min(MAX_KEPT)

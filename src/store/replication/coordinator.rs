@@ -27,7 +27,6 @@ use crate::store::dedup::deduplicator::Deduplicator;
 use crate::store::durable::committer::Receipt;
 use crate::store::large_values::LargeValues;
 use crate::store::legacy::LegacyNodes;
-use crate::store::partitions::losses::PartitionLosses;
 use crate::store::rebalance::Routing;
 use crate::store::replicated_write::PendingWrite;
 use crate::store::storage::Storage;
@@ -46,7 +45,6 @@ pub(crate) struct Coordinator {
     view: Arc<View>,
     peers: Arc<Peers>,
     storage: Arc<Storage>,
-    losses: Arc<PartitionLosses>,
     legacy: Arc<LegacyNodes>,
     dedup: Arc<Deduplicator>,
     large_values: Arc<LargeValues>,
@@ -63,7 +61,6 @@ impl Coordinator {
         view: &Arc<View>,
         peers: &Arc<Peers>,
         storage: &Arc<Storage>,
-        losses: &Arc<PartitionLosses>,
         legacy: &Arc<LegacyNodes>,
         dedup: &Arc<Deduplicator>,
         large_values: &Arc<LargeValues>,
@@ -72,7 +69,6 @@ impl Coordinator {
             view: view.clone(),
             peers: peers.clone(),
             storage: storage.clone(),
-            losses: losses.clone(),
             legacy: legacy.clone(),
             dedup: dedup.clone(),
             large_values: large_values.clone(),
@@ -190,8 +186,6 @@ impl Coordinator {
                                 )
                                 .is_ok()
                         {
-                            self.losses
-                                .compare(&self.storage.table, writes.key(), &entry);
                             self.dedup.on_missed(writes.key(), entry.version);
                             self.storage.keep(writes.key(), entry);
                         }
@@ -361,16 +355,6 @@ impl Coordinator {
         for execution in &executions {
             self.apply(execution, &table, routing);
             self.report_results(execution, now_ms, replies);
-        }
-        let from_clients = executions
-            .iter()
-            .filter(|execution| execution.writes.are_from_clients());
-        if let Some(oldest) = from_clients
-            .map(|execution| execution.writes.version())
-            .min()
-        {
-            self.view.routing().note_clients_write();
-            self.losses.on_committed(oldest);
         }
         let writes = executions
             .iter()

@@ -428,9 +428,7 @@ impl KeyWrites {
         };
         // If another process has coordinated a write of the key since these writes began, a rollback
         // would overwrite that write with the previous value.
-        let is_only_writer = !was_renumbered
-            && routing.has_one_placement_since(&self.ticket)
-            && !routing.may_have_other_side();
+        let is_only_writer = !was_renumbered && routing.has_one_placement_since(&self.ticket);
         if !is_only_writer {
             // The writes can now end only by committing, so every replica must store them even if it is full.
             for write in &mut self.writes {

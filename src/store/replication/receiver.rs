@@ -19,7 +19,6 @@ use crate::store::cluster::view::View;
 use crate::store::dedup::deduplicator::Deduplicator;
 use crate::store::durable::row::RowWrite;
 use crate::store::large_values::{LargeValues, PATIENCE};
-use crate::store::partitions::losses::PartitionLosses;
 use crate::store::rebalance::sequence::WriteSequence;
 use crate::store::replicated_write::PendingWrite;
 use crate::store::storage::Storage;
@@ -64,7 +63,6 @@ struct Offered<'a> {
 pub(crate) struct ReplicaReceiver {
     view: Arc<View>,
     storage: Arc<Storage>,
-    losses: Arc<PartitionLosses>,
     dedup: Arc<Deduplicator>,
     large_values: Arc<LargeValues>,
     /// The last time that a write arrived from a coordinator with a different placement. The lock is held
@@ -79,14 +77,12 @@ impl ReplicaReceiver {
     pub fn new(
         view: &Arc<View>,
         storage: &Arc<Storage>,
-        losses: &Arc<PartitionLosses>,
         dedup: &Arc<Deduplicator>,
         large_values: &Arc<LargeValues>,
     ) -> Arc<ReplicaReceiver> {
         Arc::new(ReplicaReceiver {
             view: view.clone(),
             storage: storage.clone(),
-            losses: losses.clone(),
             dedup: dedup.clone(),
             large_values: large_values.clone(),
             stale_write_at: Mutex::default(),
@@ -141,18 +137,11 @@ impl ReplicaReceiver {
             *self.stale_write_at.lock() = Some(Instant::now());
         }
 
-        // The primary notes this too, but it may be gone by the time that a partition heals.
+        // The primary records the writes in its lineage too, but it may never return.
         let is_from_client = |write: &PendingWrite| {
             !write.must_keep && (!write.entry.is_tombstone() || write.outcome.existed)
         };
         let routing = self.view.routing().clone();
-        if writes
-            .iter()
-            .flatten()
-            .any(|(_, write)| is_from_client(write))
-        {
-            routing.note_clients_write();
-        }
         let mut unrecorded = Vec::new();
         for (_, write) in writes.iter().flatten() {
             let version = write.entry.version;
@@ -382,10 +371,6 @@ impl ReplicaReceiver {
             self.storage
                 .check_replicated_write(key, &write.entry)
                 .map_err(rejected)?;
-        } else if !write.outcome.is_undone {
-            // When a network partition heals, each side resends (replays) its last writes. If such a write
-            // conflicts with a value from the other side, one of the values is lost and must be counted.
-            self.losses.compare(&self.storage.table, key, &write.entry);
         }
 
         let (applied, previous_version) = call.table.swap_in_replicated(key, &write.entry);

@@ -154,8 +154,7 @@ impl LocatorHandler for StoreHandler {
             )));
         }
         let replicas = stats.replicas.map(|replicas| replicas as usize);
-        self.exchange
-            .check_network(peer, replicas, stats.stops_on_split)
+        self.exchange.check_replicas(peer, replicas)
     }
 
     fn vitals(&self) -> Vitals {

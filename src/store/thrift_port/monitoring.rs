@@ -10,7 +10,6 @@ use crate::base::error::Error;
 use crate::base::location::Location;
 use crate::diststore as wire;
 use crate::node::Node;
-use crate::node::redis_errors::QUEUE_WARNING;
 use crate::protocol::placement::Key;
 use crate::service::http::Source;
 use crate::service::http::metrics::Metrics;
@@ -97,7 +96,7 @@ impl Source for VisibleStore {
         metrics.add("store_rebalance_phase", routing.phase() as u8);
         metrics.add("store_received_keys", store.puller.received.load(Relaxed));
         metrics.add("store_sent_keys", store.source.sent.load(Relaxed));
-        metrics.add("store_superseded_keys", store.losses.total());
+        metrics.add("store_superseded_keys", 0);
         metrics.add("store_local_reads", store.lookup.local_reads.load(Relaxed));
         metrics.add(
             "store_forwarded_reads",
@@ -139,8 +138,6 @@ pub(super) fn node_stats(store: &Store, count_primary: bool) -> wire::NodeStats 
     // Without this wait, the node could report that it is settled before it has processed a ring change.
     store.view.wait_for_members(MEMBERS_TIMEOUT);
     let routing = store.view.routing().clone();
-    // A node that reports that it is settled must have counted its losses by then.
-    store.losses.update(&store.view);
     let phase = if is_decision_due(&store.view, &routing) {
         Phase::Installed
     } else {
@@ -162,7 +159,7 @@ pub(super) fn node_stats(store: &Store, count_primary: bool) -> wire::NodeStats 
         .into_iter()
         .partition(|member| faults.contains_key(member));
     let stalled_by: BTreeSet<Location> = needed.into_iter().chain(store.peers.stalling()).collect();
-    let missing = routing.awaited(&[Reason::Directories, Reason::Latecomers]);
+    let missing = routing.awaited(&[Reason::Directories]);
     let outdated = routing
         .wait
         .as_ref()
@@ -176,7 +173,6 @@ pub(super) fn node_stats(store: &Store, count_primary: bool) -> wire::NodeStats 
     let (denials, mut cut_links) = (store.view.node.denials(), store.view.node.cut_links());
     cut_links.retain(|peer| !denials.contains_key(peer));
     let has_history = count_primary && Traffic::is_sampled(endpoint);
-    let has_unsafe_queue = endpoint.redis_errors.has_unsafe_queue.load(Relaxed);
     wire::NodeStats {
         keys: Some(keys as i64),
         primary_keys: count_primary.then(|| primary_keys(store) as i64),
@@ -189,10 +185,10 @@ pub(super) fn node_stats(store: &Store, count_primary: bool) -> wire::NodeStats 
         server: Some(endpoint.server().stats()),
         silent: Some(silent.iter().map(Into::into).collect()),
         silent_for: Some(silent_for.map_or(0, |time| time.as_millis() as i64)),
-        superseded: Some(store.losses.total() as i64),
+        superseded: Some(0),
         cut_links: Some(cut_links.iter().map(Into::into).collect()),
         is_stopped: Some(!store.view.has_quorum()),
-        stops_on_split: routing.replicas().map(|_| routing.stops_on_split()),
+        stops_on_split: Some(true),
         full_disk: store.storage.disk().full().map(String::from),
         full_memory: store.storage.full_memory().map(String::from),
         has_reserve: Some(store.storage.has_reserve()),
@@ -230,7 +226,7 @@ pub(super) fn node_stats(store: &Store, count_primary: bool) -> wire::NodeStats 
         ),
         denials: Some(endpoint.gate.audit.recent()),
         size_warnings: Some(store.large_values.warnings()),
-        queue_warnings: has_unsafe_queue.then(|| vec![QUEUE_WARNING.into()]),
+        queue_warnings: None,
         redis_refusals: Some(endpoint.redis_errors.recent()),
         redis: if count_primary {
             redis_stats(endpoint)

@@ -17,8 +17,7 @@
 //! 2. **Validate.** The keys that were only read must be unchanged. The written keys must still hold their intents,
 //!    because in a failover a plain write can replace an entry that its primary has never seen.
 //! 3. **Decide.** A conditional write stores the round's number in a *commit record*. That is a hidden key, which the
-//!    coordinator uses for one round after another. If another side of a partition may have aborted the round, a
-//!    second write *confirms* the commit.
+//!    coordinator uses for one round after another.
 //! 4. **Release.** Each intent is replaced by its new value. The record is used again only if all of them are gone.
 //!
 //! The round takes effect between steps 1 and 2. At that instant every key is as it was read, and from then on nobody

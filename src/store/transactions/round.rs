@@ -10,11 +10,10 @@ use crate::base::refusal::{MAY_HAVE_TAKEN_EFFECT, NOT_IN_TIME, RefusalKind, Stor
 use crate::protocol::features::Feature;
 use crate::protocol::placement::{Key, KeyBytes};
 use crate::protocol::request::{WriteId, WriteRequest};
-use crate::protocol::transactions::{Intent, MAX_WRITTEN_KEYS, Record, Round, Step, Verdict};
+use crate::protocol::transactions::{MAX_WRITTEN_KEYS, Record, Round, Step, Verdict};
 use crate::protocol::types::{CALL_TIMEOUT, call_deadline};
 use crate::protocol::updates::Update;
 use crate::protocol::versions::Entry;
-use crate::store::intents::resolver::Held;
 use crate::store::replica_reads::Purpose;
 use crate::store::writing::writer::Written;
 use crate::sys::Instant;
@@ -107,13 +106,8 @@ impl Transactions {
                 }));
             }
         }
-        let was_only_side = self.resolver.is_only_side();
-        match self.records.write(&mut record, keys.clone()) {
-            Ok(outcome) if !outcome.is_unmet => {
-                if !(was_only_side && self.resolver.is_only_side()) {
-                    self.confirm(round, &mut record, keys)?;
-                }
-            }
+        match self.records.write(&mut record, keys) {
+            Ok(outcome) if !outcome.is_unmet => (),
             Err(e) if e.may_have_taken_effect() => return Err(outcome_unknown()),
             failed => {
                 let restored = self.abort(round, &locks, None, next_id);
@@ -132,20 +126,6 @@ impl Transactions {
             self.records.put_back(record);
         }
         Ok(Ending::Committed)
-    }
-
-    /// Writes a commit again, so that it prevails over an abort on another side of a partition.
-    fn confirm(
-        &self,
-        round: Round,
-        record: &mut OwnRecord,
-        keys: Vec<KeyBytes>,
-    ) -> Result<(), StoreError> {
-        let written = self.records.write(record, keys);
-        // The write also fails if another node has confirmed the commit first.
-        let is_confirmed = written.is_ok_and(|outcome| !outcome.is_unmet)
-            || self.resolver.verdict(round, false, call_deadline()) == Ok(Some(Verdict::Committed));
-        is_confirmed.then_some(()).ok_or_else(outcome_unknown)
     }
 
     fn check_size(&self, writes: &[WriteRequest]) -> Result<(), StoreError> {
@@ -210,27 +190,14 @@ impl Transactions {
         purpose: Purpose,
     ) -> Result<Vec<&'s Seen>, StoreError> {
         let keys = Vec::from_iter(seen.iter().map(|seen| Key::new(&seen.key)));
-        let (deadline, mut differing, mut covered) = (call_deadline(), Vec::new(), Vec::new());
+        let mut differing = Vec::new();
         self.resolver
-            .read_each(&keys, purpose, deadline, |nth, entry| {
-                let (seen, entry) = (seen[nth], entry.as_ref());
-                if entry.map_or(0, |entry| entry.version) == seen.version {
-                    return;
-                }
-                match (Intent::of(entry), Held::of(keys[nth], entry)) {
-                    (Some(intent), Some(held)) if intent.old_version == seen.version => {
-                        covered.push((seen, held))
-                    }
-                    _ => differing.push(seen),
+            .read_each(&keys, purpose, call_deadline(), |nth, entry| {
+                // The intent of another round differs too, because that round may have taken effect already.
+                if entry.map_or(0, |entry| entry.version) != seen[nth].version {
+                    differing.push(seen[nth]);
                 }
             })?;
-        // The round of another intent may have taken effect already, unless it is known to be aborted.
-        for (seen, held) in covered {
-            // Mutation: `!self.resolver.stays_aborted(&held, deadline)?` → `false` fails `of_rival_nodes`.
-            if !self.resolver.stays_aborted(&held, deadline)? {
-                differing.push(seen);
-            }
-        }
         Ok(differing)
     }
 

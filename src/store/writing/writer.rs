@@ -484,13 +484,11 @@ impl Writer {
 
 /// Addresses the next attempt of a write to the key's primary. Returns false if there is none to send it to.
 fn address(request: &mut WriteRequest, routing: &Routing) -> bool {
-    match routing.primary(request.key()) {
-        Some(primary) if routing.may_forward_to(primary) => {
-            request.address(SentTo::Primary(primary.clone()));
-            true
-        }
-        _ => false,
-    }
+    let Some(primary) = routing.primary(request.key()) else {
+        return false;
+    };
+    request.address(SentTo::Primary(primary.clone()));
+    true
 }
 
 /// Returns the index of the last request of each key that occurs more than once in `requests`.

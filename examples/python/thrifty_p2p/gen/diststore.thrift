@@ -137,8 +137,6 @@ enum UpdateKind {
     RELEASE_OLD = 7,
     /** Writes or deletes a commit record, or writes the receipt of `write_atomically`. */
     RECORD = 8,
-    /** Writes a commit record again, with a version just above an abort on another side of a partition. */
-    CONFIRM = 9,
 }
 
 /** One attempt to commit a transaction. */
@@ -532,13 +530,13 @@ struct NodeStats {
     10: list<locator.Location> silent,
     /** The longest time for which one of the `silent` members has been down, in milliseconds. */
     11: i64 silent_for,
-    /** How many keys of this primary lost a value that was written during a network partition. */
+    /** Always 0, because no write is lost in a network partition. */
     12: i64 superseded,
     /** Members that this node reaches only through other members, unless a denial is the reason. */
     13: list<locator.Location> cut_links,
     /** True if the node refuses calls because it cannot reach a majority of the members. */
     14: bool is_stopped,
-    /** True if the cluster runs with `--on-split stop`. It is absent until the node knows the mode. */
+    /** Always true, because a side of a partition stops unless it has a majority. */
     15: optional bool stops_on_split,
     /** The version of the node's software. */
     16: optional string program,
@@ -598,7 +596,7 @@ struct NodeStats {
     52: optional list<string> denials,
     /** A sentence for each of the largest collections that are near their limit and have this node as primary. */
     53: optional list<string> size_warnings,
-    /** A sentence if clients have used this node as a job queue, and the cluster runs with `--on-split continue`. */
+    /** Never set. */
     54: optional list<string> queue_warnings,
     /** False if the node is so far above its memory limit that it refuses even to deliver the entries of streams. */
     55: optional bool has_reserve,
@@ -707,6 +705,8 @@ struct Saved {
     2: list<NodeId> placement,
     /** The sequence number of that placement, as in `RebalanceStatus.settlement`. */
     3: i64 settlement,
+    /** True if the directory was written with `--on-split continue`, and has not been merged since. */
+    4: optional bool may_have_served_alone,
 }
 
 /** The members that a placement has lost before their keys were copied. */
@@ -819,8 +819,6 @@ struct RebalanceStatus {
     9: i64 sequence,
     /** True if the receiver is leaving and the sender has stopped waiting for its keys. */
     10: bool gave_up,
-    /** True if the cluster runs with `--on-split stop`. It is absent until the sender knows the mode. */
-    11: optional bool stops_on_split,
     /** The sequence number of the read placement. A later read placement has a larger number. */
     12: optional i64 settlement,
     /** What the sender has saved, if it has a data directory and has not been admitted yet. */
@@ -836,8 +834,6 @@ struct RebalanceStatus {
      * true if it is absent.
      */
     17: optional bool holds_store,
-    /** True if the sender may have writes from another side of a network partition that are not merged yet. */
-    18: optional bool brings_writes,
     /** The latest processes whose keys the sender holds. They include the sender once it is synced. */
     19: optional list<NodeId> synced_as,
     22: optional LineageReport report,
@@ -864,7 +860,6 @@ struct PlacementHistory {
     1: list<list<NodeId>> placements,
     2: i64 read_placement_id,
     3: i32 replicas,
-    4: bool stops_on_split,
     5: optional i64 settlement,
     /** If the cluster restarted from disk, the saved placement from which it was restored. */
     6: optional list<NodeId> restored,
@@ -972,7 +967,7 @@ struct CommittedKeys {
     5: optional i64 settled_in,
 }
 
-/** A voting member of a cluster that runs with `--on-split stop`. */
+/** A voting member. */
 struct Seat {
     /** A random id, which belongs to the data directory if `is_durable`, and else to the process. */
     1: i64 voter,
@@ -1287,7 +1282,7 @@ service Store extends locator.Locator {
      * node keeps a log of these keys for as long as the calls continue. `log` is 0 in the first call.
      */
     CommittedKeys wait_for_commits(1: binary prefix, 2: i64 log, 3: i64 position) throws (1: Refused refused),
-    /** Exchanges votes and leases in a cluster that runs with `--on-split stop`. */
+    /** Exchanges votes and leases. */
     Report report(1: Report report) throws (1: Refused refused),
     /** Exchanges the progress of the rebalance. */
     StatusReply rebalance_status(1: RebalanceStatus status, 2: bool wants_history) throws (1: Refused refused),

@@ -4,20 +4,19 @@
 //! pop. If the client has left by the time that its pop has committed, the item is put back.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use log::warn;
 
 use super::{Purpose, Session};
 use crate::base::budget::{Reservation, UNIT, Use};
-use crate::node::redis_errors::{QUEUE_WARNING, Refusal};
+use crate::node::redis_errors::Refusal;
 use crate::redis::commands::definition::Command;
 use crate::redis::commands::operation::Operation;
 use crate::redis::commands::operation::wait::Wait;
 use crate::redis::execution::pipeline::Handled;
 use crate::redis::execution::task::{KeyTask, Task};
-use crate::redis::state::waiters::{Demand, Signal, Waiter};
+use crate::redis::state::waiters::{Signal, Waiter};
 use crate::redis::wire::reply::Reply;
 use crate::sys::Instant;
 
@@ -90,9 +89,6 @@ impl Session {
             return None;
         };
         let wait = procedure.wait.clone()?;
-        if wait.demand != Demand::Entries {
-            self.check_split_mode();
-        }
         let timeout = wait.timeout?;
         if !self.pipeline.is_empty() {
             return Some(Handled::AfterPipeline);
@@ -128,14 +124,6 @@ impl Session {
         let mut memory = budget.open(Duration::ZERO);
         let leaves_room = bytes < UNIT || budget.used() + bytes <= budget.claim() / 2;
         (leaves_room && memory.try_cover(bytes, Use::Buffer)).then_some(memory)
-    }
-
-    /// Warns once if a queue is being used in a cluster that goes on serving on both sides of a partition.
-    fn check_split_mode(&self) {
-        let has_warned = &self.client.service.errors().has_unsafe_queue;
-        if self.store().continues_on_split() && !has_warned.swap(true, Relaxed) {
-            warn!("{QUEUE_WARNING}");
-        }
     }
 
     /// Decides what becomes of a command that is between two attempts.

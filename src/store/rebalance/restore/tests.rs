@@ -18,6 +18,7 @@ fn saved(process: &ProcessId, placement: &[&ProcessId], switch_number: u64) -> S
         processes: vec![process.clone()],
         placement: Some(Arc::new(Placement::new(placement.iter().copied().cloned()))),
         switch_number,
+        may_have_served_alone: false,
     }
 }
 
@@ -147,7 +148,6 @@ fn a_node_that_is_cut_off_before_consensus_does_not_forget_the_others() {
         live: BTreeSet::from([one.clone()]),
         leaving: BTreeSet::new(),
     };
-    cut_off.require_stop_on_split(true);
     cut_off.follow(
         Authority {
             vote: None,

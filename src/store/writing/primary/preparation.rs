@@ -215,11 +215,9 @@ impl Primary {
 
     /// Returns true if the store's own writes of `key` must rank below all later writes of clients.
     fn may_rank_low(&self, key: Key<'_>) -> bool {
-        // With `--on-split stop` there is no other side. A version from the clock is then better, because it
-        // also cancels a dead primary's renewal that only a hanging replica holds. But a gap from before the
-        // consensus may hide a later write.
-        let routing = self.view.routing();
-        !routing.stops_on_split() || routing.is_in_gap(key, None)
+        // A gap may hide a later write. Elsewhere a version from the clock is better, because it also cancels a dead
+        // primary's renewal that only a hanging replica holds.
+        self.view.routing().is_in_gap(key, None)
     }
 
     /// Returns the value that `request` leaves in a key whose value is `current`. For increments, the value is

@@ -54,7 +54,7 @@ impl Primary {
         request: &WriteRequest,
     ) -> Result<(), StoreError> {
         match step {
-            Step::Release(..) | Step::Confirm => Ok(()),
+            Step::Release(..) => Ok(()),
             Step::Record if request.value.is_none() => Ok(()),
             Step::Lock(_) | Step::Record => self.view.require(Feature::Transactions),
         }
@@ -78,7 +78,7 @@ impl Primary {
                 !self.turns.excludes(request) && !self.storage.snapshots.are_writes_held()
             }
             (Step::Release(round, _), intent) => intent.is_some_and(|it| it.round == round),
-            (Step::Record | Step::Confirm, _) => true,
+            (Step::Record, _) => true,
         };
         (!is_met).then(|| WriteOutcome {
             is_unmet: true,
@@ -105,7 +105,7 @@ impl Primary {
             Step::Release(_, verdict) => Intent::of(before)
                 .expect("a release is unmet without its intent")
                 .value_after(verdict, key, now),
-            Step::Record | Step::Confirm => {
+            Step::Record => {
                 let expires_at = request.lifetime.map(|lifetime| lifetime.end(now));
                 given.cloned().map(|value| value.until(expires_at))
             }
@@ -113,16 +113,11 @@ impl Primary {
     }
 }
 
-/// Returns the version of a step that must rank low, because of what another side of a network partition may write.
+/// Returns the version of a step that must rank low, because a lost member may bring a later write.
 /// Returns None if the version follows the clock. `before` is the key's entry, and `newest` is its highest version.
 ///
-/// A release ranks below every later write of a client, and a committed release beats an aborted one. The writes of a
-/// commit record rank in this order:
-///
-/// 1. A commit, which may be a pending write on a node that has only hung.
-/// 2. An abort.
-/// 3. A confirmation by a node that is about to release an intent as committed.
-/// 4. The coordinator's confirmation, which repeats its commit. It follows the clock, because later rounds build on it.
+/// A release ranks below every later write of a client, and a committed release beats an aborted one. The abort of a
+/// commit record ranks above a commit, which may be a pending write on a node that has only hung.
 pub(super) fn low_version(
     request: &WriteRequest,
     before: Option<&Entry>,
@@ -134,7 +129,7 @@ pub(super) fn low_version(
     match (request.step()?, old, request.value.as_deref()) {
         (Step::Release(_, Verdict::Aborted), ..) => next(newest),
         (Step::Release(_, Verdict::Committed), ..) => next(above_next(newest)),
-        (Step::Record, _, None) | (Step::Confirm, ..) => next(above_next(newest)),
+        (Step::Record, _, None) => next(above_next(newest)),
         (Step::Record, Some(old), Some(new)) if old != new => next(newest),
         (Step::Record | Step::Lock(_), ..) => None,
     }
@@ -158,6 +153,6 @@ pub(super) fn demand_of_step(request: &WriteRequest, before: Option<&Entry>) -> 
         Step::Lock(_) if new.is_none() || is_record(&request.key) => Demand::Nothing,
         Step::Lock(_) if new > old => Demand::DiskAndMemory,
         Step::Lock(_) => Demand::Disk,
-        Step::Release(..) | Step::Record | Step::Confirm => Demand::Nothing,
+        Step::Release(..) | Step::Record => Demand::Nothing,
     })
 }

@@ -510,7 +510,7 @@ class Iface(thrifty_p2p.gen.locator.Locator.Iface):
 
     def report(self, report):
         """
-        Exchanges votes and leases in a cluster that runs with `--on-split stop`.
+        Exchanges votes and leases.
 
         Parameters:
          - report
@@ -2233,7 +2233,7 @@ class Client(thrifty_p2p.gen.locator.Locator.Client, Iface):
 
     def report(self, report):
         """
-        Exchanges votes and leases in a cluster that runs with `--on-split stop`.
+        Exchanges votes and leases.
 
         Parameters:
          - report

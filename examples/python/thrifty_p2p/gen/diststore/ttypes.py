@@ -77,7 +77,6 @@ class UpdateKind(TBase):
     RELEASE_NEW = 6
     RELEASE_OLD = 7
     RECORD = 8
-    CONFIRM = 9
 
     _VALUES_TO_NAMES = {
         1: "PLAIN",
@@ -88,7 +87,6 @@ class UpdateKind(TBase):
         6: "RELEASE_NEW",
         7: "RELEASE_OLD",
         8: "RECORD",
-        9: "CONFIRM",
     }
 
     _NAMES_TO_VALUES = {
@@ -100,7 +98,6 @@ class UpdateKind(TBase):
         "RELEASE_NEW": 6,
         "RELEASE_OLD": 7,
         "RECORD": 8,
-        "CONFIRM": 9,
     }
 
 
@@ -1079,10 +1076,10 @@ class NodeStats(TBase):
      - server
      - silent: Members that were declared down but may still run on the other side of a network partition.
      - silent_for: The longest time for which one of the `silent` members has been down, in milliseconds.
-     - superseded: How many keys of this primary lost a value that was written during a network partition.
+     - superseded: Always 0, because no write is lost in a network partition.
      - cut_links: Members that this node reaches only through other members, unless a denial is the reason.
      - is_stopped: True if the node refuses calls because it cannot reach a majority of the members.
-     - stops_on_split: True if the cluster runs with `--on-split stop`. It is absent until the node knows the mode.
+     - stops_on_split: Always true, because a side of a partition stops unless it has a majority.
      - program: The version of the node's software.
      - missing: The members that the node is waiting for while the whole cluster restarts from disk.
      - full_disk: If the node's disk is full, the reason with which it refuses writes.
@@ -1111,7 +1108,7 @@ class NodeStats(TBase):
      - cluster_size: The `--cluster-size` that is in force, or before the first vote the node's own. It is 0 if there is none.
      - denials: A sentence for each kind of request or login that the node has denied within the last hour.
      - size_warnings: A sentence for each of the largest collections that are near their limit and have this node as primary.
-     - queue_warnings: A sentence if clients have used this node as a job queue, and the cluster runs with `--on-split continue`.
+     - queue_warnings: Never set.
      - has_reserve: False if the node is so far above its memory limit that it refuses even to deliver the entries of streams.
 
     """
@@ -1401,6 +1398,7 @@ class Saved(TBase):
      - lives: The earlier processes of this node whose keys the directory holds.
      - placement: The last placement that the node used for reads.
      - settlement: The sequence number of that placement, as in `RebalanceStatus.settlement`.
+     - may_have_served_alone: True if the directory was written with `--on-split continue`, and has not been merged since.
 
     """
     thrift_spec = None
@@ -1409,13 +1407,15 @@ class Saved(TBase):
         'lives',
         'placement',
         'settlement',
+        'may_have_served_alone',
     )
 
 
-    def __init__(self, lives = None, placement = None, settlement = None,):
+    def __init__(self, lives = None, placement = None, settlement = None, may_have_served_alone = None,):
         self.lives = lives
         self.placement = placement
         self.settlement = settlement
+        self.may_have_served_alone = may_have_served_alone
 
 
 class Gap(TBase):
@@ -1675,7 +1675,6 @@ class RebalanceStatus(TBase):
      - replicas: The replication factor. It is absent until the sender knows it.
      - sequence: Grows with each status that the sender makes, so that the receiver can ignore stale ones.
      - gave_up: True if the receiver is leaving and the sender has stopped waiting for its keys.
-     - stops_on_split: True if the cluster runs with `--on-split stop`. It is absent until the sender knows the mode.
      - settlement: The sequence number of the read placement. A later read placement has a larger number.
      - saved: What the sender has saved, if it has a data directory and has not been admitted yet.
      - is_forced: True if the operator passed `--force-bootstrap`, in order not to wait for missing members.
@@ -1683,7 +1682,6 @@ class RebalanceStatus(TBase):
      - protocol: As in `locator.Gossip`.
      - holds_store: False if the sender has no keys yet, or has missed writes while it was out of service. It counts as
     true if it is absent.
-     - brings_writes: True if the sender may have writes from another side of a network partition that are not merged yet.
      - synced_as: The latest processes whose keys the sender holds. They include the sender once it is synced.
      - report
      - recurrences: A logical clock that advances when an earlier placement returns. A receiver whose clock is behind adopts this
@@ -1704,14 +1702,12 @@ class RebalanceStatus(TBase):
         'replicas',
         'sequence',
         'gave_up',
-        'stops_on_split',
         'settlement',
         'saved',
         'is_forced',
         'saved_in_join',
         'protocol',
         'holds_store',
-        'brings_writes',
         'synced_as',
         'report',
         'recurrences',
@@ -1719,7 +1715,7 @@ class RebalanceStatus(TBase):
     )
 
 
-    def __init__(self, sender = None, placement_id = None, phase = None, admitted = None, read_placement_id = None, placement_ids = None, seen_generation = None, replicas = None, sequence = None, gave_up = None, stops_on_split = None, settlement = None, saved = None, is_forced = None, saved_in_join = None, protocol = None, holds_store = None, brings_writes = None, synced_as = None, report = None, recurrences = None, cluster_size = None,):
+    def __init__(self, sender = None, placement_id = None, phase = None, admitted = None, read_placement_id = None, placement_ids = None, seen_generation = None, replicas = None, sequence = None, gave_up = None, settlement = None, saved = None, is_forced = None, saved_in_join = None, protocol = None, holds_store = None, synced_as = None, report = None, recurrences = None, cluster_size = None,):
         self.sender = sender
         self.placement_id = placement_id
         self.phase = phase
@@ -1730,14 +1726,12 @@ class RebalanceStatus(TBase):
         self.replicas = replicas
         self.sequence = sequence
         self.gave_up = gave_up
-        self.stops_on_split = stops_on_split
         self.settlement = settlement
         self.saved = saved
         self.is_forced = is_forced
         self.saved_in_join = saved_in_join
         self.protocol = protocol
         self.holds_store = holds_store
-        self.brings_writes = brings_writes
         self.synced_as = synced_as
         self.report = report
         self.recurrences = recurrences
@@ -1774,7 +1768,6 @@ class PlacementHistory(TBase):
      - placements: The members of each placement, oldest placement first.
      - read_placement_id
      - replicas
-     - stops_on_split
      - settlement
      - restored: If the cluster restarted from disk, the saved placement from which it was restored.
      - restored_settlement: The sequence number of that placement, or 0 if the restore was forced without needed members.
@@ -1789,7 +1782,6 @@ class PlacementHistory(TBase):
         'placements',
         'read_placement_id',
         'replicas',
-        'stops_on_split',
         'settlement',
         'restored',
         'restored_settlement',
@@ -1799,11 +1791,10 @@ class PlacementHistory(TBase):
     )
 
 
-    def __init__(self, placements = None, read_placement_id = None, replicas = None, stops_on_split = None, settlement = None, restored = None, restored_settlement = None, restored_at = None, gaps = None, is_restore_unfinished = None,):
+    def __init__(self, placements = None, read_placement_id = None, replicas = None, settlement = None, restored = None, restored_settlement = None, restored_at = None, gaps = None, is_restore_unfinished = None,):
         self.placements = placements
         self.read_placement_id = read_placement_id
         self.replicas = replicas
-        self.stops_on_split = stops_on_split
         self.settlement = settlement
         self.restored = restored
         self.restored_settlement = restored_settlement
@@ -2049,7 +2040,7 @@ class CommittedKeys(TBase):
 
 class Seat(TBase):
     """
-    A voting member of a cluster that runs with `--on-split stop`.
+    A voting member.
 
     Attributes:
      - voter: A random id, which belongs to the data directory if `is_durable`, and else to the process.
@@ -2666,6 +2657,7 @@ Saved.thrift_spec = (
     (1, TType.LIST, 'lives', (TType.STRUCT, [NodeId, None], False), None, ),  # 1
     (2, TType.LIST, 'placement', (TType.STRUCT, [NodeId, None], False), None, ),  # 2
     (3, TType.I64, 'settlement', None, None, ),  # 3
+    (4, TType.BOOL, 'may_have_served_alone', None, None, ),  # 4
 )
 all_structs.append(Gap)
 Gap.thrift_spec = (
@@ -2750,14 +2742,14 @@ RebalanceStatus.thrift_spec = (
     (8, TType.I32, 'replicas', None, None, ),  # 8
     (9, TType.I64, 'sequence', None, None, ),  # 9
     (10, TType.BOOL, 'gave_up', None, None, ),  # 10
-    (11, TType.BOOL, 'stops_on_split', None, None, ),  # 11
+    None,  # 11
     (12, TType.I64, 'settlement', None, None, ),  # 12
     (13, TType.STRUCT, 'saved', [Saved, None], None, ),  # 13
     (14, TType.BOOL, 'is_forced', None, None, ),  # 14
     (15, TType.STRUCT, 'saved_in_join', [Saved, None], None, ),  # 15
     (16, TType.I32, 'protocol', None, None, ),  # 16
     (17, TType.BOOL, 'holds_store', None, None, ),  # 17
-    (18, TType.BOOL, 'brings_writes', None, None, ),  # 18
+    None,  # 18
     (19, TType.LIST, 'synced_as', (TType.STRUCT, [NodeId, None], False), None, ),  # 19
     None,  # 20
     None,  # 21
@@ -2778,7 +2770,7 @@ PlacementHistory.thrift_spec = (
     (1, TType.LIST, 'placements', (TType.LIST, (TType.STRUCT, [NodeId, None], False), False), None, ),  # 1
     (2, TType.I64, 'read_placement_id', None, None, ),  # 2
     (3, TType.I32, 'replicas', None, None, ),  # 3
-    (4, TType.BOOL, 'stops_on_split', None, None, ),  # 4
+    None,  # 4
     (5, TType.I64, 'settlement', None, None, ),  # 5
     (6, TType.LIST, 'restored', (TType.STRUCT, [NodeId, None], False), None, ),  # 6
     (7, TType.I64, 'restored_settlement', None, None, ),  # 7
