@@ -6052,7 +6052,7 @@ pub struct RebalanceStatus {
   /// A logical clock that advances when an earlier placement returns. A receiver whose clock is behind adopts this
   /// value and restarts its phases.
   pub recurrences: Option<i64>,
-  /// The sender's `--cluster-size`, or 0.
+  /// The number of nodes that the sender needs to found or restore a store, or 0.
   pub cluster_size: Option<i32>,
 }
 
@@ -7542,15 +7542,18 @@ pub struct Seat {
   pub is_durable: Option<bool>,
   /// True if the member is leaving. It still votes, but is not in the placement.
   pub is_leaving: Option<bool>,
+  /// True if the member is leaving for good, and keeps no vote.
+  pub is_retiring: Option<bool>,
 }
 
 impl Seat {
-  pub fn new<F1, F2, F3, F4>(voter: F1, node: F2, is_durable: F3, is_leaving: F4) -> Seat where F1: Into<Option<i64>>, F2: Into<Option<NodeId>>, F3: Into<Option<bool>>, F4: Into<Option<bool>> {
+  pub fn new<F1, F2, F3, F4, F5>(voter: F1, node: F2, is_durable: F3, is_leaving: F4, is_retiring: F5) -> Seat where F1: Into<Option<i64>>, F2: Into<Option<NodeId>>, F3: Into<Option<bool>>, F4: Into<Option<bool>>, F5: Into<Option<bool>> {
     Seat {
       voter: voter.into(),
       node: node.into(),
       is_durable: is_durable.into(),
       is_leaving: is_leaving.into(),
+      is_retiring: is_retiring.into(),
     }
   }
 }
@@ -7562,6 +7565,7 @@ impl TSerializable for Seat {
     let mut f_2: Option<NodeId> = None;
     let mut f_3: Option<bool> = Some(false);
     let mut f_4: Option<bool> = Some(false);
+    let mut f_5: Option<bool> = None;
     loop {
       let field_ident = i_prot.read_field_begin()?;
       if field_ident.field_type == TType::Stop {
@@ -7585,6 +7589,10 @@ impl TSerializable for Seat {
           let val = i_prot.read_bool()?;
           f_4 = Some(val);
         },
+        5 => {
+          let val = i_prot.read_bool()?;
+          f_5 = Some(val);
+        },
         _ => {
           i_prot.skip(field_ident.field_type)?;
         },
@@ -7597,6 +7605,7 @@ impl TSerializable for Seat {
       node: f_2,
       is_durable: f_3,
       is_leaving: f_4,
+      is_retiring: f_5,
     };
     Ok(ret)
   }
@@ -7620,6 +7629,11 @@ impl TSerializable for Seat {
     }
     if let Some(fld_var) = self.is_leaving {
       o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 4))?;
+      o_prot.write_bool(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.is_retiring {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 5))?;
       o_prot.write_bool(fld_var)?;
       o_prot.write_field_end()?
     }
@@ -8183,10 +8197,12 @@ pub struct Report {
   pub protocol: Option<i32>,
   /// The sender's `--cluster-size`, or 0.
   pub cluster_size: Option<i32>,
+  /// A majority of the voters that were lost while another member still held a lease.
+  pub outlived: Option<Vec<NodeId>>,
 }
 
 impl Report {
-  pub fn new<F1, F2, F3, F4, F5, F6, F7, F8, F9, F10, F11, F12, F13, F14, F15, F16, F17, F18, F19, F20, F21>(network: F1, sender: F2, gossip_generation: F3, is_goodbye: F4, stamp: F5, configuration: F6, vote: F7, vote_counts: F8, unheard: F9, exited: F10, lost: F11, declared: F12, served: F13, grants: F14, is_resting: F15, relayed: F16, grants_covered: F17, is_out_of_service: F18, holds_store: F19, protocol: F20, cluster_size: F21) -> Report where F1: Into<Option<String>>, F2: Into<Option<Seat>>, F3: Into<Option<i64>>, F4: Into<Option<bool>>, F5: Into<Option<Stamp>>, F6: Into<Option<Configuration>>, F7: Into<Option<Vote>>, F8: Into<Option<bool>>, F9: Into<Option<Vec<i64>>>, F10: Into<Option<Vec<NodeId>>>, F11: Into<Option<Vec<NodeId>>>, F12: Into<Option<Vec<NodeId>>>, F13: Into<Option<Vec<NodeId>>>, F14: Into<Option<bool>>, F15: Into<Option<bool>>, F16: Into<Option<Relayed>>, F17: Into<Option<bool>>, F18: Into<Option<bool>>, F19: Into<Option<bool>>, F20: Into<Option<i32>>, F21: Into<Option<i32>> {
+  pub fn new<F1, F2, F3, F4, F5, F6, F7, F8, F9, F10, F11, F12, F13, F14, F15, F16, F17, F18, F19, F20, F21, F22>(network: F1, sender: F2, gossip_generation: F3, is_goodbye: F4, stamp: F5, configuration: F6, vote: F7, vote_counts: F8, unheard: F9, exited: F10, lost: F11, declared: F12, served: F13, grants: F14, is_resting: F15, relayed: F16, grants_covered: F17, is_out_of_service: F18, holds_store: F19, protocol: F20, cluster_size: F21, outlived: F22) -> Report where F1: Into<Option<String>>, F2: Into<Option<Seat>>, F3: Into<Option<i64>>, F4: Into<Option<bool>>, F5: Into<Option<Stamp>>, F6: Into<Option<Configuration>>, F7: Into<Option<Vote>>, F8: Into<Option<bool>>, F9: Into<Option<Vec<i64>>>, F10: Into<Option<Vec<NodeId>>>, F11: Into<Option<Vec<NodeId>>>, F12: Into<Option<Vec<NodeId>>>, F13: Into<Option<Vec<NodeId>>>, F14: Into<Option<bool>>, F15: Into<Option<bool>>, F16: Into<Option<Relayed>>, F17: Into<Option<bool>>, F18: Into<Option<bool>>, F19: Into<Option<bool>>, F20: Into<Option<i32>>, F21: Into<Option<i32>>, F22: Into<Option<Vec<NodeId>>> {
     Report {
       network: network.into(),
       sender: sender.into(),
@@ -8209,6 +8225,7 @@ impl Report {
       holds_store: holds_store.into(),
       protocol: protocol.into(),
       cluster_size: cluster_size.into(),
+      outlived: outlived.into(),
     }
   }
 }
@@ -8237,6 +8254,7 @@ impl TSerializable for Report {
     let mut f_19: Option<bool> = None;
     let mut f_20: Option<i32> = None;
     let mut f_21: Option<i32> = None;
+    let mut f_22: Option<Vec<NodeId>> = None;
     loop {
       let field_ident = i_prot.read_field_begin()?;
       if field_ident.field_type == TType::Stop {
@@ -8358,6 +8376,16 @@ impl TSerializable for Report {
           let val = i_prot.read_i32()?;
           f_21 = Some(val);
         },
+        22 => {
+          let list_ident = i_prot.read_list_begin()?;
+          let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
+          for _ in 0..list_ident.size {
+            let list_elem_62 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_62);
+          }
+          i_prot.read_list_end()?;
+          f_22 = Some(val);
+        },
         _ => {
           i_prot.skip(field_ident.field_type)?;
         },
@@ -8387,6 +8415,7 @@ impl TSerializable for Report {
       holds_store: f_19,
       protocol: f_20,
       cluster_size: f_21,
+      outlived: f_22,
     };
     Ok(ret)
   }
@@ -8518,6 +8547,15 @@ impl TSerializable for Report {
       o_prot.write_i32(fld_var)?;
       o_prot.write_field_end()?
     }
+    if let Some(ref fld_var) = self.outlived {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 22))?;
+      o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
+      for e in fld_var {
+        e.write_to_out_protocol(o_prot)?;
+      }
+      o_prot.write_list_end()?;
+      o_prot.write_field_end()?
+    }
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
   }
@@ -8592,8 +8630,8 @@ impl TSerializable for Promises {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_62 = i_prot.read_i64()?;
-            val.push(list_elem_62);
+            let list_elem_63 = i_prot.read_i64()?;
+            val.push(list_elem_63);
           }
           i_prot.read_list_end()?;
           f_6 = Some(val);
@@ -8774,6 +8812,9 @@ pub trait TStoreSyncClient : locator::TLocatorSyncClient {
   /// Stops keeping tombstones for former legacy nodes, and forgets the keys that the cluster has given up. The
   /// operator promises that their holders will not return. The node refuses unless it is settled.
   fn forget_directories(&mut self) -> thrift::Result<()>;
+  /// Makes the node hand over its keys, give up its vote and exit. It refuses unless the other members can go on
+  /// without it. Like `die`, this needs TLS or a caller on the node's own host.
+  fn retire(&mut self) -> thrift::Result<()>;
   /// Stores writes at a replica. `placement_id` is the primary's current placement. All writes of the
   /// primary with a sequence number below `finished` are committed, so the replica may serve them.
   fn replicate(&mut self, primary: NodeId, copies: Vec<Copy>, placement_id: i64, finished: i64) -> thrift::Result<ReplicateResult>;
@@ -9717,6 +9758,33 @@ impl <C: TThriftClient + TStoreSyncClientMarker + locator::TLocatorSyncClientMar
       result.ok_or()
     }
   }
+  fn retire(&mut self) -> thrift::Result<()> {
+    (
+      {
+        self.increment_sequence_number();
+        let message_ident = TMessageIdentifier::new("retire", TMessageType::Call, self.sequence_number());
+        let call_args = StoreRetireArgs {  };
+        self.o_prot_mut().write_message_begin(&message_ident)?;
+        call_args.write_to_out_protocol(self.o_prot_mut())?;
+        self.o_prot_mut().write_message_end()?;
+        self.o_prot_mut().flush()
+      }
+    )?;
+    {
+      let message_ident = self.i_prot_mut().read_message_begin()?;
+      verify_expected_sequence_number(self.sequence_number(), message_ident.sequence_number)?;
+      verify_expected_service_call("retire", &message_ident.name)?;
+      if message_ident.message_type == TMessageType::Exception {
+        let remote_error = thrift::Error::read_application_error_from_in_protocol(self.i_prot_mut())?;
+        self.i_prot_mut().read_message_end()?;
+        return Err(thrift::Error::Application(remote_error))
+      }
+      verify_expected_message_type(TMessageType::Reply, message_ident.message_type)?;
+      let result = StoreRetireResult::read_from_in_protocol(self.i_prot_mut())?;
+      self.i_prot_mut().read_message_end()?;
+      result.ok_or()
+    }
+  }
   fn replicate(&mut self, primary: NodeId, copies: Vec<Copy>, placement_id: i64, finished: i64) -> thrift::Result<ReplicateResult> {
     (
       {
@@ -10484,6 +10552,9 @@ pub trait StoreSyncHandler : locator::LocatorSyncHandler {
   /// Stops keeping tombstones for former legacy nodes, and forgets the keys that the cluster has given up. The
   /// operator promises that their holders will not return. The node refuses unless it is settled.
   fn handle_forget_directories(&self) -> thrift::Result<()>;
+  /// Makes the node hand over its keys, give up its vote and exit. It refuses unless the other members can go on
+  /// without it. Like `die`, this needs TLS or a caller on the node's own host.
+  fn handle_retire(&self) -> thrift::Result<()>;
   /// Stores writes at a replica. `placement_id` is the primary's current placement. All writes of the
   /// primary with a sequence number below `finished` are committed, so the replica may serve them.
   fn handle_replicate(&self, primary: NodeId, copies: Vec<Copy>, placement_id: i64, finished: i64) -> thrift::Result<ReplicateResult>;
@@ -10655,6 +10726,9 @@ impl <H: StoreSyncHandler> StoreSyncProcessor<H> {
   }
   fn process_forget_directories(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     TStoreProcessFunctions::process_forget_directories(&self.handler, incoming_sequence_number, i_prot, o_prot)
+  }
+  fn process_retire(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    TStoreProcessFunctions::process_retire(&self.handler, incoming_sequence_number, i_prot, o_prot)
   }
   fn process_replicate(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     TStoreProcessFunctions::process_replicate(&self.handler, incoming_sequence_number, i_prot, o_prot)
@@ -12611,6 +12685,66 @@ impl TStoreProcessFunctions {
       },
     }
   }
+  pub fn process_retire<H: StoreSyncHandler>(handler: &H, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let _ = StoreRetireArgs::read_from_in_protocol(i_prot)?;
+    match handler.handle_retire() {
+      Ok(_) => {
+        let message_ident = TMessageIdentifier::new("retire", TMessageType::Reply, incoming_sequence_number);
+        o_prot.write_message_begin(&message_ident)?;
+        let ret = StoreRetireResult { refused: None };
+        ret.write_to_out_protocol(o_prot)?;
+        o_prot.write_message_end()?;
+        o_prot.flush()
+      },
+      Err(e) => {
+        match e {
+          thrift::Error::User(usr_err) => {
+            if usr_err.downcast_ref::<Refused>().is_some() {
+              let err = usr_err.downcast::<Refused>().expect("downcast already checked");
+              let ret_err = StoreRetireResult{ refused: Some(*err) };
+              let message_ident = TMessageIdentifier::new("retire", TMessageType::Reply, incoming_sequence_number);
+              o_prot.write_message_begin(&message_ident)?;
+              ret_err.write_to_out_protocol(o_prot)?;
+              o_prot.write_message_end()?;
+              o_prot.flush()
+            } else {
+              let ret_err = {
+                ApplicationError::new(
+                  ApplicationErrorKind::Unknown,
+                  usr_err.to_string()
+                )
+              };
+              let message_ident = TMessageIdentifier::new("retire", TMessageType::Exception, incoming_sequence_number);
+              o_prot.write_message_begin(&message_ident)?;
+              thrift::Error::write_application_error_to_out_protocol(&ret_err, o_prot)?;
+              o_prot.write_message_end()?;
+              o_prot.flush()
+            }
+          },
+          thrift::Error::Application(app_err) => {
+            let message_ident = TMessageIdentifier::new("retire", TMessageType::Exception, incoming_sequence_number);
+            o_prot.write_message_begin(&message_ident)?;
+            thrift::Error::write_application_error_to_out_protocol(&app_err, o_prot)?;
+            o_prot.write_message_end()?;
+            o_prot.flush()
+          },
+          _ => {
+            let ret_err = {
+              ApplicationError::new(
+                ApplicationErrorKind::Unknown,
+                e.to_string()
+              )
+            };
+            let message_ident = TMessageIdentifier::new("retire", TMessageType::Exception, incoming_sequence_number);
+            o_prot.write_message_begin(&message_ident)?;
+            thrift::Error::write_application_error_to_out_protocol(&ret_err, o_prot)?;
+            o_prot.write_message_end()?;
+            o_prot.flush()
+          },
+        }
+      },
+    }
+  }
   pub fn process_replicate<H: StoreSyncHandler>(handler: &H, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     let args = StoreReplicateArgs::read_from_in_protocol(i_prot)?;
     match handler.handle_replicate(args.primary, args.copies, args.placement_id, args.finished) {
@@ -13991,6 +14125,9 @@ impl <H: StoreSyncHandler> TProcessor for StoreSyncProcessor<H> {
       },
       "forget_directories" => {
         self.process_forget_directories(message_ident.sequence_number, i_prot, o_prot)
+      },
+      "retire" => {
+        self.process_retire(message_ident.sequence_number, i_prot, o_prot)
       },
       "replicate" => {
         self.process_replicate(message_ident.sequence_number, i_prot, o_prot)
@@ -15424,8 +15561,8 @@ impl StoreWriteManyArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Write> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_63 = Write::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_63);
+            let list_elem_64 = Write::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_64);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -15500,8 +15637,8 @@ impl StoreWriteManyResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_64 = WriteResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_64);
+            let list_elem_65 = WriteResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_65);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -15569,8 +15706,8 @@ impl StoreUpdateManyArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Update> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_65 = Update::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_65);
+            let list_elem_66 = Update::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_66);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -15645,8 +15782,8 @@ impl StoreUpdateManyResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_66 = WriteResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_66);
+            let list_elem_67 = WriteResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_67);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -15714,8 +15851,8 @@ impl StoreFetchManyArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_67 = i_prot.read_bytes()?;
-            val.push(list_elem_67);
+            let list_elem_68 = i_prot.read_bytes()?;
+            val.push(list_elem_68);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -15790,8 +15927,8 @@ impl StoreFetchManyResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<ReadResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_68 = ReadResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_68);
+            let list_elem_69 = ReadResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_69);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -15863,8 +16000,8 @@ impl StoreWriteAtomicallyArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Comparison> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_69 = Comparison::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_69);
+            let list_elem_70 = Comparison::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_70);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -15873,8 +16010,8 @@ impl StoreWriteAtomicallyArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Write> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_70 = Write::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_70);
+            let list_elem_71 = Write::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_71);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -16026,8 +16163,8 @@ impl StoreFetchAtomicallyArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_71 = i_prot.read_bytes()?;
-            val.push(list_elem_71);
+            let list_elem_72 = i_prot.read_bytes()?;
+            val.push(list_elem_72);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -16102,8 +16239,8 @@ impl StoreFetchAtomicallyResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<ReadResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_72 = ReadResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_72);
+            let list_elem_73 = ReadResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_73);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -17867,8 +18004,8 @@ impl StoreWriteAsPrimaryArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Write> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_73 = Write::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_73);
+            let list_elem_74 = Write::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_74);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -18013,8 +18150,8 @@ impl StoreUpdateAsPrimaryArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Update> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_74 = Update::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_74);
+            let list_elem_75 = Update::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_75);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -18443,6 +18580,93 @@ impl StoreForgetDirectoriesResult {
 }
 
 //
+// StoreRetireArgs
+//
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+struct StoreRetireArgs {
+}
+
+impl StoreRetireArgs {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<StoreRetireArgs> {
+    i_prot.read_struct_begin()?;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      i_prot.skip(field_ident.field_type)?;
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = StoreRetireArgs {};
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
+// StoreRetireResult
+//
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+struct StoreRetireResult {
+  refused: Option<Refused>,
+}
+
+impl StoreRetireResult {
+  fn ok_or(self) -> thrift::Result<()> {
+    if self.refused.is_some() {
+      Err(thrift::Error::User(Box::new(self.refused.unwrap())))
+    } else {
+      Ok(())
+    }
+  }
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<StoreRetireResult> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<Refused> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let val = Refused::read_from_in_protocol(i_prot)?;
+          f_1 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = StoreRetireResult {
+      refused: f_1,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    if let Some(ref fld_var) = self.refused {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
 // StoreReplicateArgs
 //
 
@@ -18476,8 +18700,8 @@ impl StoreReplicateArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Copy> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_75 = Copy::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_75);
+            let list_elem_76 = Copy::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_76);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -18756,8 +18980,8 @@ impl StoreRecallWritesArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_76 = WriteId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_76);
+            let list_elem_77 = WriteId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_77);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -18832,8 +19056,8 @@ impl StoreRecallWritesResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_77 = WriteResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_77);
+            let list_elem_78 = WriteResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_78);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -18903,8 +19127,8 @@ impl StoreFetchAsOwnerArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_78 = i_prot.read_bytes()?;
-            val.push(list_elem_78);
+            let list_elem_79 = i_prot.read_bytes()?;
+            val.push(list_elem_79);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -18988,8 +19212,8 @@ impl StoreFetchAsOwnerResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<ReadResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_79 = ReadResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_79);
+            let list_elem_80 = ReadResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_80);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -20108,8 +20332,8 @@ impl StoreCountKeysResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<KeyCount> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_80 = KeyCount::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_80);
+            let list_elem_81 = KeyCount::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_81);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -20603,8 +20827,8 @@ impl StoreTakeTurnsArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_81 = i_prot.read_bytes()?;
-            val.push(list_elem_81);
+            let list_elem_82 = i_prot.read_bytes()?;
+            val.push(list_elem_82);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -20746,8 +20970,8 @@ impl StoreEndTurnsArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_82 = i_prot.read_bytes()?;
-            val.push(list_elem_82);
+            let list_elem_83 = i_prot.read_bytes()?;
+            val.push(list_elem_83);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -20865,8 +21089,8 @@ impl StoreDeliverArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<BusMessage> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_83 = BusMessage::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_83);
+            let list_elem_84 = BusMessage::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_84);
           }
           i_prot.read_list_end()?;
           f_4 = Some(val);
@@ -20952,8 +21176,8 @@ impl StoreDeliverResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<BusAnswer> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_84 = BusAnswer::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_84);
+            let list_elem_85 = BusAnswer::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_85);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -21142,8 +21366,8 @@ impl StoreClearTombstonesArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_85 = i_prot.read_i64()?;
-            val.push(list_elem_85);
+            let list_elem_86 = i_prot.read_i64()?;
+            val.push(list_elem_86);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -21273,8 +21497,8 @@ impl StoreVetArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<KeyValue> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_86 = KeyValue::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_86);
+            let list_elem_87 = KeyValue::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_87);
           }
           i_prot.read_list_end()?;
           f_3 = Some(val);
@@ -21359,8 +21583,8 @@ impl StoreVetResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i32> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_87 = i_prot.read_i32()?;
-            val.push(list_elem_87);
+            let list_elem_88 = i_prot.read_i32()?;
+            val.push(list_elem_88);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -21550,8 +21774,8 @@ impl StoreIdleTimesArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_88 = i_prot.read_bytes()?;
-            val.push(list_elem_88);
+            let list_elem_89 = i_prot.read_bytes()?;
+            val.push(list_elem_89);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -21622,8 +21846,8 @@ impl StoreIdleTimesResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_89 = i_prot.read_i64()?;
-            val.push(list_elem_89);
+            let list_elem_90 = i_prot.read_i64()?;
+            val.push(list_elem_90);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);

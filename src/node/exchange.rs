@@ -19,6 +19,9 @@ impl Node {
         let news = HealthNews::of(&gossip);
         let (gossip, refusal) = self.decode_gossip(gossip)?;
         let sender = gossip.sender.clone();
+        if refusal.is_none() {
+            self.note_caller(&gossip);
+        }
         self.take_time(&gossip.sender).map_err(|e| e.to_string())?;
         let reply =
             self.merge_with_news(news, |membership, now| membership.on_exchange(now, gossip));
@@ -30,6 +33,23 @@ impl Node {
         reply.network = refusal.or(reply.network);
         activity.add_sent(&reply);
         Ok(reply)
+    }
+
+    /// Makes the node remember a caller from another cluster, which may have known an earlier process at this location.
+    pub(crate) fn heed_foreign_callers(&self) {
+        self.shared.state.lock().heeds_foreign_callers = true;
+    }
+
+    fn note_caller(&self, gossip: &Gossip) {
+        let mut state = self.shared.state.lock();
+        if state.heeds_foreign_callers && !state.membership.fits_network(&gossip.network) {
+            state.foreign_caller = Some(gossip.sender.clone());
+        }
+    }
+
+    /// Returns the latest member of another cluster that has called this node, and forgets it.
+    pub(crate) fn take_foreign_caller(&self) -> Option<Location> {
+        self.shared.state.lock().foreign_caller.take()
     }
 
     /// Exchanges all member records with `location`, and waits until the ring reflects them. Returns

@@ -88,6 +88,10 @@ pub(super) struct State {
     /// True if the node may have been a member without remembering it. It then waits to be contacted
     /// before it starts a new cluster.
     pub expects_callers: bool,
+    /// True if a call from another cluster may mean that this node has started its own cluster by mistake.
+    pub heeds_foreign_callers: bool,
+    /// The latest such caller.
+    pub foreign_caller: Option<Location>,
     /// True if the node waits for its peers without a time limit, even if it is not among them.
     pub waits_for_peers: bool,
     /// True if the service decides when a new cluster gets its id and its time.
@@ -173,6 +177,8 @@ impl Shared {
                 has_started: false,
                 is_returning: false,
                 expects_callers: false,
+                heeds_foreign_callers: false,
+                foreign_caller: None,
                 waits_for_peers: false,
                 defers_founding: false,
                 new_events: Vec::new(),

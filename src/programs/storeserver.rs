@@ -1,5 +1,6 @@
 //! `storeserver`: runs a store node, which is a location node that also holds keys.
 
+use std::collections::BTreeSet;
 use std::num::NonZeroU16;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -30,8 +31,7 @@ const MEMORY_PER_ARENA: u64 = 128 << 20;
 
 const EXAMPLES: &[&str] = &[
     "storeserver                           # on one host, in several terminals",
-    "storeserver --advertise 192.0.2.10    # on the first of several hosts",
-    "storeserver --host 192.0.2.10         # on the other hosts",
+    "storeserver --data DIR -h A,B,C       # on each of the hosts A, B and C",
 ];
 
 /// Run a store node, which holds a share of the keys and forwards requests for all other keys
@@ -68,12 +68,12 @@ struct Options {
     #[arg(long, value_name = "DIR", help_heading = "Data directory")]
     data: Option<PathBuf>,
 
-    /// Intended number of machines, with --on-split stop
+    /// Intended number of machines [default: 3, once the cluster has had three]
     ///
-    /// A new store is founded only when N empty nodes have met, and it never shrinks below N voters by itself. With 3
-    /// and at least two replicas, any two intact directories serve every acknowledged write, in whatever order the
-    /// nodes were stopped, and one node never serves alone. Give all nodes the same number; a rolling restart changes
-    /// it. Without this option, the last node carries on after the others have left.
+    /// The cluster never shrinks below N voters by itself, and a new store is founded only when N empty nodes have met.
+    /// With 3 and at least two replicas, any two intact directories serve every acknowledged write, in whatever order
+    /// the nodes were stopped, and one node never serves alone. Give all nodes the same number; a rolling restart
+    /// changes it.
     #[arg(long, value_name = "N", requires = "data", value_parser = clap::value_parser!(u16).range(1..=999),
         help_heading = "Data directory")]
     cluster_size: Option<u16>,
@@ -329,6 +329,9 @@ fn run(
     if options.node.may_reuse_cluster_id() {
         node.expect_callers();
     }
+    if !options.node.asks_for_own_cluster() && options.restore_as.is_none() {
+        node.heed_foreign_callers();
+    }
     if let Some(users) = users {
         node.endpoint().restrict_to(users, &bind)?;
     }
@@ -350,6 +353,12 @@ fn run(
     if let Some(size) = options.cluster_size.and_then(NonZeroU16::new) {
         store.set_cluster_size(size.into());
     }
+    let mut peers = options.node.peers(&node);
+    // Some of the listed nodes may have a store, and be out of reach. Two peers always found a store together anyway.
+    let listed = BTreeSet::from_iter(&peers).len();
+    if !is_recovered && options.cluster_size.is_none() && listed > 2 {
+        store.found_together(listed);
+    }
     if let Some(directory) = directory {
         store.use_directory(directory, is_forced)?;
     }
@@ -358,7 +367,6 @@ fn run(
     let handler = StoreHandler::new(store);
     let store = handler.clone();
     cli::end_node_on_signals(&node, move || store.at_risk());
-    let mut peers = options.node.peers(&node);
     if is_copy && !options.node.names_peers() {
         peers.clear();
     }

@@ -152,12 +152,13 @@ impl Store {
         Situation::of(&self.view)
     }
 
-    /// Returns the number of members that are out of reach, or that the store lacks for its `--cluster-size`.
+    /// Returns the number of members that are out of reach, or that are away and keep their votes.
     pub(crate) fn absent_members(&self) -> usize {
-        let (node, size) = (&self.view.node, self.view.routing().cluster_size);
+        let (node, status) = (&self.view.node, self.view.agreement.lease_status());
+        let voters = status.map_or(0, |it| it.configuration.voters().count());
         node.out_of_reach()
             .len()
-            .max(size.saturating_sub(node.ring().len()))
+            .max(voters.saturating_sub(node.ring().len()))
     }
 
     /// Returns the present date on the clock by which values expire.

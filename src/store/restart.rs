@@ -252,6 +252,10 @@ impl Restart {
     /// Starts a new store if this node has joined a ring that consists only of legacy (Python) nodes. A
     /// joining node normally copies the placement list of a member, but legacy nodes have no such list.
     pub fn bootstrap_among_legacy_nodes(&self) {
+        // Legacy nodes are a running store, and would never count as founders.
+        if self.view.node.has_legacy() {
+            self.view.rebalance().set_founders(0);
+        }
         // A node that has been a member before waits for the members that it knew, which may hold its keys.
         let is_first = !self.is_returning() && self.view.node.has_only_legacy_peers();
         if is_first

@@ -197,6 +197,12 @@ impl Store {
         self.view.node.defer_founding();
     }
 
+    /// Makes this node found a store only once it is one of `count` nodes that have met. Call this before it joins.
+    pub(crate) fn found_together(&self, count: usize) {
+        self.view.rebalance().set_founders(count);
+        self.view.node.defer_founding();
+    }
+
     /// Lets the store evict the least recently used of these keys when a replica nears its memory limit. Declare the
     /// same keys on all nodes, before they join.
     pub fn declare_cache(&mut self, keys: CacheKeys) {

@@ -327,6 +327,11 @@ impl NodeOptions {
         self.bootstrap && self.network.is_some() && self.port != Some(0)
     }
 
+    /// Returns true if the options ask for a cluster of its own, whoever has used this address before.
+    pub(crate) fn asks_for_own_cluster(&self) -> bool {
+        self.bootstrap || self.network.is_some() || self.port == Some(0)
+    }
+
     /// Returns the peers to join, in the form that [`serve`](crate::service::handler::serve) takes. With `--bootstrap`,
     /// the only peer is the node itself.
     ///

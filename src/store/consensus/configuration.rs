@@ -22,6 +22,8 @@ pub struct VotingMember {
     pub is_durable: bool,
     /// True if the member is handing its keys over to the others. It still votes, but is assigned no keys.
     pub is_leaving: bool,
+    /// True if the member is leaving for good. It then keeps no vote, and does not count towards the cluster size.
+    pub is_retiring: bool,
 }
 
 /// Identifies and orders configurations. A node adopts the configuration with the highest id that it receives.
@@ -48,6 +50,9 @@ pub enum ExitStatus {
     Lost,
     /// An operator has declared that the member will never return.
     Declared,
+    /// The member is one of a majority that was lost while another member still held a lease. That lease proves that
+    /// the majority had not gone on without its holder, so no operator has to decide.
+    Outlived,
 }
 
 /// The members that are known to have exited or were declared gone, each with its status.
@@ -107,7 +112,7 @@ impl Configuration {
     }
 
     /// Returns the nodes that vote on the next configuration, which are the members and the standbys.
-    pub(super) fn voters(&self) -> impl Iterator<Item = &VotingMember> + Clone {
+    pub(crate) fn voters(&self) -> impl Iterator<Item = &VotingMember> + Clone {
         self.members.iter().chain(&self.standbys)
     }
 
@@ -128,15 +133,25 @@ impl Configuration {
     /// Returns true if the cluster size forbids a placement of this many nodes. The other voters could restart
     /// without them, and would lack their writes.
     pub(crate) fn is_too_few(&self, nodes: usize) -> bool {
+        let voters = self.voters().filter(|it| !it.is_retiring).count();
         // Mutation: `self.cluster_size > 0` → `false` fails `ordinary_outages`.
-        self.cluster_size > 0 && 2 * nodes <= self.cluster_size.min(self.voters().count())
+        self.cluster_size > 0 && 2 * nodes <= self.cluster_size.min(voters)
+    }
+
+    /// Returns this configuration as it will be once the retirement of `voter` is agreed.
+    pub(super) fn with_retirement_of(&self, voter: Voter) -> Configuration {
+        let mut next = self.clone();
+        for member in &mut next.members {
+            member.is_retiring |= member.voter == voter;
+        }
+        next
     }
 
     /// Returns true if `voters` are enough to choose the next configuration, as judged by the member `me`.
     ///
     /// A majority of the voters is always a quorum. Exactly half are a quorum if all other voters are
     /// lost or declared gone, because the other half can then never make a competing decision. Fewer than
-    /// half are a quorum only if an operator has declared all other voters gone.
+    /// half are a quorum only if all other voters are declared gone or outlived.
     pub fn is_quorum(&self, me: Voter, voters: &[Voter], exit_statuses: &ExitStatuses) -> bool {
         let mut missing = self
             .voters()
@@ -145,8 +160,8 @@ impl Configuration {
         if 2 * missing_count < total {
             return true;
         }
-        // A missing majority may have chosen a configuration that none of `voters` knows, so only an operator can
-        // decide to continue without it. If exactly half are missing, every majority includes one of `voters`. It
+        // A missing majority may have chosen a configuration that none of `voters` knows, so it is not enough
+        // that it is lost. If exactly half are missing, every majority includes one of `voters`. It
         // is then enough that the missing members can never vote again.
         let required = if 2 * missing_count == total {
             ExitStatus::Lost

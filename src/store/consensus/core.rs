@@ -91,6 +91,7 @@ impl Core {
                 node,
                 is_durable,
                 is_leaving: false,
+                is_retiring: false,
             },
             configuration: promises.configuration,
             paxos: promises.vote,
@@ -201,9 +202,7 @@ impl Core {
         Some(LeaseStatus {
             unreached: unreached.map(|member| member.node.clone()).collect(),
             is_irreplaceable: self.me.is_leaving
-                && self
-                    .configuration
-                    .is_too_few(self.view.ring.len().min(in_reach)),
+                && self.is_too_few(self.view.ring.len().min(in_reach)),
             me: self.me.node.clone(),
             configuration: self.configuration.clone(),
             lease_until: self.lease_until,
@@ -211,6 +210,17 @@ impl Core {
             is_needed: key_holders.any(|member| member.voter == self.me.voter),
             is_steady: self.is_steady(now),
         })
+    }
+
+    /// Returns true if the cluster size forbids a placement of this many nodes, even if this node is retiring.
+    fn is_too_few(&self, nodes: usize) -> bool {
+        if self.me.is_retiring {
+            return self
+                .configuration
+                .with_retirement_of(self.me.voter)
+                .is_too_few(nodes);
+        }
+        self.configuration.is_too_few(nodes)
     }
 
     /// Returns true if no member is about to be removed or replaced, as far as this node can tell.
@@ -339,7 +349,7 @@ impl Core {
             // `Declared` is left out on purpose: the operator may be wrong, and the member may be running.
             let has_exited = matches!(
                 self.exit_statuses.get(&member.node),
-                Some(ExitStatus::Exited | ExitStatus::Lost)
+                Some(ExitStatus::Exited | ExitStatus::Lost | ExitStatus::Outlived)
             );
             // A node that goes out of service gives up its lease and takes a new generation.
             let has_withdrawn = self.peers.report_of(member.voter).is_some_and(|report| {

@@ -58,10 +58,12 @@ const PARALLEL: usize = 32;
 /// What the consensus needs from the store that it belongs to. The methods are called from any thread, with
 /// no lock held, and may block briefly.
 pub trait Host: Send + Sync {
-    /// Returns what gossip and the store currently know.
-    fn local_view(&self) -> LocalView;
+    /// Returns what gossip and the store currently know, or `None` if the store has stopped serving for good.
+    fn local_view(&self) -> Option<LocalView>;
     /// Fails if the node at `peer` belongs to a store that this node must not join. May block for one call.
     fn check_store_of(&self, peer: &Location) -> Result<(), Error>;
+    /// Returns true if `peer` may run a store that was founded apart from this node's. May block for one call.
+    fn is_rival(&self, peer: &Location) -> bool;
     /// Records that the unreachable member at `location` will never return. Returns false if there is none.
     fn declare_gone(&self, location: &Location) -> bool;
     /// Called after the configuration or the list of awaited members has changed.
@@ -86,7 +88,7 @@ pub struct Consensus {
 
 #[derive(Default)]
 struct State {
-    /// `None` before the node has joined, and after saving the promises has failed.
+    /// `None` before the node has joined, after saving the promises has failed, and in a second store.
     core: Option<Core>,
     /// `None` if the node has no data directory.
     file: Option<PromiseFile>,
@@ -185,6 +187,13 @@ impl Consensus {
             self.host.fail(e);
             return Err("the two nodes belong to different stores".into());
         }
+        // Two stores can have one name. The members of the earlier era would give way to the later one.
+        if report.configuration_id.era > 0
+            && self.agreement.lease_status().is_some_and(is_other_era)
+            && self.host.is_rival(&report.sender.node.location)
+        {
+            return Err("the two nodes may belong to different stores".into());
+        }
         Ok(report)
     }
 
@@ -247,6 +256,15 @@ impl Consensus {
         }
     }
 
+    /// Makes this node leave the cluster for good: it hands over its keys, gives up its vote and exits. An error says
+    /// why it cannot.
+    pub fn retire(&self) -> Result<(), &'static str> {
+        let retired = self.step(|core, now| core.retire(now));
+        retired.unwrap_or(Err("it is no member of a running store"))?;
+        self.node.endpoint().shutdown().request();
+        Ok(())
+    }
+
     /// Announces to the other members that this process is exiting, and keeps voting until they have removed
     /// it. The node must have stopped serving before this is called. Blocks for a few seconds at most.
     pub fn say_goodbye(&self) {
@@ -284,7 +302,11 @@ impl Consensus {
 
     /// Ticks the core and returns the nodes to call. Returns `None` if consensus is not running on this node.
     fn tick(&self) -> Option<BTreeSet<Location>> {
-        let view = self.host.local_view();
+        let Some(view) = self.host.local_view() else {
+            // Without this node's grants, the other member of a second store stops too.
+            self.state.lock().core = None;
+            return None;
+        };
         let patience = self.node.patience();
         let (targets, resting_targets) = self.step(|core, now| {
             core.set_patience(patience);

@@ -12,7 +12,7 @@
 //! |---|---|
 //! | configuration | The list of voting members at one time ([`Configuration`]). |
 //! | epoch | The period in which one configuration is in force. Each decision starts the next epoch. |
-//! | era | A series of epochs. A new era starts when consensus starts or an operator overrides a majority. |
+//! | era | A series of epochs. A new era starts when consensus starts, or goes on without a majority. |
 //! | voter | The random id under which a node votes ([`Voter`]). |
 //! | quorum | Enough members to choose the next configuration, normally a majority. |
 //! | grant | One member's promise not to help remove another member for the next [`LEASE_MS`]. |
@@ -76,11 +76,12 @@
 //! # Who keeps a vote
 //!
 //! A node that stops or fails ceases to be a member, so that writes do not wait for it. If it has a data directory, it
-//! becomes a standby whenever the cluster would otherwise have two voters, or fewer than its `--cluster-size`. It
-//! loses that vote when another node joins in its place, or when an operator declares it gone.
+//! becomes a standby whenever the cluster would otherwise have two voters, or fewer than its size. It loses that vote
+//! when another node joins in its place, or when an operator declares it gone. A node that *retires* keeps no vote.
 //!
-//! With a cluster size, keys are never placed on half of that many voters or fewer. The last members therefore exit
-//! without being removed, and every majority includes one of them.
+//! The size comes from `--cluster-size`, or else becomes three once the cluster has three data directories. Keys are
+//! never placed on half of that many voters or fewer. The last members therefore exit without being removed, and every
+//! majority includes one of them.
 //!
 //! # Voter ids and process ids
 //!

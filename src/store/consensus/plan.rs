@@ -11,6 +11,9 @@ use super::report::Report;
 use crate::base::location::Location;
 use crate::protocol::placement::ProcessId;
 
+/// The size that a cluster keeps without `--cluster-size`. It is the smallest that survives the loss of any one disk.
+const REMEMBERED_SIZE: usize = 3;
+
 /// The information from which a node plans the next configuration.
 pub(super) struct Plan<'a> {
     pub current: &'a Configuration,
@@ -114,8 +117,8 @@ impl Plan<'_> {
         Some(next)
     }
 
-    /// Returns the largest `--cluster-size` of the `members`. The cluster keeps its size if none of them has the
-    /// option.
+    /// Returns the largest `--cluster-size` of the `members`. If none of them has the option, the cluster keeps its
+    /// size, and raises it to [`REMEMBERED_SIZE`] once it has that many data directories.
     fn cluster_size(&self, members: &[VotingMember]) -> usize {
         let mut sizes = Vec::new();
         for report in &self.reports {
@@ -129,8 +132,13 @@ impl Plan<'_> {
         // The voters that are away may be the only ones that have been given a larger number.
         let is_member = |voter: &VotingMember| members.iter().any(|it| it.voter == voter.voter);
         let may_shrink = self.current.voters().all(is_member);
+        let directories = members.iter().filter(|it| it.is_durable).count();
         match sizes.into_iter().max() {
             Some(largest @ 1..) if may_shrink || largest > self.current.cluster_size => largest,
+            // Mutation: `directories >= REMEMBERED_SIZE` → `directories > 99` fails `ordinary_outages`.
+            Some(0) if directories >= REMEMBERED_SIZE => {
+                self.current.cluster_size.max(REMEMBERED_SIZE)
+            }
             _ => self.current.cluster_size,
         }
     }
@@ -139,6 +147,7 @@ impl Plan<'_> {
     fn standbys(&self, next: &Configuration) -> Vec<VotingMember> {
         let may_keep_vote = |voter: &&VotingMember| {
             voter.is_durable
+                && !voter.is_retiring
                 && next.member(voter.voter).is_none()
                 && self.exit_status(voter) != Some(ExitStatus::Declared)
         };
@@ -234,10 +243,12 @@ impl Plan<'_> {
         // configuration after they exit. Any majority of them can then start the cluster again.
         let is_shutting_down = self.reports.iter().all(|report| report.sender.is_leaving);
         match self.exit_status(member) {
-            Some(ExitStatus::Lost | ExitStatus::Declared) => None,
+            Some(ExitStatus::Lost | ExitStatus::Declared | ExitStatus::Outlived) => None,
             Some(ExitStatus::Exited) if !is_shutting_down => None,
             Some(ExitStatus::Exited) | None => Some(VotingMember {
                 is_leaving: member.is_leaving || reported.is_some_and(|sender| sender.is_leaving),
+                is_retiring: member.is_retiring
+                    || reported.is_some_and(|sender| sender.is_retiring),
                 ..member.clone()
             }),
         }
@@ -331,9 +342,9 @@ impl Plan<'_> {
         let (id, voters) = (self.current.id, self.current.voters());
         let declared = voters
             .clone()
-            .filter(|member| self.exit_status(member) == Some(ExitStatus::Declared));
+            .filter(|member| self.exit_status(member) >= Some(ExitStatus::Declared));
         let epoch = id.epoch + 1;
-        // A majority that was declared gone may have chosen other configurations that this node has not
+        // A majority that is gone may have chosen other configurations that this node has not
         // seen. A new era ranks above all of them, so the operator's decision wins if those members return.
         if 2 * declared.count() > voters.count() {
             ConfigurationId {

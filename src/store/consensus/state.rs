@@ -69,3 +69,12 @@ pub struct LeaseStatus {
     /// True if this node is in contact with all members, and knows of no reason for another decision.
     pub is_steady: bool,
 }
+
+impl LeaseStatus {
+    /// Returns true if this node has started the current era, and at most one other node has a vote.
+    pub(crate) fn is_founder_of_small_store(&self) -> bool {
+        let configuration = &self.configuration;
+        let founder = configuration.member(configuration.id.founder);
+        founder.is_some_and(|it| it.node == self.me) && configuration.voters().count() < 3
+    }
+}

@@ -46,6 +46,7 @@ fn to_member(member: &VotingMember) -> wire::Seat {
         node,
         member.is_durable,
         member.is_leaving,
+        member.is_retiring,
     )
 }
 
@@ -58,6 +59,7 @@ fn from_member(member: wire::Seat) -> Decoded<VotingMember> {
             .try_into()?,
         is_durable: member.is_durable.unwrap_or(false),
         is_leaving: member.is_leaving.unwrap_or(false),
+        is_retiring: member.is_retiring.unwrap_or(false),
     })
 }
 
@@ -182,6 +184,7 @@ pub(super) fn to_report(report: &Report, network: String) -> wire::Report {
         exited: with_status(ExitStatus::Exited),
         lost: with_status(ExitStatus::Lost),
         declared: with_status(ExitStatus::Declared),
+        outlived: with_status(ExitStatus::Outlived),
         served: Some(report.served_placement.iter().map(Into::into).collect()),
         grants: Some(report.grants),
         is_resting: Some(report.is_resting),
@@ -208,6 +211,7 @@ pub(super) fn from_report(report: wire::Report, network: &str) -> Decoded<Report
         with_status(report.exited, ExitStatus::Exited)?,
         with_status(report.lost, ExitStatus::Lost)?,
         with_status(report.declared, ExitStatus::Declared)?,
+        with_status(report.outlived, ExitStatus::Outlived)?,
     ];
     Ok(Report {
         sender: from_member(report.sender.ok_or("the report does not name its sender")?)?,

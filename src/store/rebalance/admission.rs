@@ -124,9 +124,9 @@ impl Rebalance {
     /// A node that has already adopted a list never starts a new list. It may have helped to admit another
     /// member with the adopted list, and the cluster would then have two different lists.
     fn is_to_start_store(&self) -> bool {
-        // For a brand-new node without a cluster size, the caller decides, by calling `bootstrap`.
+        // For a brand-new node that may start a store alone, the caller decides, by calling `bootstrap`.
         let knows_a_cluster =
-            self.participants.have_met || self.saved().is_some() || self.cluster_size > 0;
+            self.participants.have_met || self.saved().is_some() || self.required_size() > 0;
         self.has_joined && knows_a_cluster && self.is_first_without_list()
     }
 

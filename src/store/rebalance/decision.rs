@@ -2,10 +2,11 @@
 //!
 //! The rebalance, the errors for clients, the log and `storestatus` all go by this decision. The first row that
 //! applies counts. A restore waits for no member that is declared gone, and with `--force-bootstrap` for none at all.
-//! An empty node has nothing to restore, so that option does not end its wait in the second row.
+//! An empty node has nothing to restore, so that option does not end its wait in the third row.
 //!
 //! | the node | and | standing |
 //! |---|---|---|
+//! | has founded a second store | | wait for an operator |
 //! | has stored keys in reserve | the members have described their store | as in [`verdict`](super::verdict) |
 //! | is empty or outdated, like all its peers | one of them knows who has the writes | wait for those members |
 //! | has no majority | | wait for the unreachable members |
@@ -62,6 +63,9 @@ impl Holders<'_> {
 
 impl Facts<'_> {
     pub(super) fn standing(&self) -> Standing {
+        if self.is_second_store {
+            return wait(Reason::SecondStore, []);
+        }
         if let Some(verdict) = self.verdict() {
             return verdict;
         }
@@ -150,7 +154,7 @@ impl Facts<'_> {
         Standing::Start
     }
 
-    /// Returns the cluster size, or 0.
+    /// Returns the cluster size or the number of founders, or 0.
     fn size(&self) -> usize {
         let sizes = self.statuses().map(|node| node.cluster_size);
         sizes.max().unwrap_or(0)

@@ -76,6 +76,12 @@ impl Rebalance {
         }
     }
 
+    /// Records that this node's store was founded by mistake. The node refuses all requests from now on.
+    pub(crate) fn on_second_store(&mut self) {
+        self.routing.is_second_store = true;
+        self.advance();
+    }
+
     pub(crate) fn on_lineage_saved(&mut self, lineage: Arc<Lineage>) {
         self.record.saved = Some(lineage);
         self.publish_recorded_writes();
@@ -183,6 +189,7 @@ impl Rebalance {
         if authority.vote.is_some() {
             // Under consensus, a lease decides whether this node may serve. Confirmations are not needed.
             self.routing.reconfirmed_by = None;
+            self.set_founders(0);
         }
         if self.authority != authority {
             self.changes += 1;

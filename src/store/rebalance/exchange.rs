@@ -77,6 +77,10 @@ impl Rebalance {
             confirmed.insert(status.sender.clone());
         }
         self.participants.have_given_up |= asked_at.is_some() && status.is_receiver_gone;
+        // The peer has a store and is no fellow founder, so there is nothing to found.
+        if status.holds_store && (status.cluster_size == 0 || status.recovered.is_some()) {
+            self.set_founders(0);
+        }
         if status.recurrences > self.recurrences {
             self.recurrences = status.recurrences;
             self.end_term();

@@ -62,7 +62,7 @@ impl Facts<'_> {
     fn unseen_store(&self) -> Option<Gap> {
         // The founders of a store with a cluster size may have met for long, and have seen other empty nodes leave.
         let is_founding =
-            self.cluster_size > 0 && self.lineages().all(|(_, it)| it.foundings.is_empty());
+            self.required_size() > 0 && self.lineages().all(|(_, it)| it.foundings.is_empty());
         if self.is_store_held() || is_founding {
             return None;
         }

@@ -10,6 +10,8 @@
 //! The offered keys are vetted first, so it does not matter how long the node was away. All other entries give way
 //! to the cluster's state, which includes the absence of a key. That needs a [`verdict`](super::verdict).
 
+use std::cmp::{Ordering, Reverse};
+
 use super::disk::DiskState;
 use super::facts::Facts;
 use super::progress::{RebalanceStatus, Role};
@@ -73,6 +75,26 @@ impl Facts<'_> {
             ..Evidence::default()
         };
         !disk.is_forced && disk.contents.verdict(&evidence) == Standing::Refuse(Doubt::OtherStore)
+    }
+
+    /// If the sender of `status` belongs to a store that was founded apart from this node's, compares the two. The
+    /// smaller store ranks lower, or else the one whose members started later. Clocks alone must not decide, because
+    /// a machine that has lost its disk may have lost its time too.
+    pub fn compare_stores(&self, status: &RebalanceStatus) -> Option<Ordering> {
+        let (own, theirs) = (&self.record.lineage, status.report.lineage.as_ref()?);
+        // `--force-bootstrap` merges two stores on purpose.
+        let is_forced = self.own.is_forced || status.is_forced;
+        if is_forced || own.is_related_to(theirs) || own.is_of_same_store(theirs) {
+            return None;
+        }
+        let rank = |lineage: &Lineage| {
+            let members = &lineage.base.as_ref()?.members;
+            Some((
+                members.len(),
+                Reverse(members.iter().map(|it| it.generation).min()),
+            ))
+        };
+        Some(rank(own)?.cmp(&rank(theirs)?))
     }
 
     /// Returns the directory if it has keys in reserve, and this node can tell what the cluster lacks.

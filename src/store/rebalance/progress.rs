@@ -60,7 +60,7 @@ pub struct RebalanceStatus {
     pub synced_as: Vec<ProcessId>,
     /// The sender's count of [recurrences](super::exchange).
     pub(crate) recurrences: i64,
-    /// The sender's `--cluster-size`, or 0.
+    /// The sender's [required size](super::Routing::required_size).
     pub(crate) cluster_size: usize,
     pub(crate) report: LineageReport,
 }

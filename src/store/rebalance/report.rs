@@ -42,7 +42,7 @@ impl Rebalance {
             holds_store: self.holds_store(),
             synced_as: self.record.synced_as.clone(),
             recurrences: self.recurrences,
-            cluster_size: self.cluster_size,
+            cluster_size: self.required_size(),
             report: self.report_for(receiver),
         }
     }

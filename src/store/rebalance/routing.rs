@@ -84,6 +84,10 @@ pub struct Routing {
     pub(crate) declared_gone: Vec<ProcessId>,
     /// This node's `--cluster-size`, or 0.
     pub(crate) cluster_size: usize,
+    /// The number of peers together with which this node would found a store. It is 0 once a store is known to exist.
+    pub(super) founders: usize,
+    /// Whether this node has found that its store was founded by mistake, beside another one.
+    pub(crate) is_second_store: bool,
     /// Counts the writes that start with this snapshot. Installing a placement creates a new counter.
     pub(super) write_counter: Arc<WriteCounter>,
     /// Assigns sequence numbers to the writes that this process coordinates.
@@ -119,6 +123,8 @@ impl Routing {
             authority: Authority::default(),
             declared_gone: Vec::new(),
             cluster_size: 0,
+            founders: 0,
+            is_second_store: false,
             write_counter: Arc::default(),
         }
     }
@@ -157,6 +163,11 @@ impl Routing {
     /// Returns the replication factor, or None if this node does not know it yet.
     pub fn replicas(&self) -> Option<usize> {
         self.replicas
+    }
+
+    /// Returns the number of nodes that this node needs to start a store, or 0 if it may start one alone.
+    pub(crate) fn required_size(&self) -> usize {
+        self.cluster_size.max(self.founders)
     }
 
     /// Returns true if a write with this version is from the current term. A replay or an expiry may not be.

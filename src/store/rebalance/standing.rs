@@ -54,6 +54,7 @@ pub(crate) struct Wait {
 /// The node refuses all requests, but with `Keys` only some. [`decision`](super::decision) has the conditions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Reason {
+    SecondStore,
     Outdated,
     Majority,
     Keys,
@@ -68,7 +69,10 @@ impl Reason {
     /// Returns true if the store has yet to start. A node that has only just started can be wrong about that, because
     /// the running members may not have answered yet.
     pub fn precedes_start(self) -> bool {
-        !matches!(self, Reason::Outdated | Reason::Majority | Reason::Keys)
+        !matches!(
+            self,
+            Reason::SecondStore | Reason::Outdated | Reason::Majority | Reason::Keys
+        )
     }
 }
 
@@ -76,6 +80,11 @@ impl fmt::Display for Wait {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (names, waits_for) = (names(&self.members), waits_for(&self.members));
         match self.reason {
+            Reason::SecondStore => f.write_str(
+                "this node belongs to a second store, which was founded while the first one was out of reach, and has \
+                 stopped serving; save its keys with storedump --local, stop it, move its data directory aside if it \
+                 has one, and start it with -h and a member of the first store",
+            ),
             Reason::Outdated => write!(
                 f,
                 "this node has missed writes while it was out of service, and no running member has them; start \
@@ -111,7 +120,8 @@ impl fmt::Display for Wait {
             ),
             Reason::Nodes { present, size } => write!(
                 f,
-                "the store has {present} of the {size} nodes of its --cluster-size; start {} with the same peers",
+                "the store has {present} of the {size} nodes in its list of peers or --cluster-size; start {} with the \
+                 same peers",
                 counted(size - present, "more node")
             ),
         }

@@ -115,6 +115,14 @@ impl Rebalance {
         self.changes += 1;
     }
 
+    /// Sets the number of nodes that must have met before this node founds a store.
+    pub(crate) fn set_founders(&mut self, count: usize) {
+        if self.founders != count {
+            self.routing.founders = count;
+            self.changes += 1;
+        }
+    }
+
     /// Returns a snapshot of the part of the state that requests use.
     pub fn routing(&self) -> Routing {
         self.routing.clone()

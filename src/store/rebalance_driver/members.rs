@@ -14,7 +14,7 @@ use crate::store::cluster::peers::Peers;
 use crate::store::cluster::view::View;
 use crate::store::consensus::{Host, LeaseStatus, LocalView};
 use crate::store::rebalance::{
-    Authority, Liveness, MemberSnapshot, Reason, Rebalance, Routing, VoteResult,
+    Authority, Liveness, MemberSnapshot, Reason, Rebalance, Role, Routing, VoteResult,
 };
 
 /// Applies membership changes to the rebalance. Threads share one instance.
@@ -98,6 +98,19 @@ impl Members {
         }
     }
 
+    /// Stops serving if a member of another cluster has called, and this node has founded its own store by mistake.
+    ///
+    /// That cannot be so once the store has three voters. They must not stop merely because one of them has got an
+    /// address that another cluster still remembers.
+    pub fn check_foreign_caller(&self) {
+        if let Some(caller) = self.view.node.take_foreign_caller()
+            && let Some(status) = self.view.agreement.lease_status()
+            && status.is_founder_of_small_store()
+        {
+            self.view.is_rival(&caller);
+        }
+    }
+
     /// Stops serving if this node has been isolated, and applies the members from gossip if they have
     /// changed.
     fn follow_gossip(&self, rebalance: &mut Rebalance, has_changed: bool) {
@@ -118,8 +131,18 @@ impl Members {
 }
 
 impl Host for Members {
-    fn local_view(&self) -> LocalView {
-        local_view(&self.view, &self.view.routing())
+    fn local_view(&self) -> Option<LocalView> {
+        let routing = self.view.routing();
+        if routing.is_second_store {
+            return None;
+        }
+        Some(local_view(&self.view, &routing))
+    }
+
+    fn is_rival(&self, peer: &Location) -> bool {
+        // A node that has restarted serves nothing yet, and its directory gets a verdict instead.
+        let is_witness = self.view.rebalance().role() == Role::Witness;
+        is_witness && self.view.is_rival(peer)
     }
 
     fn check_store_of(&self, peer: &Location) -> Result<(), Error> {

@@ -66,6 +66,7 @@ impl StatusExchange {
         let mut polled_at = Instant::now();
         while self.view.wait_until_in_service() {
             let changes = self.view.changes();
+            self.members.check_foreign_caller();
             self.members.update_rebalance();
             let rebalance = self.view.rebalance();
             let placement_id = rebalance.current().id();
@@ -191,8 +192,8 @@ impl StatusExchange {
             );
             self.members.update_rebalance();
         }
-        // A store with a cluster size gets its id with its first list. This node must have the id before the list.
-        let is_sized = routing.cluster_size.max(status.cluster_size) > 0;
+        // A store that several nodes found together gets its id with its first list. This node must have the id before the list.
+        let is_sized = routing.required_size().max(status.cluster_size) > 0;
         if is_sized
             && history.is_some()
             && !self.view.node.network().contains('/')

@@ -704,6 +704,11 @@ impl StoreSyncHandler for StoreHandler {
         self.clearance.forget_directories()
     }
 
+    fn handle_retire(&self) -> thrift::Result<()> {
+        let retired = self.consensus.retire();
+        retired.map_err(|why| refused(&format!("this node cannot retire: {why}")))
+    }
+
     fn handle_held_copy(&self, key: Vec<u8>) -> thrift::Result<wire::HeldCopy> {
         check_read(&key).map_err(String::from)?;
         let mut held = self.storage.table.look_up(Key::new(&key));

@@ -87,6 +87,10 @@ impl BaseHandler for StoreHandler {
         service_chain(&["put"])
     }
 
+    fn local_methods(&self) -> Vec<String> {
+        service_chain(&["retire"])
+    }
+
     fn member_methods(&self) -> Vec<String> {
         service_chain(&[
             "replicate",
@@ -149,8 +153,8 @@ impl LocatorHandler for StoreHandler {
         // Mutation: `stats.cluster_size > Some(1)` → `false` fails `rules_out_nodes`.
         if stats.cluster_size > Some(1) && !self.storage.disk().is_durable() {
             return Err(Error::Usage(format!(
-                "cannot join {peer}: its cluster has a --cluster-size, so every member needs a data directory. Start \
-                 this node with --data DIR"
+                "cannot join {peer}: its cluster keeps its keys on disk, so every member needs a data directory. \
+                 Start this node with --data DIR"
             )));
         }
         let replicas = stats.replicas.map(|replicas| replicas as usize);
@@ -189,7 +193,7 @@ impl LocatorHandler for StoreHandler {
             self.members.update_rebalance();
         }
         let is_new = bootstrapped && !self.restart.is_returning();
-        if is_new && self.view.routing().cluster_size == 0 {
+        if is_new && self.view.routing().required_size() == 0 {
             self.restart.bootstrap();
         }
         self.consensus

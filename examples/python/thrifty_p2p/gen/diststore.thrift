@@ -842,7 +842,7 @@ struct RebalanceStatus {
      * value and restarts its phases.
      */
     24: optional i64 recurrences,
-    /** The sender's `--cluster-size`, or 0. */
+    /** The number of nodes that the sender needs to found or restore a store, or 0. */
     25: optional i32 cluster_size,
 }
 
@@ -975,6 +975,8 @@ struct Seat {
     3: bool is_durable,
     /** True if the member is leaving. It still votes, but is not in the placement. */
     4: bool is_leaving,
+    /** True if the member is leaving for good, and keeps no vote. */
+    5: optional bool is_retiring,
 }
 
 /** The id of a configuration. Ids are ordered field by field, with `founder` compared as unsigned. */
@@ -1068,6 +1070,8 @@ struct Report {
     20: optional i32 protocol,
     /** The sender's `--cluster-size`, or 0. */
     21: optional i32 cluster_size,
+    /** A majority of the voters that were lost while another member still held a lease. */
+    22: optional list<NodeId> outlived,
 }
 
 /** The contents of the file `promises` in a data directory. */
@@ -1247,6 +1251,11 @@ service Store extends locator.Locator {
      * operator promises that their holders will not return. The node refuses unless it is settled.
      */
     void forget_directories() throws (1: Refused refused),
+    /**
+     * Makes the node hand over its keys, give up its vote and exit. It refuses unless the other members can go on
+     * without it. Like `die`, this needs TLS or a caller on the node's own host.
+     */
+    void retire() throws (1: Refused refused),
 
     /* ---------- Part 3: methods that nodes call on each other ---------- */
 

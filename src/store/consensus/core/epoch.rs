@@ -130,7 +130,7 @@ impl Core {
             // Only members propose. But if an operator has declared all of them gone, nobody is left to do so,
             // and the remaining node with the smallest voter id decides alone.
             let is_declared = |member: &VotingMember| {
-                self.exit_statuses.get(&member.node) == Some(&ExitStatus::Declared)
+                self.exit_statuses.get(&member.node) >= Some(&ExitStatus::Declared)
             };
             let are_all_gone = current.members.iter().all(is_declared);
             // A node that lacks this configuration counts too, because it would also decide as soon as it got it.

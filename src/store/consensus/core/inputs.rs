@@ -35,6 +35,7 @@ impl Core {
             }
         }
         self.note_exits(&view);
+        self.note_lost_majority(now);
         self.peers.prune(now, &self.configuration);
         self.view = view;
         self.note_contact(now);
@@ -120,6 +121,32 @@ impl Core {
         self.advance(now, random);
     }
 
+    /// Makes this node give up its vote when it leaves, which it must do next. An error says why the other members
+    /// could not take over its keys.
+    pub fn retire(&mut self, now: u64) -> Result<(), &'static str> {
+        let placement = self.configuration.placement();
+        if !placement.contains(&self.me.node) || !self.is_steady(now) {
+            return Err(
+                "the members are changing or out of reach; try again when the store has settled",
+            );
+        }
+        let remaining = placement.len() - 1;
+        if remaining == 0 {
+            return Err("no other member could take over its keys");
+        }
+        if self
+            .configuration
+            .with_retirement_of(self.me.voter)
+            .is_too_few(remaining)
+        {
+            return Err(
+                "too few members would remain for a majority; first start the nodes that are away, or declare them gone",
+            );
+        }
+        self.me.is_retiring = true;
+        Ok(())
+    }
+
     /// Gives up the lease because this process is about to exit. From here on the node only votes, so that
     /// the other members still have a quorum with which to remove it.
     pub fn say_goodbye(&mut self) {
@@ -142,6 +169,24 @@ impl Core {
             let process = (member.node.location.clone(), report.gossip_generation);
             if report.sender.node == member.node && view.exited.contains(&process) {
                 record_exit(&mut self.exit_statuses, member, member.status_after_exit());
+            }
+        }
+    }
+
+    /// Marks a majority of the voters as outlived, if they are lost while this node still holds its lease.
+    fn note_lost_majority(&mut self, now: u64) {
+        // A member that has announced its exit goes on voting until it is removed.
+        let has_crashed = |member: &&VotingMember| {
+            let report = self.peers.report_of(member.voter);
+            self.exit_statuses.get(&member.node) == Some(&ExitStatus::Lost)
+                && !report.is_some_and(|it| it.is_exiting)
+        };
+        let crashed = Vec::from_iter(self.configuration.voters().filter(has_crashed));
+        // Without a lease, this node may have been removed and have missed writes. Others may even be serving them.
+        // Mutation: `now < self.lease_until` → `now > 0` fails `slept_through`.
+        if 2 * crashed.len() > self.configuration.voters().count() && now < self.lease_until {
+            for member in crashed {
+                record_exit(&mut self.exit_statuses, member, ExitStatus::Outlived);
             }
         }
     }

@@ -420,6 +420,14 @@ class Iface(thrifty_p2p.gen.locator.Locator.Iface):
         """
         pass
 
+    def retire(self):
+        """
+        Makes the node hand over its keys, give up its vote and exit. It refuses unless the other members can go on
+        without it. Like `die`, this needs TLS or a caller on the node's own host.
+
+        """
+        pass
+
     def replicate(self, primary, copies, placement_id, finished):
         """
         Stores writes at a replica. `placement_id` is the primary's current placement. All writes of the
@@ -1950,6 +1958,37 @@ class Client(thrifty_p2p.gen.locator.Locator.Client, Iface):
             raise result.refused
         return
 
+    def retire(self):
+        """
+        Makes the node hand over its keys, give up its vote and exit. It refuses unless the other members can go on
+        without it. Like `die`, this needs TLS or a caller on the node's own host.
+
+        """
+        self.send_retire()
+        self.recv_retire()
+
+    def send_retire(self):
+        self._oprot.writeMessageBegin('retire', TMessageType.CALL, self._seqid)
+        args = retire_args()
+        args.write(self._oprot)
+        self._oprot.writeMessageEnd()
+        self._oprot.trans.flush()
+
+    def recv_retire(self):
+        iprot = self._iprot
+        (fname, mtype, rseqid) = iprot.readMessageBegin()
+        if mtype == TMessageType.EXCEPTION:
+            x = TApplicationException()
+            x.read(iprot)
+            iprot.readMessageEnd()
+            raise x
+        result = retire_result()
+        result.read(iprot)
+        iprot.readMessageEnd()
+        if result.refused is not None:
+            raise result.refused
+        return
+
     def replicate(self, primary, copies, placement_id, finished):
         """
         Stores writes at a replica. `placement_id` is the primary's current placement. All writes of the
@@ -2912,6 +2951,7 @@ class Processor(thrifty_p2p.gen.locator.Locator.Processor, Iface, TProcessor):
         self._processMap["stats"] = Processor.process_stats
         self._processMap["held_copy"] = Processor.process_held_copy
         self._processMap["forget_directories"] = Processor.process_forget_directories
+        self._processMap["retire"] = Processor.process_retire
         self._processMap["replicate"] = Processor.process_replicate
         self._processMap["wait_until_finished"] = Processor.process_wait_until_finished
         self._processMap["recall_writes"] = Processor.process_recall_writes
@@ -3762,6 +3802,32 @@ class Processor(thrifty_p2p.gen.locator.Locator.Processor, Iface, TProcessor):
             msg_type = TMessageType.EXCEPTION
             result = TApplicationException(TApplicationException.INTERNAL_ERROR, 'Internal error')
         oprot.writeMessageBegin("forget_directories", msg_type, seqid)
+        result.write(oprot)
+        oprot.writeMessageEnd()
+        oprot.trans.flush()
+
+    def process_retire(self, seqid, iprot, oprot):
+        args = retire_args()
+        args.read(iprot)
+        iprot.readMessageEnd()
+        result = retire_result()
+        try:
+            self._handler.retire()
+            msg_type = TMessageType.REPLY
+        except TTransport.TTransportException:
+            raise
+        except Refused as refused:
+            msg_type = TMessageType.REPLY
+            result.refused = refused
+        except TApplicationException as ex:
+            logging.exception('TApplication exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = ex
+        except Exception:
+            logging.exception('Unexpected exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = TApplicationException(TApplicationException.INTERNAL_ERROR, 'Internal error')
+        oprot.writeMessageBegin("retire", msg_type, seqid)
         result.write(oprot)
         oprot.writeMessageEnd()
         oprot.trans.flush()
@@ -5947,6 +6013,39 @@ class forget_directories_result(TBase):
         self.refused = refused
 all_structs.append(forget_directories_result)
 forget_directories_result.thrift_spec = (
+    None,  # 0
+    (1, TType.STRUCT, 'refused', [Refused, None], None, ),  # 1
+)
+
+
+class retire_args(TBase):
+    thrift_spec = None
+
+    __slots__ = (
+    )
+
+all_structs.append(retire_args)
+retire_args.thrift_spec = (
+)
+
+
+class retire_result(TBase):
+    """
+    Attributes:
+     - refused
+
+    """
+    thrift_spec = None
+
+    __slots__ = (
+        'refused',
+    )
+
+
+    def __init__(self, refused = None,):
+        self.refused = refused
+all_structs.append(retire_result)
+retire_result.thrift_spec = (
     None,  # 0
     (1, TType.STRUCT, 'refused', [Refused, None], None, ),  # 1
 )

@@ -1686,7 +1686,7 @@ class RebalanceStatus(TBase):
      - report
      - recurrences: A logical clock that advances when an earlier placement returns. A receiver whose clock is behind adopts this
     value and restarts its phases.
-     - cluster_size: The sender's `--cluster-size`, or 0.
+     - cluster_size: The number of nodes that the sender needs to found or restore a store, or 0.
 
     """
     thrift_spec = None
@@ -2047,6 +2047,7 @@ class Seat(TBase):
      - node
      - is_durable
      - is_leaving: True if the member is leaving. It still votes, but is not in the placement.
+     - is_retiring: True if the member is leaving for good, and keeps no vote.
 
     """
     thrift_spec = None
@@ -2056,14 +2057,16 @@ class Seat(TBase):
         'node',
         'is_durable',
         'is_leaving',
+        'is_retiring',
     )
 
 
-    def __init__(self, voter = None, node = None, is_durable = None, is_leaving = None,):
+    def __init__(self, voter = None, node = None, is_durable = None, is_leaving = None, is_retiring = None,):
         self.voter = voter
         self.node = node
         self.is_durable = is_durable
         self.is_leaving = is_leaving
+        self.is_retiring = is_retiring
 
 
 class Stamp(TBase):
@@ -2227,6 +2230,7 @@ class Report(TBase):
      - holds_store: True if the sender does not use consensus, and has keys of the store and enough members to serve them.
      - protocol: As in `locator.Gossip`.
      - cluster_size: The sender's `--cluster-size`, or 0.
+     - outlived: A majority of the voters that were lost while another member still held a lease.
 
     """
     thrift_spec = None
@@ -2253,10 +2257,11 @@ class Report(TBase):
         'holds_store',
         'protocol',
         'cluster_size',
+        'outlived',
     )
 
 
-    def __init__(self, network = None, sender = None, gossip_generation = None, is_goodbye = None, stamp = None, configuration = None, vote = None, vote_counts = None, unheard = None, exited = None, lost = None, declared = None, served = None, grants = None, is_resting = None, relayed = None, grants_covered = None, is_out_of_service = None, holds_store = None, protocol = None, cluster_size = None,):
+    def __init__(self, network = None, sender = None, gossip_generation = None, is_goodbye = None, stamp = None, configuration = None, vote = None, vote_counts = None, unheard = None, exited = None, lost = None, declared = None, served = None, grants = None, is_resting = None, relayed = None, grants_covered = None, is_out_of_service = None, holds_store = None, protocol = None, cluster_size = None, outlived = None,):
         self.network = network
         self.sender = sender
         self.gossip_generation = gossip_generation
@@ -2278,6 +2283,7 @@ class Report(TBase):
         self.holds_store = holds_store
         self.protocol = protocol
         self.cluster_size = cluster_size
+        self.outlived = outlived
 
 
 class Promises(TBase):
@@ -2854,6 +2860,7 @@ Seat.thrift_spec = (
     (2, TType.STRUCT, 'node', [NodeId, None], None, ),  # 2
     (3, TType.BOOL, 'is_durable', None, None, ),  # 3
     (4, TType.BOOL, 'is_leaving', None, None, ),  # 4
+    (5, TType.BOOL, 'is_retiring', None, None, ),  # 5
 )
 all_structs.append(Stamp)
 Stamp.thrift_spec = (
@@ -2917,6 +2924,7 @@ Report.thrift_spec = (
     (19, TType.BOOL, 'holds_store', None, None, ),  # 19
     (20, TType.I32, 'protocol', None, None, ),  # 20
     (21, TType.I32, 'cluster_size', None, None, ),  # 21
+    (22, TType.LIST, 'outlived', (TType.STRUCT, [NodeId, None], False), None, ),  # 22
 )
 all_structs.append(Promises)
 Promises.thrift_spec = (
