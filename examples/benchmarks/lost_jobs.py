@@ -54,7 +54,7 @@ class Machine(Host):
 
 
 def install_store(machine: Machine, first: Machine, commands: Path) -> None:
-    options = f"--advertise {machine.address} --port {THRIFT} --on-split stop --cluster-size 3"
+    options = f"--advertise {machine.address} --port {THRIFT} --cluster-size 3"
     options += f" --redis {machine.address}:{REDIS} --redis-unprotected"
     options += f" --redis-sentinel jobs --redis-sentinel-port {SENTINEL}"
     options += " --bootstrap" if machine is first else f" --host {first.address}:{THRIFT} --wait-for-peers"

@@ -155,7 +155,7 @@ def cases() -> list[tuple[str, str, Side, Side]]:
     ]:
         rows.append((name, "Valkey, `WAIT 2`", Side(store(3), ours), Side(valkey(3), theirs)))
 
-    durable = ["--data=data", "--on-split=stop"]
+    durable = ["--data=data"]
     synced = store(3, *durable)
     always = valkey(3, "--appendonly", "yes", "--appendfsync", "always")
     rows.append(("`SET`, synced", "Valkey, `appendfsync always`", Side(synced, sets), Side(always, sets)))

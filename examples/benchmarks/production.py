@@ -46,7 +46,7 @@ def operator() -> ssl.SSLContext:
 
 
 def start_secure_store(stack: ExitStack, commands: Path) -> list[Server]:
-    options = ["--on-split=stop", "--data=data", f"--users={path('users')}"]
+    options = ["--data=data", f"--users={path('users')}"]
     options += tls_options(path(), "node")
     return start_store(stack, commands, 3, *options, tls=operator())
 

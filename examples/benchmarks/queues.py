@@ -50,7 +50,7 @@ def selected(options: argparse.Namespace, *choices: Iterable[str]) -> list[tuple
 def start(stack: ExitStack, commands: Path, system: str, durability: str) -> list[Server]:
     if system == "Store":
         synced = ["--data", "data"] if durability == "synced" else []
-        return start_store(stack, commands, 3, "--on-split", "stop", *synced)
+        return start_store(stack, commands, 3, *synced)
     synced = ["--appendonly", "yes", "--appendfsync", "always"] if durability == "synced" else []
     return start_redis(stack, 3, "--maxclients", "20000", *synced)
 

@@ -100,7 +100,7 @@ def main() -> None:
     options = choices.parse_args()
     with ExitStack() as stack:
         disk = ["--data", "data"] if options.data else []
-        node = start_store(stack, options.commands, 3, "--on-split", "stop", *disk)[0]
+        node = start_store(stack, options.commands, 3, *disk)[0]
         storework = [str(options.commands / "storework"), "-h", node.thrift]
         if options.measure == "balance":
             balance(storework, options.rounds)

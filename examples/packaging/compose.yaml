@@ -21,7 +21,6 @@ x-node: &node
     - storeserver
     - --data=/data
     - --wait-for-peers
-    - --on-split=stop
     - --cluster-size=3
     - --max-memory=512mb
     - --http=9980

@@ -95,7 +95,6 @@ spec:
           image: registry.example.com/thrifty-p2p
           args:
             - --wait-for-peers
-            - --on-split=stop
             - --cluster-size=3
             - --users=/etc/store/users
             # If your pods have IPv6 addresses, write [::] for 0.0.0.0.

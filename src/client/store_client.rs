@@ -164,7 +164,7 @@ impl StoreClient {
     ///
     /// # Errors
     /// Fails if no node can be reached, or if the node refuses the call. A node refuses if a member does not
-    /// reply, or if some keys may be on the other side of a network partition.
+    /// reply, or if some keys may exist only on lost members.
     pub fn list(&self, prefix: &[u8], cursor: &[u8], limit: usize) -> Result<KeyPage, Error> {
         let limit = i32::try_from(limit).unwrap_or(i32::MAX);
         self.at_any(|node| {

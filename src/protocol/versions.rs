@@ -339,7 +339,7 @@ pub fn rollback_of(version: i64) -> i64 {
 }
 
 /// Returns the version for a write that only says something about the entry with `version`, such as that it has
-/// expired. It ranks below every write that a client makes later, on any side of a network partition.
+/// expired. It ranks below every write that a client makes later.
 ///
 /// The result has the next higher writer number. If another process happens to have that number, it can
 /// assign the same version, but only in the sixteenth of a millisecond in which `version` was assigned.

@@ -59,6 +59,7 @@ macro_rules! later_store_methods {
             handle_stats(bool) -> diststore::NodeStats;
             handle_held_copy(Vec<u8>) -> diststore::HeldCopy;
             handle_forget_directories() -> ();
+            handle_retire() -> ();
             handle_replicate(diststore::NodeId, Vec<diststore::Copy>, i64, i64) -> diststore::ReplicateResult;
             handle_wait_until_finished(i64, i64) -> bool;
             handle_recall_writes(Vec<diststore::WriteId>) -> Vec<diststore::WriteResult>;

@@ -105,10 +105,6 @@ impl Cluster {
         self.options.contains("--redis")
     }
 
-    pub fn stops_on_split(&self) -> bool {
-        self.options.contains("--on-split stop")
-    }
-
     /// The hosts whose node has not ended.
     pub fn running(&self) -> Vec<Host> {
         let hosts = self.nodes.keys().copied();
@@ -290,6 +286,11 @@ impl Cluster {
         info!("replaces the disk of .{host}");
         self.rows.insert(host, Arc::default());
         let _ = fs::remove_dir_all(directory(host));
+    }
+
+    /// Leaves the directory of a host without a running node as a release without consensus would.
+    pub fn forget_votes(&self, host: Host) {
+        fs::remove_file(directory(host).join("promises")).unwrap();
     }
 
     /// Moves the disk of a host without a running node to a new host.

@@ -35,7 +35,6 @@ pub struct Judge(Mutex<Records>);
 struct Records {
     keys: BTreeMap<String, KeyRecords>,
     last_value: u64,
-    expects_partitions: bool,
 }
 
 #[derive(Default)]
@@ -86,12 +85,6 @@ impl Judge {
         let mut records = self.records();
         records.last_value += 1;
         records.last_value
-    }
-
-    /// Allows what the guide allows in a partition: a deletion also removes a value that only the other side
-    /// holds, although it reports that it found none.
-    pub fn expect_partitions(&self) {
-        self.records().expects_partitions = true;
     }
 
     pub fn keys(&self) -> Vec<String> {
@@ -270,7 +263,7 @@ impl Judge {
     pub fn delete(&self, client: &StoreClient, key: &str) -> Result<bool, Error> {
         let (start, result) = (now(), client.delete(key.as_bytes()));
         let done = |existed: &bool| {
-            Some(if *existed || self.records().expects_partitions {
+            Some(if *existed {
                 Kind::Delete
             } else {
                 Kind::Read(None)

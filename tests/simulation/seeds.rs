@@ -46,7 +46,7 @@ pub fn chosen(scenario: &str, count: u64) -> Vec<u64> {
     } else if is_long_run() {
         (0..count - 1).chain([FAR + count - 1]).collect()
     } else {
-        // With seed 0 throughout, most scenarios would take the same `--on-split` mode.
+        // With seed 0 throughout, most scenarios would take only their first case.
         vec![scenario.len() as u64 % count]
     }
 }

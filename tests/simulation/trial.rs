@@ -23,14 +23,9 @@ pub const WITHDRAWAL: &str = "this node is out of service";
 /// What it logs when its probation ends.
 pub const RETURN: &str = "this node is returning to service";
 
-pub const MODES: [&str; 2] = ["--on-split continue", "--on-split stop"];
-
-/// Runs a scenario in each `--on-split` mode. Its arguments are that option and a number of nodes.
-pub fn in_both_modes(scenario: impl FnOnce(&str, Host)) {
-    simulate_seeds(amount(2, 6), |seed| {
-        let mode = MODES[seed as usize % 2];
-        scenario(mode, [3, 5, 4][seed as usize / 2 % 3]);
-    });
+/// Runs a scenario with clusters of several sizes. Its argument is the number of nodes.
+pub fn at_each_size(scenario: impl FnOnce(Host)) {
+    simulate_seeds(amount(1, 3), |seed| scenario([3, 5, 4][seed as usize % 3]));
 }
 
 /// Returns the sorted members on the ring of a node.

@@ -64,7 +64,7 @@ impl Fetcher {
     ///
     /// # Errors
     /// Fails if this node may not serve clients, if no replica answers in time, if an expired value cannot be
-    /// deleted in time, or if the key is not found and may exist on the other side of a network partition.
+    /// deleted in time, or if the key is not found and may exist on a lost member.
     pub fn fetch_until(
         &self,
         key: &[u8],

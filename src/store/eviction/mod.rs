@@ -9,7 +9,7 @@
 //!
 //! The primary evicts the `victims` with ordinary replicated deletions, on the condition that their versions have not
 //! changed. Like an expiry, an eviction ranks just above the value that it removes, so it never beats what a client
-//! writes later on any side of a partition.
+//! writes later.
 //!
 //! This module calls `writing` and the parts below it.
 

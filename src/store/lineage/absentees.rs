@@ -10,7 +10,7 @@ const MAX_GONE: usize = 4 * MAX_LISTED;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Absentees {
-    /// The members that may be serving on another side, each with the number of the base in which it was lost.
+    /// The members that are out of reach, each with the number of the base in which it was lost.
     pub silent: BTreeMap<ProcessId, u64>,
     /// The members that have writes which this node lacks, because it has been out of service or has an empty disk.
     pub ahead: BTreeSet<ProcessId>,

@@ -57,7 +57,6 @@ impl Gap {
     }
 
     /// Returns true if an awaited member may hold the real entry of `key`, for which a lookup has found `entry`.
-    /// That member need not have been a replica, because keys also move on the other side of a network partition.
     pub(crate) fn hides(&self, key: Key<'_>, entry: Option<&Entry>, replicas: usize) -> bool {
         let is_leftover = |it: &Entry| written_at(it.version) < self.noticed_at - DETECTION_MS;
         // Mutation: `entry.is_none_or(is_leftover)` → `{ let _ = is_leftover; entry.is_none() }`

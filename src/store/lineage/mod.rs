@@ -27,7 +27,7 @@
 //! 3. **Record a clearance before using it.** Every member saves the time of a clearance. A node saves the time up
 //!    to which it forgets deletions before it drops their tombstones. It keeps them in a gap that awaits a member.
 //! 4. **Vet before sharing.** A node that has missed a clearance of some witness vets its values before it sends or
-//!    replays any, and before it is synced. Both sides of a partition do so.
+//!    replays any, and before it is synced.
 //! 5. **A directory offers what the cluster has not seen:** all its keys if it has recorded writes in an unseen term
 //!    or imported keys, and otherwise its keys in the cluster's gaps. The rest gives way to the cluster's state, but
 //!    only with a proof that the cluster has seen it (`rebalance::verdict`).
@@ -50,10 +50,9 @@
 //!
 //! # What cannot be decided
 //!
-//! * One side of a partition deletes a key, and the other side writes it. Only the tombstone can tell which came
-//!   later, so tombstones stay while another side may exist and they take little memory. Afterwards the value
-//!   survives, and its holder logs a warning. That includes a write that is under way when the partition begins,
-//!   and one that crosses over while the partition heals for a moment.
+//! * The cluster deletes a key, and a node that served alone writes it. That needs a wrong declaration, or a directory
+//!   from `--on-split continue`. Only the tombstone can tell which came later. Once it is gone the value survives, and
+//!   its holder logs a warning.
 //! * A directory returns with the keys of a gap that the operator had given up, and deletions have been forgotten
 //!   since. Or it returns from a partition after it was declared gone, and its terms have been folded away. The node
 //!   refuses to join, and leaves the choice to the operator.

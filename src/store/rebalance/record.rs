@@ -80,7 +80,7 @@ impl Record {
         }
     }
 
-    /// Records the members that may be serving on another side.
+    /// Records the members that are out of reach.
     pub(super) fn set_silent(&mut self, silent: &BTreeSet<ProcessId>) {
         let silent = || silent.iter().take(MAX_LISTED);
         if self.lineage.absentees.silent.keys().eq(silent()) {

@@ -8,7 +8,7 @@
 //! | has writes that one of them has not seen | remember one of its bases | merge |
 //! | has no such writes | remember one of its bases | give way |
 //! | has no values, or has never been synced | | give way |
-//! | was no side of a partition | are of its store, and have folded its terms away | give way |
+//! | has never served alone | are of its store, and have folded its terms away | give way |
 //! | is older than lineages, and shared all its keys with them | were upgraded too | give way |
 //! | is as in the two rows above, but may have served alone | | refuse |
 //! | any other | are of its store, but have never got its keys | merge |

@@ -33,8 +33,7 @@
 //! | any | `into_ticket` | The writes stay pending, and the replicas replay them. |
 //!
 //! A rollback is unsafe if another process may have written the key too, because restoring the previous
-//! value would overwrite that write. During a rebalance, another process may replay a write of the key.
-//! During a network partition, the other side may have written the key at any time. If a rollback is
+//! value would overwrite that write. During a rebalance, another process may replay a write of the key. If a rollback is
 //! unsafe, the writes continue past their deadline, and their callers are told that the outcome is unknown.
 //!
 //! # Newcomers

@@ -62,7 +62,7 @@ impl Records {
     pub fn take(&self) -> Result<OwnRecord, StoreError> {
         let routing = self.view.routing().clone();
         let coordinator = routing.me().generation;
-        // Such a record costs no message to reach, and is on the coordinator's side of a network partition.
+        // Such a record costs no message to reach.
         let is_near = |key: &[u8]| {
             let key = Key::new(key);
             routing.primary(key) == Some(routing.me()) && !routing.is_in_gap(key, None)

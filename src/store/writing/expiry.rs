@@ -9,7 +9,7 @@
 //! reads again. A background thread requests the deletion of the expired values that nobody reads.
 //!
 //! The deletion is not a client's write. Its version is just above the version of the expired value, so it never
-//! replaces a renewal or a new value from the other side of a network partition.
+//! replaces a renewal or a new value that a lost member brings back.
 //!
 //! The background thread scans the table a page at a time, so there is no index of expiry times. A value with a
 //! time to live needs only eight extra bytes, and other values need none.

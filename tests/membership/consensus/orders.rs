@@ -101,6 +101,7 @@ fn most_chosen(members: usize, ballots: usize, flaw: Option<Flaw>) -> usize {
         node: ProcessId::new(location(at), 1),
         is_durable: false,
         is_leaving: false,
+        is_retiring: false,
     };
     let configuration = Configuration {
         members: (0..members).map(member).collect(),

@@ -4,7 +4,7 @@ use thrifty_p2p::rpc::dialer::Dialer;
 use thrifty_p2p::status::store::StoreStatus;
 
 use super::sides::{DETECTION, HOUR};
-use super::tombstones::{holders, mode};
+use super::tombstones::holders;
 use crate::churn::{CACHE, forget_deletions};
 use crate::cluster::{Cluster, client, location, stats};
 use crate::judge::Judge;
@@ -23,8 +23,8 @@ pub fn assert_safe(host: Host) {
 
 #[test]
 fn a_dead_member_keeps_no_tombstones_alive_and_brings_no_deleted_key_back() {
-    simulate_seeds(2, |seed| {
-        let (mut scene, [dead, one, two]) = Scene::of(&format!("--data {CACHE} {}", mode(seed)));
+    simulate(2, || {
+        let (mut scene, [dead, one, two]) = Scene::of(&format!("--data {CACHE}"));
         scene.cut_power(dead);
         scene.delete(one);
         forget_deletions(&scene, &[&[one, two]], HOUR);
@@ -35,8 +35,8 @@ fn a_dead_member_keeps_no_tombstones_alive_and_brings_no_deleted_key_back() {
 
 #[test]
 fn a_member_that_wakes_after_it_was_declared_gone_brings_no_deleted_key_back() {
-    simulate_seeds(2, |seed| {
-        let (scene, _) = Scene::of::<3>(mode(seed));
+    simulate(2, || {
+        let (scene, _) = Scene::of::<3>("");
         // No message may wait in its sockets and tell it what has happened.
         scene.split(&[3], Link::Rejects);
         scene.stop(3);
@@ -51,8 +51,8 @@ fn a_member_that_wakes_after_it_was_declared_gone_brings_no_deleted_key_back() {
 
 #[test]
 fn a_directory_is_the_same_member_at_a_new_address_and_at_that_of_another_member() {
-    simulate_seeds(2, |seed| {
-        let (mut scene, _) = Scene::of::<3>(&format!("--data {}", mode(seed)));
+    simulate(2, || {
+        let (mut scene, _) = Scene::of::<3>("--data");
         for (from, to) in [(1, 4), (2, 1), (3, 5)] {
             scene.cut_power(from);
             sleep(up_to(8_000));
@@ -67,8 +67,8 @@ fn a_directory_is_the_same_member_at_a_new_address_and_at_that_of_another_member
 
 #[test]
 fn nodes_without_directories_can_be_replaced_again_and_again() {
-    simulate_seeds(2, |seed| {
-        let (mut scene, _) = Scene::of::<3>(mode(seed));
+    simulate(2, || {
+        let (mut scene, _) = Scene::of::<3>("");
         for host in 1..=4 {
             scene.cut_power(host);
             scene.start(host + 3);
@@ -159,9 +159,8 @@ fn a_node_that_lost_its_network_before_it_died_brings_no_deleted_key_back() {
 
 #[test]
 fn an_old_copy_of_a_directory_brings_no_deleted_key_back_in_a_restart_of_everything() {
-    simulate_seeds(2, |seed| {
-        let (mut scene, all @ [copied, one, two]) =
-            Scene::of(&format!("--data {CACHE} {}", mode(seed)));
+    simulate(2, || {
+        let (mut scene, all @ [copied, one, two]) = Scene::of(&format!("--data {CACHE}"));
         scene.copy_disk(copied, 9);
         scene.delete(one);
         client(one).put(b"later", b"").unwrap();
@@ -216,7 +215,6 @@ fn a_write_survives_that_was_replayed_and_acknowledged_on_one_side() {
 fn a_side_remembers_the_deletion_of_a_key_that_it_has_never_had() {
     simulate_seeds(2, |seed| {
         let (scene, [one, _, lone]) = Scene::of(&format!("--replicas {} {CACHE}", 2 + seed % 2));
-        scene.judge.expect_partitions();
         scene.split(&[lone], Link::Drops);
         sleep(DETECTION);
         assert!(scene.put(one));
@@ -249,9 +247,8 @@ fn the_tombstones_in_a_gap_leave_room_for_the_other_keys() {
 
 #[test]
 fn a_pending_write_is_not_replayed_after_its_key_was_deleted() {
-    simulate_seeds(2, |seed| {
-        let (mut scene, [primary, hung, other]) =
-            Scene::of(&format!("--data {CACHE} {}", mode(seed)));
+    simulate(2, || {
+        let (mut scene, [primary, hung, other]) = Scene::of(&format!("--data {CACHE}"));
         assert!(scene.put(primary));
         scene.split(&[hung], Link::Rejects);
         scene.stop(hung);
@@ -336,7 +333,6 @@ fn a_cache_evicts_the_leftover_copies_that_a_gap_hides() {
 fn a_node_with_a_pending_write_rejoins_while_two_serving_sides_merge() {
     simulate(1, || {
         let (mut scene, [primary, hung, one, two]) = Scene::of("--data --replicas 4");
-        scene.judge.expect_partitions();
         scene.spoil(&[primary], &[one, two], NO_REPLICATION);
         scene.begin(&[primary], Judge::put);
         next_call("replicate");

@@ -41,7 +41,7 @@ fn client_of(hosts: &[Host]) -> StoreClient {
 #[test]
 fn a_ring_client_leaves_a_hanging_primary_as_fast_as_the_nodes_do() {
     simulate_seeds(6, |seed| {
-        let (scene, [hangs, ..]) = Scene::of::<3>(["", "--on-split stop"][seed as usize / 3 % 2]);
+        let (scene, [hangs, ..]) = Scene::of::<3>("");
         let (ring, key) = (RingClient::connect(&location(hangs)), scene.key.as_bytes());
         let ring = ring.unwrap();
         ring.put(key, b"before").unwrap();
@@ -87,8 +87,7 @@ fn a_store_client_leaves_a_hanging_node_as_fast_as_the_nodes_do() {
 #[test]
 fn a_wait_with_a_short_timeout_leaves_a_silent_primary_as_fast_as_the_nodes_do() {
     simulate_seeds(16, |seed| {
-        let (scene, [silent, other, _]) =
-            Scene::of::<3>(["", "--on-split stop"][seed as usize / 8 % 2]);
+        let (scene, [silent, other, _]) = Scene::of::<3>("");
         let (ring, key) = (RingClient::connect(&location(silent)), scene.key.as_bytes());
         let (ring, timeout) = (ring.unwrap(), ms(100));
         ring.delete(key).unwrap();
@@ -192,7 +191,7 @@ fn a_store_client_returns_to_a_node_that_it_has_left_if_the_other_one_hangs_next
 #[test]
 fn clients_go_on_at_other_nodes_when_their_node_does_not_serve() {
     simulate(2, || {
-        let (scene, hosts @ [refuses, ..]) = Scene::of::<3>("--on-split stop");
+        let (scene, hosts @ [refuses, ..]) = Scene::of::<3>("");
         let key = scene.key.as_bytes();
         let [reader, writer] = [(); 2].map(|()| RingClient::connect(&location(refuses)).unwrap());
         scene.split(&[refuses], Drops);
@@ -210,7 +209,7 @@ fn clients_go_on_at_other_nodes_when_their_node_does_not_serve() {
 #[test]
 fn a_ring_client_goes_on_when_its_primary_stops_serving_between_two_refreshes() {
     simulate(1, || {
-        let (scene, [refuses, ..]) = Scene::of::<3>("--on-split stop");
+        let (scene, [refuses, ..]) = Scene::of::<3>("");
         let ring = RingClient::connect(&location(refuses)).unwrap();
         // The node has lost its quorum by the time that each read arrives.
         let late = DelaysCalls("fetch_many", ms(4_000));
@@ -223,7 +222,7 @@ fn a_ring_client_goes_on_when_its_primary_stops_serving_between_two_refreshes() 
 #[test]
 fn a_write_that_every_node_refuses_has_not_taken_effect() {
     simulate(1, || {
-        let cluster = Cluster::of(3, "--on-split stop");
+        let cluster = Cluster::of(3, "");
         let ring = RingClient::connect(&location(1)).unwrap();
         cluster.split(&[1], Drops);
         cluster.split(&[2], Drops);

@@ -6,7 +6,7 @@ use thrifty_p2p::client::ring::RingClient;
 use thrifty_p2p::locator::TLocatorSyncClient;
 use thrifty_p2p::protocol::placement::Key;
 
-use crate::cluster::{Cluster, call, client, location, stats};
+use crate::cluster::{Cluster, call, client, location};
 use crate::kernel::{self, Host, Link, any, eventually, ms, sleep, up_to};
 use crate::run::{simulate, simulate_seeds};
 use crate::story::has_logged;
@@ -128,29 +128,7 @@ fn a_network_is_restored_whole_if_one_clock_has_not_jumped_forward() {
 }
 
 #[test]
-fn the_later_write_of_a_split_wins_whatever_the_clocks_say_and_the_loss_is_counted() {
-    simulate(2, || {
-        let cluster = Cluster::of(3, "");
-        (1..=3).for_each(|host| cluster.set_clock(host, any_error()));
-        cluster.split(&[3], Link::Drops);
-        let (earlier, later) = any(&[(1, 3), (3, 1)]);
-        sleep(ms(20_000));
-        write(earlier, b"earlier");
-        sleep(ms(100));
-        write(later, b"later");
-        cluster.heal();
-        cluster.settle();
-        check(2, b"later");
-        assert_eq!(losses(), KEYS.len() as i64);
-    });
-}
-
-fn losses() -> i64 {
-    (1..=3).filter_map(|host| stats(host)?.superseded).sum()
-}
-
-#[test]
-fn a_machine_that_slept_has_no_old_value_and_no_loss_is_counted() {
+fn a_machine_that_slept_has_no_old_value() {
     simulate(2, || {
         let cluster = Cluster::of(3, "");
         write(1, b"old");
@@ -158,8 +136,6 @@ fn a_machine_that_slept_has_no_old_value_and_no_loss_is_counted() {
         cluster.suspend(3, ms(7_000) + up_to(3_000));
         check(3, b"new");
         cluster.settle();
-        sleep(ms(200));
-        assert_eq!(losses(), 0);
     });
 }
 

@@ -3,7 +3,7 @@
 use thrifty_p2p::rpc::dialer::Dialer;
 use thrifty_p2p::status::store::StoreStatus;
 
-use super::outages::{SIZED, STOP, follow_advice};
+use super::outages::{DATA, SIZED, UNSIZED, follow_advice};
 use super::standbys::{assert_stops, count};
 use crate::cluster::{Cluster, location};
 use crate::kernel::{Link, any, eventually, ms, sleep};
@@ -14,7 +14,7 @@ use crate::story::{eras, has_logged};
 fn a_lone_survivor_serves_once_the_members_that_it_names_are_declared_gone() {
     long_test!();
     simulate_seeds(3, |seed| {
-        let mut cluster = Cluster::of(3, [STOP, SIZED, "--data"][seed as usize % 3]);
+        let mut cluster = Cluster::of(3, [DATA, SIZED, UNSIZED][seed as usize % 3]);
         count(1, 0);
         sleep(ms(1_000));
         (1..=3).for_each(|host| cluster.cut_power(host));
@@ -34,7 +34,7 @@ fn a_lone_survivor_serves_once_the_members_that_it_names_are_declared_gone() {
 fn only_one_node_decides_after_all_members_are_declared_gone() {
     long_test!();
     simulate(12, || {
-        let mut cluster = Cluster::of(5, &format!("{STOP} --cluster-size 5 --replicas 5"));
+        let mut cluster = Cluster::of(5, &format!("{DATA} --cluster-size 5 --replicas 5"));
         count(1, 0);
         (1..=2).for_each(|host| cluster.leave(host));
         (3..=5).for_each(|host| cluster.cut_power(host));
@@ -56,7 +56,7 @@ fn only_one_node_decides_after_all_members_are_declared_gone() {
 fn a_member_can_be_declared_gone_as_soon_as_it_has_left() {
     long_test!();
     simulate(2, || {
-        let cluster = Cluster::of(5, &format!("{STOP} --cluster-size 5"));
+        let cluster = Cluster::of(5, &format!("{DATA} --cluster-size 5"));
         for host in [4, 5] {
             cluster.leave(host);
             cluster.declare_gone(host);

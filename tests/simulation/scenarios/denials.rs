@@ -12,9 +12,8 @@ use thrifty_p2p::status::store::StoreStatus;
 
 use crate::cluster::{Cluster, DIALER, client, location};
 use crate::kernel::{Host, Link, ms, sleep};
-use crate::run::simulate_seeds;
+use crate::run::{simulate, simulate_seeds};
 use crate::story::{has_logged, hosts_that_logged};
-use crate::trial::MODES;
 
 const BOTH: &[ExtendedKeyUsagePurpose] = &[ServerAuth, ClientAuth];
 const NAMED: &str = "n1 node\nn2 node\nn3 node";
@@ -35,13 +34,10 @@ fn request(name: &str) -> (CertificateParams, KeyPair) {
 }
 
 impl Site {
-    /// Starts three nodes. Four seeds cover both modes, with and without a disk.
+    /// Starts three nodes. Those of odd seeds have a disk.
     fn new(seed: u64, usages: &[ExtendedKeyUsagePurpose], users: Option<&str>) -> Site {
-        let (mode, data) = (
-            MODES[seed as usize % 2],
-            ["", "--data"][seed as usize / 2 % 2],
-        );
-        Site::with_options(&format!("{mode} {data}"), usages, users)
+        let data = ["", "--data"][seed as usize % 2];
+        Site::with_options(data, usages, users)
     }
 
     pub fn with_options(
@@ -148,7 +144,7 @@ fn a_node_that_would_deny_a_member_does_not_join() {
 
 #[test]
 fn certificates_without_a_key_usage_work_with_users_if_the_nodes_are_named() {
-    simulate_seeds(4, |seed| {
+    simulate_seeds(2, |seed| {
         Site::new(seed, &[], None).restart_in_turn(NAMED);
         assert!(hosts_that_logged("access denied").is_empty());
     });
@@ -156,14 +152,14 @@ fn certificates_without_a_key_usage_work_with_users_if_the_nodes_are_named() {
 
 #[test]
 fn members_that_share_their_names_with_users_stay_nodes() {
-    simulate_seeds(4, |seed| {
+    simulate_seeds(2, |seed| {
         Site::new(seed, BOTH, None).restart_in_turn("n1 monitor\nn2 monitor\nn3 monitor");
     });
 }
 
 #[test]
 fn a_member_whose_line_is_removed_keeps_its_rights_until_it_has_gone() {
-    simulate_seeds(4, |seed| {
+    simulate_seeds(2, |seed| {
         let mut site = Site::new(seed, BOTH, Some(NAMED));
         for host in 1..=3 {
             site.write_users(host, "n1 node\nn2 node");
@@ -209,8 +205,8 @@ fn a_node_keeps_its_certificate_if_the_renewed_one_has_no_nodes_name() {
 
 #[test]
 fn the_others_continue_without_a_member_that_denies_them_and_report_why() {
-    simulate_seeds(2, |seed| {
-        let mut site = Site::new(2 + seed % 2, &[], None);
+    simulate(2, || {
+        let mut site = Site::new(1, &[], None);
         // The node returns from its disk before its network is up, so it cannot check the members.
         site.cluster.kill(3);
         site.cluster.spoil(&[3], &[1, 2], Link::Prohibits);

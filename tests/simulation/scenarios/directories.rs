@@ -5,7 +5,7 @@ use std::fs;
 use thrifty_p2p::rpc::dialer::Dialer;
 use thrifty_p2p::status::store::StoreStatus;
 
-use super::tombstones::{A_MINUTE, mode};
+use super::tombstones::A_MINUTE;
 use crate::churn::{CACHE, forget_deletions};
 use crate::cluster::{Cluster, location};
 use crate::kernel::Link::DelaysCalls;
@@ -73,9 +73,9 @@ fn upgrade(cluster: &mut Cluster) {
 
 #[test]
 fn a_directory_that_has_missed_an_upgrade_rejoins_without_the_deleted_keys() {
-    simulate_seeds(4, |seed| {
-        let (mut scene, [away, stays, _]) = Scene::of(&format!("--data {}", mode(seed)));
-        [Cluster::kill, Cluster::leave][seed as usize / 2 % 2](&scene, away);
+    simulate_seeds(2, |seed| {
+        let (mut scene, [away, stays, _]) = Scene::of("--data");
+        [Cluster::kill, Cluster::leave][seed as usize % 2](&scene, away);
         scene.settle();
         scene.delete(stays);
         upgrade(&mut scene);

@@ -8,10 +8,9 @@ use thrifty_p2p::diststore::TStoreSyncClient;
 use thrifty_p2p::refusal::RefusalKind;
 use thrifty_p2p::testing::parallel_map;
 
-use super::tombstones::mode;
 use crate::cluster::{Cluster, call, client, location, stats};
 use crate::kernel::{Host, Link, Trap, below, eventually, ms, sleep};
-use crate::run::{simulate, simulate_seeds};
+use crate::run::simulate;
 
 /// A node with these options has room for [`ROOM`] keys with a [`VALUE`].
 const CACHE: &str = "--evict-prefix c: --never-evict c:keep --max-memory 100000";
@@ -42,8 +41,8 @@ fn has_value(host: Host, key: &[u8]) -> bool {
 #[test]
 fn a_cache_takes_ten_times_its_limit_and_keeps_what_is_in_use() {
     long_test!();
-    simulate_seeds(2, |seed| {
-        let mut cluster = Cluster::of(4, &format!("--data {CACHE} {}", mode(seed)));
+    simulate(2, || {
+        let mut cluster = Cluster::of(4, &format!("--data {CACHE}"));
         let store = RingClient::connect(&location(1)).unwrap();
         let lock = store.lock(b"c:lock", ms(3_600_000)).unwrap();
         for key in ["session", "c:keep", "c:hot"] {
@@ -95,8 +94,8 @@ fn the_hit_rate_is_close_to_exact_lru_with_as_many_keys() {
 
 #[test]
 fn keys_that_are_read_at_a_single_replica_are_not_evicted() {
-    simulate_seeds(2, |seed| {
-        Cluster::of(3, &format!("{CACHE} {}", mode(seed)));
+    simulate(2, || {
+        Cluster::of(3, CACHE);
         let are_present = || (0..12).all(|number| client(3).get(&key(number)).unwrap().is_some());
         fill(1, 0..90);
         sleep(ms(1_000));
@@ -108,8 +107,8 @@ fn keys_that_are_read_at_a_single_replica_are_not_evicted() {
 
 #[test]
 fn writes_wait_while_the_evictions_are_slow_for_the_smallest_replica() {
-    simulate_seeds(2, |seed| {
-        let mut cluster = Cluster::of(2, &format!("{} {CACHE}00", mode(seed)));
+    simulate(2, || {
+        let mut cluster = Cluster::of(2, &format!("{CACHE}00"));
         cluster.set_options(CACHE);
         cluster.start(3);
         cluster.settle();
@@ -164,8 +163,8 @@ fn an_eviction_does_not_beat_a_write_on_the_other_side_of_a_partition() {
 
 #[test]
 fn a_key_that_is_written_after_it_was_chosen_is_not_evicted() {
-    simulate_seeds(2, |seed| {
-        Cluster::of(1, &format!("{CACHE} {}", mode(seed)));
+    simulate(2, || {
+        Cluster::of(1, CACHE);
         let trap = Trap::set(1, "eviction", "key_locks::LockedKeys");
         // Idle times are approximate, so the keys that are to be chosen must be clearly the oldest.
         fill(1, 0..2);
@@ -181,8 +180,8 @@ fn a_key_that_is_written_after_it_was_chosen_is_not_evicted() {
 
 #[test]
 fn a_replica_that_hangs_does_not_empty_the_cache() {
-    simulate_seeds(2, |seed| {
-        let cluster = Cluster::of(2, &format!("{CACHE} {}", mode(seed)));
+    simulate(2, || {
+        let cluster = Cluster::of(2, CACHE);
         let traps = [1, 2].map(|host| Trap::set(host, "eviction", "Stripe"));
         fill(1, 0..99);
         cluster.split(&[2], Link::DelaysCalls("replicate", ms(1_000_000)));
@@ -196,8 +195,8 @@ fn a_replica_that_hangs_does_not_empty_the_cache() {
 
 #[test]
 fn a_cache_that_is_suspended_while_it_evicts_is_not_full_when_it_wakes() {
-    simulate_seeds(2, |seed| {
-        let cluster = Cluster::of(3, &format!("{CACHE} {}", mode(seed)));
+    simulate(2, || {
+        let cluster = Cluster::of(3, CACHE);
         fill(1, 0..90);
         cluster.spoil(
             &[1, 2, 3],

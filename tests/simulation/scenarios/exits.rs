@@ -5,7 +5,6 @@ use crate::kernel::{Health, Host, Link, any, ms, now, sleep, up_to};
 use crate::run::{simulate, simulate_seeds};
 use crate::scene::{NO_PULLS, Scene};
 use crate::story::has_logged;
-use crate::trial::MODES;
 
 fn assert_ends(cluster: &Cluster, host: Host, status: i32, words: &str) {
     assert_eq!(cluster.wait_for_end(host), status);
@@ -85,13 +84,12 @@ fn a_leaving_node_whose_only_successor_has_died_lets_nobody_join() {
 /// Expired certificates have this effect: all nodes run, but none can call another.
 #[test]
 fn nodes_that_cannot_reach_each_other_do_not_exit_with_success() {
-    simulate_seeds(8, |seed| {
-        let choice = ["continue", "stop"][seed as usize % 2];
-        let data = ["", "--data"][seed as usize / 2 % 2];
-        let (scene, hosts) = Scene::of::<3>(&format!("--on-split {choice} {data}"));
+    simulate_seeds(4, |seed| {
+        let data = ["", "--data"][seed as usize % 2];
+        let (scene, hosts) = Scene::of::<3>(data);
         scene.spoil(&hosts, &hosts, Link::Drops);
         // The first signal comes either before or after the nodes have declared each other down.
-        sleep(ms([0, 20_000][seed as usize / 4 % 2]));
+        sleep(ms([0, 20_000][seed as usize / 2 % 2]));
         for host in hosts {
             scene.interrupt(host);
             assert_ends(&scene, host, 4, "the handoff of 2 keys is not complete");
@@ -101,9 +99,8 @@ fn nodes_that_cannot_reach_each_other_do_not_exit_with_success() {
 
 #[test]
 fn nodes_that_are_all_stopped_together_exit_with_success() {
-    simulate_seeds(4, |seed| {
-        let choice = ["continue", "stop"][seed as usize % 2];
-        let (scene, hosts) = Scene::of::<3>(&format!("--on-split {choice}"));
+    simulate(4, || {
+        let (scene, hosts) = Scene::of::<3>("");
         for host in hosts {
             scene.interrupt(host);
             sleep(up_to(any(&[1, 50, 1_000])));
@@ -114,10 +111,9 @@ fn nodes_that_are_all_stopped_together_exit_with_success() {
 
 #[test]
 fn an_earlier_crash_is_no_failure_of_a_shutdown_if_the_exit_is_proven() {
-    simulate_seeds(16, |seed| {
-        let choice = ["continue", "stop"][seed as usize % 2];
-        let data = ["", "--data"][seed as usize / 2 % 2];
-        let (scene, [crashes, first, last]) = Scene::of(&format!("--on-split {choice} {data}"));
+    simulate_seeds(8, |seed| {
+        let data = ["", "--data"][seed as usize % 2];
+        let (scene, [crashes, first, last]) = Scene::of(data);
         scene.kill_with_proof(&[crashes]);
         scene.settle();
         for host in [first, last] {
@@ -183,9 +179,8 @@ fn waiting_nodes_start_no_cluster_next_to_a_peer_that_they_cannot_use() {
 #[test]
 fn all_owners_of_a_key_leave_at_once_and_wait_for_a_slow_handoff() {
     long_test!();
-    simulate_seeds(2, |seed| {
-        let choice = ["continue", "stop"][seed as usize % 2];
-        let (scene, hosts) = Scene::of::<4>(&format!("--replicas 2 --on-split {choice}"));
+    simulate(2, || {
+        let (scene, hosts) = Scene::of::<4>("--replicas 2");
         let (leave, stay) = hosts.split_at(2);
         scene.spoil(stay, leave, NO_PULLS);
         leave.iter().for_each(|host| scene.interrupt(*host));
@@ -203,21 +198,15 @@ fn all_owners_of_a_key_leave_at_once_and_wait_for_a_slow_handoff() {
 fn a_node_that_requires_other_settings_than_its_network_does_not_join() {
     simulate(1, || {
         let mut cluster = Cluster::new("");
-        cluster.start_with(1, "--bootstrap --replicas 2 --on-split stop");
+        cluster.start_with(1, "--bootstrap --replicas 2");
         cluster.settle();
-        for (option, words) in [
-            (
-                "--replicas 3",
-                "keeps 2 replicas of each key, but this node requires 3",
-            ),
-            (
-                "--on-split continue",
-                "uses --on-split stop. Start this node with",
-            ),
-        ] {
-            cluster.start_with(2, &format!("-h {} {option}", location(1)));
-            assert_ends(&cluster, 2, 2, words);
-        }
+        cluster.start_with(2, &format!("-h {} --replicas 3", location(1)));
+        assert_ends(
+            &cluster,
+            2,
+            2,
+            "keeps 2 replicas of each key, but this node requires 3",
+        );
         assert!(!has_logged(1, "added") && !has_logged(2, "Joining the network"));
         cluster.settle();
     });
@@ -225,13 +214,11 @@ fn a_node_that_requires_other_settings_than_its_network_does_not_join() {
 
 #[test]
 fn a_node_whose_directory_remembers_other_settings_is_told_the_option_with_which_it_joins() {
-    simulate_seeds(4, |seed| {
+    simulate_seeds(2, |seed| {
         let (old, new) = [
             ("--replicas 3", "--replicas 2"),
-            ("--on-split continue", "--on-split stop"),
             ("--replicas 2", "--replicas 3"),
-            ("--on-split stop", "--on-split continue"),
-        ][seed as usize % 4];
+        ][seed as usize % 2];
         let (mut scene, _) = Scene::of::<3>(&format!("--data {old}"));
         scene.leave(3);
         scene.settle();
@@ -256,8 +243,8 @@ fn a_node_whose_directory_remembers_other_settings_is_told_the_option_with_which
 
 #[test]
 fn a_leaving_node_reports_as_many_keys_as_the_others_have_gained() {
-    simulate_seeds(2, |seed| {
-        let cluster = Cluster::of(4, MODES[seed as usize % 2]);
+    simulate(2, || {
+        let cluster = Cluster::of(4, "");
         (0..26).for_each(|key| client(1).put(&[key], b"").unwrap());
         let held_by_others = || {
             (1..=3)
@@ -274,12 +261,12 @@ fn a_leaving_node_reports_as_many_keys_as_the_others_have_gained() {
     });
 }
 
-/// Returns a cluster with `--on-split stop` whose consensus cannot start, and its hosts from the key's primary on.
+/// Returns a cluster whose consensus cannot start, and its hosts from the key's primary on.
 fn without_consensus() -> (Scene, [Host; 4]) {
     let (mut scene, hosts) = Scene::of("--data");
     hosts.iter().for_each(|host| scene.kill(*host));
     scene.spoil(&hosts, &hosts, Link::DelaysCalls("report", ms(60_000)));
-    scene.set_options("--data --on-split stop");
+    hosts.iter().for_each(|host| scene.forget_votes(*host));
     (1..=4).for_each(|host| scene.start(host));
     sleep(ms(5_000));
     assert!(scene.put(hosts[0]));
@@ -330,8 +317,8 @@ fn no_side_serves_in_a_partition_before_the_consensus_has_started() {
 
 #[test]
 fn the_last_nodes_do_not_wait_for_a_read_that_nobody_can_answer() {
-    simulate_seeds(4, |seed| {
-        let (scene, hosts) = Scene::of::<3>(MODES[seed as usize % 2]);
+    simulate(4, || {
+        let (scene, hosts) = Scene::of::<3>("");
         let start = now();
         hosts.iter().for_each(|host| scene.interrupt(*host));
         sleep(ms(300));

@@ -13,15 +13,15 @@ use super::redis::resp::Resp;
 use super::redis_crowds::{cluster_of, together};
 use crate::cluster::{Cluster, call, client, location};
 use crate::kernel::{Host, address_of, eventually, limit_threads, ms, now, sleep, up_to};
-use crate::run::simulate_seeds;
+use crate::run::simulate;
 use crate::scene::owners;
 
 const THREADS: usize = 128;
 const CLIENTS: usize = 150;
 
-fn limited_cluster(nodes: Host, seed: u64, more: &str) -> Cluster {
+fn limited_cluster(nodes: Host, more: &str) -> Cluster {
     limit_threads(1, THREADS);
-    cluster_of(nodes, seed, more)
+    cluster_of(nodes, more)
 }
 
 /// Returns the keys whose primary among three nodes is `host`.
@@ -32,8 +32,8 @@ fn keys_at(host: Host) -> impl Iterator<Item = String> {
 
 #[test]
 fn a_node_serves_writes_and_keeps_its_watchers_while_it_refuses_more() {
-    simulate_seeds(2, |seed| {
-        let _cluster = limited_cluster(3, seed, "");
+    simulate(2, || {
+        let _cluster = limited_cluster(3, "");
         let key = keys_at(1).next().unwrap();
         together(CLIENTS, |number| {
             sleep(ms(20 * number as u64));
@@ -49,8 +49,8 @@ fn a_node_serves_writes_and_keeps_its_watchers_while_it_refuses_more() {
 
 #[test]
 fn a_failover_ends_although_more_clients_wait_for_it_than_a_node_has_threads() {
-    simulate_seeds(2, |seed| {
-        let cluster = limited_cluster(3, seed, "--replicas 2");
+    simulate(2, || {
+        let cluster = limited_cluster(3, "--replicas 2");
         let keys = Vec::from_iter(keys_at(3).take(2 * CLIENTS));
         cluster.stop(3);
         let deadline = now() + ms(20_000);
@@ -80,8 +80,8 @@ fn a_failover_ends_although_more_clients_wait_for_it_than_a_node_has_threads() {
 
 #[test]
 fn prefixes_for_which_a_grown_cluster_leaves_no_threads_are_refused() {
-    simulate_seeds(1, |seed| {
-        let mut cluster = limited_cluster(1, seed, "");
+    simulate(1, || {
+        let mut cluster = limited_cluster(1, "");
         let is_watched = |prefix: &u8| {
             call(1, |node| node.wait_for_prefix(vec![*prefix], Vec::new(), 0)).is_ok()
         };
@@ -95,8 +95,8 @@ fn prefixes_for_which_a_grown_cluster_leaves_no_threads_are_refused() {
 
 #[test]
 fn clients_that_outnumber_the_threads_take_turns_and_every_first_call_is_answered() {
-    simulate_seeds(2, |seed| {
-        let _cluster = limited_cluster(3, seed, "");
+    simulate(2, || {
+        let _cluster = limited_cluster(3, "");
         together(CLIENTS, |number| {
             for _ in 0..3 {
                 call(1, |node| node.write(vec![number as u8], Vec::new())).unwrap();
@@ -107,8 +107,8 @@ fn clients_that_outnumber_the_threads_take_turns_and_every_first_call_is_answere
 
 #[test]
 fn a_health_probe_overtakes_the_clients_that_wait_for_a_thread() {
-    simulate_seeds(2, |seed| {
-        let _cluster = limited_cluster(3, seed, "");
+    simulate(2, || {
+        let _cluster = limited_cluster(3, "");
         let address = (address_of(1), location(1).port()).into();
         let _stalled = together(CLIENTS, |_| {
             let stream = TcpStream::connect_timeout(&address, ms(1_000)).unwrap();

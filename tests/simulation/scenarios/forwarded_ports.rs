@@ -131,7 +131,7 @@ fn a_dump_that_loses_its_direct_links_halfway_has_every_key_once() {
 #[test]
 fn a_client_behind_a_load_balancer_leaves_a_node_that_does_not_serve() {
     simulate(2, || {
-        let cluster = Cluster::of(3, "--on-split stop");
+        let cluster = Cluster::of(3, "");
         forward(&[1, 2, 3]);
         cluster.spoil(&[kernel::host()], &[1, 2, 3], Rejects);
         let rings = [(); 3].map(|()| RingClient::connect(&location(GATEWAY)).unwrap());
@@ -153,9 +153,8 @@ fn a_client_behind_a_load_balancer_leaves_a_node_that_does_not_serve() {
 
 #[test]
 fn a_node_pings_another_address_than_the_callers_only_once_a_joiner_has_answered_there() {
-    simulate_seeds(2, |seed| {
-        let mode = ["continue", "stop"][seed as usize % 2];
-        let mut cluster = Cluster::of(2, &format!("--on-split {mode}"));
+    simulate(2, || {
+        let mut cluster = Cluster::of(2, "");
         forward(&[3]);
         let ping = || call(1, |node| node.ping_req((&location(GATEWAY)).into()));
         assert!(ping().is_err_and(|e| e.is_denied()));

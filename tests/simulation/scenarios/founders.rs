@@ -1,8 +1,7 @@
 //! Tests when nodes with empty disks may found a store.
 
-use super::outages::{SIZED, STOP, follow_advice, peers, verdict};
+use super::outages::{SIZED, follow_advice, peers, verdict};
 use super::standbys::{assert_stops, count};
-use super::tombstones::mode;
 use crate::cluster::{Cluster, location, stats};
 use crate::kernel::{Link, any, eventually, ms, sleep, up_to};
 use crate::run::{simulate, simulate_seeds};
@@ -89,11 +88,11 @@ fn empty_nodes_wait_for_a_directory_that_has_come_and_gone() {
 #[test]
 fn an_empty_node_that_bootstraps_again_rejoins_the_running_store_of_its_name() {
     long_test!();
-    simulate_seeds(8, |seed| {
-        let data = ["--data", ""][seed as usize / 2 % 2];
-        let mut cluster = Cluster::of(3, &format!("{data} --network shop {}", mode(seed)));
+    simulate_seeds(4, |seed| {
+        let data = ["--data", ""][seed as usize % 2];
+        let mut cluster = Cluster::of(3, &format!("{data} --network shop"));
         count(2, 0);
-        [Cluster::cut_power, Cluster::leave][seed as usize / 4 % 2](&cluster, 1);
+        [Cluster::cut_power, Cluster::leave][seed as usize / 2 % 2](&cluster, 1);
         cluster.settle();
         sleep(up_to(90_000));
         cluster.replace_disk(1);
@@ -113,8 +112,8 @@ fn a_store_survives_a_failure_as_soon_as_it_calls_itself_settled() {
         let mut cluster = Cluster::of(3, "--data");
         count(1, 0);
         cluster.spoil(&[1, 2, 3], &[1, 2, 3], Link::DelaysCalls("report", ms(300)));
-        cluster.set_options(STOP);
         (1..=3).for_each(|host| cluster.cut_power(host));
+        (1..=3).for_each(|host| cluster.forget_votes(host));
         (1..=3).for_each(|host| cluster.start(host));
         cluster.settle();
         cluster.cut_power(1);

@@ -7,7 +7,7 @@ use crate::kernel::Link::{DelaysCalls, Drops};
 use crate::kernel::{Host, Trap, any, below, eventually, ms, set_name, set_online, sleep, up_to};
 use crate::run::{simulate, simulate_seeds};
 use crate::story::{has_logged, hosts_that_logged};
-use crate::trial::{MODES, locations, ring_at};
+use crate::trial::{locations, ring_at};
 
 fn peers(hosts: &[Host]) -> String {
     let peers = Vec::from_iter(hosts.iter().map(|host| location(*host).to_string()));
@@ -64,21 +64,20 @@ fn nodes_that_share_one_name_with_several_addresses_form_one_cluster() {
 
 #[test]
 fn nodes_that_list_themselves_form_one_cluster_however_far_apart_they_start() {
-    simulate_seeds(16, |seed| {
-        let choice = ["continue", "stop"][seed as usize % 2];
-        let data = ["", "--data"][seed as usize / 2 % 2];
-        let mut cluster = Cluster::new(&format!("--on-split {choice} {data}"));
+    simulate_seeds(8, |seed| {
+        let data = ["", "--data"][seed as usize % 2];
+        let mut cluster = Cluster::new(data);
         let all = Vec::from_iter(1..=any(&[2, 3, 5]));
         let line = ["-h store.test".into(), peers(&all)];
         for host in &all {
             set_name("store.test", *host);
             // A host that is off is silent, whereas a host without a node refuses connections.
-            set_online(*host, seed / 4 % 2 == 0);
+            set_online(*host, seed / 2 % 2 == 0);
         }
         let mut unstarted = all.clone();
         while !unstarted.is_empty() {
             let host = unstarted.swap_remove(below(unstarted.len()));
-            cluster.start_with(host, &line[seed as usize / 8 % 2]);
+            cluster.start_with(host, &line[seed as usize / 4 % 2]);
             let is_first = cluster.running().len() == 1;
             sleep(ms(if is_first { 4_000 } else { 0 }) + up_to(any(&[10, 4_000, 60_000])));
         }
@@ -129,9 +128,8 @@ fn a_node_that_does_not_list_itself_waits_for_long_only_if_it_is_told_to() {
 /// The members put the node on their ring as soon as it answers them, so it must not go on waiting.
 #[test]
 fn a_restarted_node_whose_listed_peers_are_down_joins_the_members_that_call_it() {
-    simulate_seeds(2, |seed| {
-        let choice = ["continue", "stop"][seed as usize % 2];
-        let mut cluster = Cluster::of(5, &format!("--on-split {choice}"));
+    simulate(2, || {
+        let mut cluster = Cluster::of(5, "");
         for host in [2, 1] {
             cluster.kill(host);
             cluster.settle();
@@ -240,8 +238,8 @@ fn nobody_joins_through_a_node_that_has_not_looked_for_its_peers_yet() {
 
 #[test]
 fn a_node_that_bootstraps_stays_apart_however_early_its_former_peers_call() {
-    simulate_seeds(2, |seed| {
-        let mut cluster = Cluster::of(3, MODES[seed as usize % 2]);
+    simulate(2, || {
+        let mut cluster = Cluster::of(3, "");
         cluster.kill(3);
         cluster.settle_among(&[1, 2]);
         let main = start_only_server(&mut cluster, 3, "--bootstrap");
@@ -280,9 +278,9 @@ fn record_of_death(host: Host) -> Option<Member> {
 
 #[test]
 fn a_member_is_forgotten_when_the_others_forget_it_unless_it_may_be_running() {
-    simulate_seeds(4, |seed| {
-        let (choice, has_ended) = (["continue", "stop"][seed as usize % 2], seed % 4 >= 2);
-        Cluster::of(2, &format!("--on-split {choice}"));
+    simulate_seeds(2, |seed| {
+        let has_ended = seed % 2 == 1;
+        Cluster::of(2, "");
         tell_of_death(1, Some(2_000), has_ended);
         assert!(record_of_death(1).is_some());
         sleep(ms(4_000));

@@ -7,18 +7,12 @@ use crate::meter::RECOVERY_TIME;
 use crate::run::{simulate, simulate_seeds};
 use crate::scene::Scene;
 use crate::story::{has_logged, hosts_that_logged};
-use crate::trial::{
-    MODES, RETURN, SLOW_DISK, Trial, WITHDRAWAL, assert_nobody_was_removed, in_both_modes,
-};
-
-fn options(seed: u64) -> String {
-    format!("--data {}", MODES[seed as usize % 2])
-}
+use crate::trial::{RETURN, SLOW_DISK, Trial, WITHDRAWAL, assert_nobody_was_removed, at_each_size};
 
 #[test]
 fn a_node_is_out_of_service_for_as_long_as_its_disk_is_full() {
-    simulate_seeds(2, |seed| {
-        let (scene, [full, other, _]) = Scene::of(&options(seed));
+    simulate(2, || {
+        let (scene, [full, other, _]) = Scene::of("--data");
         scene.set_disk(full, Health::Full);
         sleep(RECOVERY_TIME);
         assert!(scene.put(other));
@@ -36,8 +30,8 @@ fn a_node_is_out_of_service_for_as_long_as_its_disk_is_full() {
 #[test]
 fn the_others_go_on_when_a_disk_is_full_and_when_its_node_restarts() {
     long_test!();
-    in_both_modes(|mode, nodes| {
-        let mut trial = Trial::start(nodes, &format!("--data {mode}"));
+    at_each_size(|nodes| {
+        let mut trial = Trial::start(nodes, "--data");
         trial.assert_recovery_from(|cluster, full| cluster.set_disk(full, Health::Full));
         trial.assert_recovery_from(|cluster, full| {
             cluster.kill(full);
@@ -51,9 +45,9 @@ fn the_others_go_on_when_a_disk_is_full_and_when_its_node_restarts() {
 
 #[test]
 fn deletions_reach_every_node_when_the_disks_fill_up_together() {
-    simulate_seeds(4, |seed| {
-        let (scene, [first, second, third]) = Scene::of(&options(seed));
-        let others = [Health::NearlyFull, Health::Full][seed as usize / 2 % 2];
+    simulate_seeds(2, |seed| {
+        let (scene, [first, second, third]) = Scene::of("--data");
+        let others = [Health::NearlyFull, Health::Full][seed as usize % 2];
         scene.set_disk(second, others);
         scene.set_disk(third, others);
         scene.set_disk(first, Health::Full);
@@ -69,9 +63,9 @@ fn deletions_reach_every_node_when_the_disks_fill_up_together() {
 #[test]
 fn a_full_node_that_cannot_be_spared_serves_reads_and_recovers_at_once() {
     long_test!();
-    simulate_seeds(4, |seed| {
-        let (nodes, replicas) = [(2, 3), (3, 1)][seed as usize / 2 % 2];
-        let cluster = Cluster::of(nodes, &format!("{} --replicas {replicas}", options(seed)));
+    simulate_seeds(2, |seed| {
+        let (nodes, replicas) = [(2, 3), (3, 1)][seed as usize % 2];
+        let cluster = Cluster::of(nodes, &format!("--data --replicas {replicas}"));
         client(1).put(b"key", b"value").unwrap();
         cluster.set_disk(1, Health::Full);
         sleep(RECOVERY_TIME);
@@ -87,8 +81,8 @@ fn a_full_node_that_cannot_be_spared_serves_reads_and_recovers_at_once() {
 #[test]
 fn a_node_returns_from_another_fault_although_all_disks_have_filled_up() {
     long_test!();
-    simulate_seeds(2, |seed| {
-        let trial = Trial::start(3, &options(seed));
+    simulate(2, || {
+        let trial = Trial::start(3, "--data");
         trial.take_out(SLOW_DISK);
         (1..=3).for_each(|host| trial.cluster.set_disk(host, Health::Full));
         assert!(eventually(RECOVERY_TIME, || has_logged(trial.bad, RETURN)));

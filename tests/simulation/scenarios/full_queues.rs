@@ -9,7 +9,7 @@ use super::sides::DETECTION;
 use super::transactions::metric;
 use crate::cluster::{Cluster, location, stats};
 use crate::kernel::{Link, bytes_sent, ms, sleep, without_late_packets};
-use crate::run::simulate_seeds;
+use crate::run::{simulate, simulate_seeds};
 
 const LIMIT: usize = 128_000;
 
@@ -31,7 +31,7 @@ fn add_job(stream: &str, length: usize) -> bool {
 /// Starts three nodes, and fills the only one that has a limit with two streams. That node is the primary of the first
 /// stream, and a mere replica of the second.
 fn full_streams(seed: u64) -> (Cluster, [String; 2]) {
-    let mut cluster = cluster_of(2, seed, "--http 0.0.0.0:8800");
+    let mut cluster = cluster_of(2, "--http 0.0.0.0:8800");
     cluster.start_with(3, &format!("-h {} --max-memory {LIMIT}", location(1)));
     cluster.settle();
     let streams = [key_at([3, 1]), key_at([1, 3])];
@@ -125,8 +125,8 @@ fn a_worker_that_acknowledges_nothing_is_refused_at_the_end_of_the_reserve() {
 
 #[test]
 fn a_pop_is_not_refused_along_with_the_pushes_in_its_round() {
-    simulate_seeds(2, |seed| {
-        let _cluster = cluster_of(3, seed, "--max-memory 10000");
+    simulate(2, || {
+        let _cluster = cluster_of(3, "--max-memory 10000");
         let large = "x".repeat(11_000);
         for (add, take) in [
             ("LPUSH l", "BRPOP l 0"),
@@ -149,8 +149,8 @@ fn a_pop_is_not_refused_along_with_the_pushes_in_its_round() {
 
 #[test]
 fn a_refused_pipeline_is_not_sent_again_for_each_of_its_commands() {
-    simulate_seeds(2, |seed| {
-        let _cluster = cluster_of(3, seed, "--max-memory 1000");
+    simulate(2, || {
+        let _cluster = cluster_of(3, "--max-memory 1000");
         let key = key_at([2, 3]);
         call(&format!("RPUSH {key} job"));
         let push = format!("RPUSH {key} {}", "x".repeat(1_000));
@@ -167,8 +167,8 @@ fn a_refused_pipeline_is_not_sent_again_for_each_of_its_commands() {
 
 #[test]
 fn the_commands_of_a_pipeline_stay_together_although_a_neighbor_is_refused() {
-    simulate_seeds(2, |seed| {
-        let cluster = cluster_of(3, seed, "--max-memory 10000");
+    simulate(2, || {
+        let cluster = cluster_of(3, "--max-memory 10000");
         let key = key_at([2, 3]);
         call(&format!("SET {key} old"));
         // Each round outlasts the counter, which would never expire if `INCR` came a round after `SET`.

@@ -6,7 +6,7 @@ use thrifty_p2p::diststore::TStoreSyncClient;
 use thrifty_p2p::error::Error;
 use thrifty_p2p::locator::TLocatorSyncClient;
 
-use super::sides::{DETECTION, HOUR, MODES};
+use super::sides::{DETECTION, HOUR};
 use crate::cluster::{call, client, location};
 use crate::judge::Judge;
 use crate::kernel::{self, Host, Link, eventually, ms, sleep, up_to};
@@ -137,8 +137,8 @@ fn one_replica_that_returns_with_its_keys_ends_the_refusals() {
 
 #[test]
 fn a_replica_that_restarts_before_the_others_are_declared_down_restores_their_keys() {
-    simulate_seeds(2, |seed| {
-        let options = format!("--data {}", MODES[seed as usize % 2]);
+    simulate(2, || {
+        let options = "--data";
         let (mut scene, [restarts, two, stays, ..]) =
             Scene::of::<5>(&format!("--replicas 2 {options}"));
         sleep(ms(3_000));
@@ -242,8 +242,8 @@ fn an_awaited_directory_brings_its_keys_back_after_hours_but_no_deleted_key() {
 #[test]
 fn a_key_is_not_missing_while_a_returning_replica_restores_it() {
     long_test!();
-    simulate_seeds(4, |seed| {
-        let options = format!("--data {}", MODES[seed as usize % 2]);
+    simulate_seeds(2, |seed| {
+        let options = "--data";
         let (mut scene, [one, two, stays, other, last]) =
             Scene::of(&format!("--replicas 2 {options}"));
         scene.kill(one);
@@ -251,7 +251,7 @@ fn a_key_is_not_missing_while_a_returning_replica_restores_it() {
         sleep(DETECTION + ms(5_000));
         scene.spoil(&[stays, other, last], &[two], NO_PULLS);
         scene.start(two);
-        let asked = [stays, two][seed as usize / 2 % 2];
+        let asked = [stays, two][seed as usize % 2];
         for _ in 0..20 {
             scene.begin(&[asked], Judge::read);
             scene.begin(&[asked], |judge, client, key| judge.swap(client, key, None));
@@ -267,10 +267,10 @@ fn a_gap_outlasts_the_start_of_the_consensus() {
     long_test!();
     simulate_seeds(2, |seed| {
         let (mut scene, all @ [one, two, stays, _, _]) = Scene::of("--replicas 2 --data");
-        // The store serves in its new mode, but the members cannot agree on a first configuration yet.
+        // The store serves again, but the members have no votes and cannot agree on a first configuration yet.
         scene.spoil(&all, &all, Link::DelaysCalls("report", HOUR));
-        scene.set_options("--replicas 2 --data --on-split stop");
         all.into_iter().for_each(|host| scene.cut_power(host));
+        all.into_iter().for_each(|host| scene.forget_votes(host));
         all.into_iter().for_each(|host| scene.start(host));
         sleep(ms(5_000));
         assert!(scene.read(stays).is_some());

@@ -23,7 +23,7 @@ use crate::scene::next_call;
 use crate::scene::{Scene, owners};
 use crate::story::{has_logged, hosts_that_logged};
 use crate::trial::{
-    CLOSED_PORT, RETURN, SLOW_DISK, Trial, WITHDRAWAL, assert_nobody_was_removed, in_both_modes,
+    CLOSED_PORT, RETURN, SLOW_DISK, Trial, WITHDRAWAL, assert_nobody_was_removed, at_each_size,
     locations, ring_at,
 };
 
@@ -31,8 +31,8 @@ const STARVED: Defect = Defect::Processor(ProcessorFault::Starved(ms(1_200), ms(
 
 /// Checks the whole course of a defect. The logs must give one of the `reasons`.
 fn assert_survives(defect: Defect, options: &str, reasons: &[&str]) {
-    in_both_modes(|mode, nodes| {
-        let mut trial = Trial::start(nodes, &format!("{mode} {options}"));
+    at_each_size(|nodes| {
+        let mut trial = Trial::start(nodes, options);
         trial.assert_recovery_from(|cluster, bad| defect.inflict(cluster, bad));
         assert_eq!(
             hosts_that_logged(WITHDRAWAL),
@@ -78,8 +78,8 @@ fn the_others_go_on_when_a_node_cannot_open_connections() {
 #[test]
 fn a_node_whose_calls_are_all_rejected_declares_no_healthy_node_down() {
     long_test!();
-    in_both_modes(|mode, nodes| {
-        let trial = Trial::start(nodes, &format!("{mode} --data"));
+    at_each_size(|nodes| {
+        let trial = Trial::start(nodes, "--data");
         trial.workload.rush();
         trial.take_out(Defect::Network(NoOutgoing(Firewall::Rejects)));
         assert!(!has_logged(trial.bad, "it is down"));
@@ -121,8 +121,8 @@ fn the_others_go_on_when_a_node_has_a_slow_disk() {
 #[test]
 fn a_faulty_node_that_no_verdict_reaches_learns_it_by_its_own_gossip() {
     long_test!();
-    in_both_modes(|mode, nodes| {
-        let trial = Trial::start(nodes, &format!("{mode} --data"));
+    at_each_size(|nodes| {
+        let trial = Trial::start(nodes, "--data");
         // Nobody suspects a node for its disk, so it has no reason of its own to ask.
         let no_verdicts = Link::DelaysCalls("health_verdict", ms(1_000_000));
         trial.cluster.split(&[trial.bad], no_verdicts);
@@ -140,8 +140,8 @@ fn the_others_go_on_when_a_node_is_starved() {
 #[test]
 fn a_node_that_is_only_just_too_slow_does_not_return_because_it_is_idle() {
     long_test!();
-    in_both_modes(|mode, nodes| {
-        let trial = Trial::start(nodes, mode);
+    at_each_size(|nodes| {
+        let trial = Trial::start(nodes, "");
         // An examiner that has never probed the node while it was fast would take its slowness for distance.
         for examiner in (1..=nodes).filter(|host| *host != trial.bad) {
             while next_call("exchange") != (examiner, trial.bad) {}
@@ -161,9 +161,9 @@ fn a_node_that_is_only_just_too_slow_does_not_return_because_it_is_idle() {
 #[test]
 fn a_slow_node_does_not_return_because_restarted_examiners_take_it_for_distant() {
     long_test!();
-    in_both_modes(|mode, _| {
+    simulate(amount(1, 3), || {
         kernel::end_random_delays();
-        let mut trial = Trial::start(4, mode);
+        let mut trial = Trial::start(4, "");
         // This examiner keeps running, and remembers how fast the node was.
         while next_call("exchange") != (trial.healthy[0], trial.bad) {}
         sleep(ms(100));
@@ -184,9 +184,9 @@ fn a_slow_node_does_not_return_because_restarted_examiners_take_it_for_distant()
 #[test]
 fn a_peer_whose_disk_has_recovered_does_not_delay_the_removal_of_a_faulty_node() {
     long_test!();
-    in_both_modes(|mode, _| {
+    simulate(amount(1, 3), || {
         kernel::end_random_delays();
-        let trial = Trial::start(5, &format!("{mode} --data"));
+        let trial = Trial::start(5, "--data");
         let (cluster, peer) = (&trial.cluster, any(&trial.healthy));
         let load = Meter::start(&trial.workload, &trial.healthy);
         sleep(ms(5_000));
@@ -244,8 +244,8 @@ fn the_others_go_on_when_a_node_has_little_bandwidth() {
 fn the_others_go_on_when_a_node_has_almost_no_bandwidth() {
     long_test!();
     // Such a link acts as a network partition, so keys stay linearizable in only one of the modes.
-    in_both_modes(|_, nodes| {
-        let mut trial = Trial::start(nodes, "--on-split stop");
+    at_each_size(|nodes| {
+        let mut trial = Trial::start(nodes, "");
         let defect = Defect::Network(Bandwidth(10_000));
         trial.assert_recovery_from(|cluster, bad| defect.inflict(cluster, bad));
         trial.finish();
@@ -254,8 +254,8 @@ fn the_others_go_on_when_a_node_has_almost_no_bandwidth() {
 
 /// Starts a joiner that advertises the host `advertised`, where nobody reaches it.
 fn assert_joiner_is_refused(joiner: Host, advertised: Host, block: impl FnOnce()) {
-    in_both_modes(|mode, nodes| {
-        let mut trial = Trial::start(nodes, mode);
+    at_each_size(|nodes| {
+        let mut trial = Trial::start(nodes, "");
         trial.healthy = trial.cluster.running();
         block();
         let options = format!(
@@ -294,8 +294,8 @@ fn a_joiner_that_advertises_a_wrong_address_exits_and_names_it() {
 
 #[test]
 fn a_joiner_that_reaches_no_advertised_address_exits_and_names_one() {
-    in_both_modes(|mode, _| {
-        let mut cluster = Cluster::new(mode);
+    simulate(amount(1, 3), || {
+        let mut cluster = Cluster::new("");
         cluster.start_with(1, &format!("--bootstrap --advertise {}", address_of(10)));
         cluster.settle();
         cluster.spoil(&[2], &[10], Link::Prohibits);
@@ -313,8 +313,8 @@ fn a_joiner_that_reaches_no_advertised_address_exits_and_names_one() {
 #[test]
 fn the_others_go_on_when_a_joiner_can_call_nobody_after_its_first_gossip() {
     long_test!();
-    in_both_modes(|mode, nodes| {
-        let mut trial = Trial::start(nodes, mode);
+    at_each_size(|nodes| {
+        let mut trial = Trial::start(nodes, "");
         (trial.bad, trial.healthy) = (9, trial.cluster.running());
         trial.assert_recovery_from(|cluster, joiner| {
             let members = cluster.running();
@@ -336,8 +336,8 @@ fn the_others_go_on_when_a_joiner_can_call_nobody_after_its_first_gossip() {
 #[test]
 fn the_probation_grows_when_a_node_relapses() {
     long_test!();
-    in_both_modes(|mode, nodes| {
-        let trial = Trial::start(nodes, &format!("{mode} --data"));
+    at_each_size(|nodes| {
+        let trial = Trial::start(nodes, "--data");
         for probation in [ms(4_000), ms(16_000)] {
             trial.take_out(SLOW_DISK);
             sleep(ms(3_000));
@@ -400,8 +400,8 @@ fn an_unreachable_location_node_loses_its_share_of_the_ring() {
 }
 
 fn assert_nobody_stands_out(defect: Defect, options: &str) {
-    in_both_modes(|mode, nodes| {
-        let trial = Trial::start(nodes, &format!("{mode} {options}"));
+    at_each_size(|nodes| {
+        let trial = Trial::start(nodes, options);
         for host in trial.cluster.running() {
             defect.inflict(&trial.cluster, host);
         }
@@ -419,8 +419,8 @@ fn nobody_is_removed_when_all_disks_are_slow() {
 
 #[test]
 fn writes_go_on_when_every_sync_takes_longer_than_a_call_usually_may() {
-    in_both_modes(|mode, nodes| {
-        let trial = Trial::start(nodes, &format!("{mode} --data"));
+    at_each_size(|nodes| {
+        let trial = Trial::start(nodes, "--data");
         for host in trial.cluster.running() {
             Defect::SlowDisk(ms(1_500)).inflict(&trial.cluster, host);
         }
@@ -473,8 +473,8 @@ fn nobody_is_removed_when_all_processors_are_slow() {
 #[test]
 fn nobody_is_removed_for_being_distant() {
     long_test!();
-    in_both_modes(|mode, nodes| {
-        let mut trial = Trial::start(nodes, mode);
+    at_each_size(|nodes| {
+        let mut trial = Trial::start(nodes, "");
         trial.cluster.leave(trial.bad);
         trial
             .cluster
@@ -508,8 +508,8 @@ fn the_others_go_on_when_a_node_keeps_hanging() {
 #[test]
 fn the_others_go_on_when_all_links_of_a_node_become_slow() {
     long_test!();
-    in_both_modes(|mode, nodes| {
-        let mut trial = Trial::start(nodes, mode);
+    at_each_size(|nodes| {
+        let mut trial = Trial::start(nodes, "");
         trial.assert_recovery_from(|cluster, bad| cluster.split(&[bad], Link::Delays(ms(120))));
         assert_eq!(hosts_that_logged(WITHDRAWAL), [trial.bad]);
         trial.finish();
@@ -519,8 +519,8 @@ fn the_others_go_on_when_all_links_of_a_node_become_slow() {
 #[test]
 fn a_node_that_returns_with_slow_links_is_not_mistaken_for_a_distant_one() {
     long_test!();
-    in_both_modes(|mode, nodes| {
-        let trial = Trial::start(nodes, mode);
+    at_each_size(|nodes| {
+        let trial = Trial::start(nodes, "");
         // The others measure the node's distance, and then declare it down.
         sleep(ms(5_000));
         trial.cluster.stop(trial.bad);
@@ -537,8 +537,8 @@ fn a_node_that_returns_with_slow_links_is_not_mistaken_for_a_distant_one() {
 #[test]
 fn a_node_that_is_out_of_service_exits_at_once_when_it_is_told_to_leave() {
     long_test!();
-    in_both_modes(|mode, nodes| {
-        let trial = Trial::start(nodes, mode);
+    at_each_size(|nodes| {
+        let trial = Trial::start(nodes, "");
         trial.take_out(CLOSED_PORT);
         sleep(up_to(4_000));
         trial.cluster.interrupt(trial.bad);
@@ -589,8 +589,8 @@ fn a_node_whose_peers_all_hang_goes_on_without_them_in_the_end() {
 #[test]
 fn nobody_is_removed_for_a_hiccup_of_its_disk() {
     long_test!();
-    in_both_modes(|mode, nodes| {
-        let trial = Trial::start(nodes, &format!("{mode} --data"));
+    at_each_size(|nodes| {
+        let trial = Trial::start(nodes, "--data");
         let load = Meter::start(&trial.workload, &trial.healthy);
         sleep(up_to(1_000));
         trial.cluster.set_disk(trial.bad, kernel::Health::Stalled);
@@ -624,22 +624,24 @@ fn assert_all_keys_are_readable(trial: &Trial) {
 #[test]
 fn the_only_replica_of_a_key_stays_in_service() {
     long_test!();
-    in_both_modes(|mode, nodes| {
-        assert_slow_node_stays(Trial::start(nodes, &format!("{mode} --data --replicas 1")));
+    at_each_size(|nodes| {
+        assert_slow_node_stays(Trial::start(nodes, "--data --replicas 1"));
     });
 }
 
 #[test]
 fn one_of_two_nodes_cannot_remove_the_other() {
     long_test!();
-    in_both_modes(|mode, _| assert_slow_node_stays(Trial::start(2, &format!("{mode} --data"))));
+    simulate(amount(1, 3), || {
+        assert_slow_node_stays(Trial::start(2, "--data"))
+    });
 }
 
 #[test]
 fn a_second_bad_node_costs_neither_the_last_replica_nor_the_majority() {
     long_test!();
-    in_both_modes(|mode, nodes| {
-        let mut trial = Trial::start(nodes, &format!("{mode} --data --replicas 2"));
+    at_each_size(|nodes| {
+        let mut trial = Trial::start(nodes, "--data --replicas 2");
         // With much slower disks, the consensus itself removes both members while they sync their votes.
         let (second, defect) = (trial.healthy.pop().unwrap(), Defect::SlowDisk(ms(200)));
         // The second disk slows down at any stage of the first node's removal.
@@ -665,8 +667,8 @@ fn a_second_bad_node_costs_neither_the_last_replica_nor_the_majority() {
 #[test]
 fn the_accusations_of_a_bad_node_remove_no_healthy_node() {
     long_test!();
-    in_both_modes(|mode, nodes| {
-        let trial = Trial::start(nodes, mode);
+    at_each_size(|nodes| {
+        let trial = Trial::start(nodes, "");
         // The accuser finds exactly one of its peers slow. The other nodes find nobody slow.
         let (accuser, accused) = (trial.bad, trial.healthy[0]);
         trial

@@ -12,10 +12,9 @@ use crate::story::{has_logged, hosts_that_logged};
 const IS_RUNNING: &str = "belongs to a node that is already running at";
 const IS_COPY: &str = "is a copy of a node's directory";
 
-/// A cluster on the hosts 1 to 3, with the `--on-split` mode that the seed chooses.
-fn scene(seed: u64) -> Scene {
-    let mode = ["continue", "stop"][seed as usize % 2];
-    Scene::of::<3>(&format!("--data --on-split {mode}")).0
+/// A cluster on the hosts 1 to 3.
+fn scene() -> Scene {
+    Scene::of::<3>("--data").0
 }
 
 fn peer(host: Host) -> String {
@@ -45,7 +44,7 @@ fn wait_until_it_serves(host: Host) {
 #[test]
 fn a_copy_never_joins_while_its_original_runs() {
     simulate_seeds(4, |seed| {
-        let mut scene = scene(seed);
+        let mut scene = scene();
         scene.leave(3);
         scene.copy_disk(3, 9);
         // The original may have moved to an address that the copy has never heard of.
@@ -73,7 +72,7 @@ fn a_copy_never_joins_while_its_original_runs() {
 #[test]
 fn a_copy_replaces_its_stopped_original_only_if_a_member_is_named() {
     simulate_seeds(4, |seed| {
-        let mut scene = scene(seed);
+        let mut scene = scene();
         [Cluster::leave, Cluster::kill][seed as usize / 2 % 2](&scene, 3);
         scene.copy_disk(3, 9);
         // The hosts share one file system. A copy on another host would not see its original.
@@ -98,8 +97,8 @@ fn a_copy_replaces_its_stopped_original_only_if_a_member_is_named() {
 
 #[test]
 fn a_copy_does_not_wait_for_a_stopped_cluster_unless_it_has_taken_its_originals_place() {
-    simulate_seeds(2, |seed| {
-        let mut scene = scene(seed);
+    simulate(2, || {
+        let mut scene = scene();
         (1..=3).for_each(|host| scene.kill(host));
         scene.copy_disk(3, 9);
         assert_refused(&mut scene, 9, "--bootstrap", IS_COPY);
@@ -113,8 +112,8 @@ fn a_copy_does_not_wait_for_a_stopped_cluster_unless_it_has_taken_its_originals_
 
 #[test]
 fn a_whole_cluster_moves_to_other_hosts_by_copies() {
-    simulate_seeds(2, |seed| {
-        let mut scene = scene(seed);
+    simulate(2, || {
+        let mut scene = scene();
         (1..=3).for_each(|host| scene.kill(host));
         let peers = format!("{},{},{}", peer(4), location(5), location(6));
         for host in 4..=6 {
@@ -141,8 +140,8 @@ fn the_copy_of_a_single_node_does_not_look_for_its_original() {
 
 #[test]
 fn nodes_that_swap_their_addresses_are_not_taken_for_copies() {
-    simulate_seeds(2, |seed| {
-        let mut scene = scene(seed);
+    simulate(2, || {
+        let mut scene = scene();
         (1..=3).for_each(|host| scene.kill(host));
         for (from, to) in [(1, 9), (2, 1), (9, 2)] {
             scene.move_disk(from, to);
@@ -160,17 +159,13 @@ fn nodes_that_swap_their_addresses_are_not_taken_for_copies() {
 #[test]
 fn a_backup_is_restored_as_a_separate_cluster() {
     simulate_seeds(4, |seed| {
-        let mode = ["continue", "stop"][seed as usize % 2];
         // With one replica, the backup is complete only with the directories of all nodes.
         let (copies, options) = match seed % 4 {
             0..2 => (7..=7, String::new()),
             _ => (7..=9, format!("{},{}", peer(7), location(8))),
         };
         let replicas = if seed % 4 < 2 { 3 } else { 1 };
-        let mut cluster = Cluster::of(
-            3,
-            &format!("--data --on-split {mode} --replicas {replicas}"),
-        );
+        let mut cluster = Cluster::of(3, &format!("--data --replicas {replicas}"));
         let keys = Vec::from_iter((0..10).map(|key| format!("key{key}").into_bytes()));
         keys.iter().for_each(|key| client(1).put(key, b"").unwrap());
         (1..=3).for_each(|host| cluster.kill(host));
@@ -199,8 +194,8 @@ fn a_backup_is_restored_as_a_separate_cluster() {
 
 #[test]
 fn a_copy_that_starts_behind_a_partition_leaves_and_does_not_displace_its_original() {
-    simulate_seeds(4, |seed| {
-        let mut scene = scene(seed);
+    simulate(4, || {
+        let mut scene = scene();
         scene.copy_disk(3, 9);
         scene.spoil(&[9], &[1, 2, 3], Drops);
         scene.start_with(9, &peer(1));
@@ -222,8 +217,8 @@ fn a_copy_that_starts_behind_a_partition_leaves_and_does_not_displace_its_origin
 
 #[test]
 fn a_copy_that_has_replaced_an_unreachable_original_leaves_when_the_original_returns() {
-    simulate_seeds(16, |seed| {
-        let mut scene = scene(seed);
+    simulate(16, || {
+        let mut scene = scene();
         scene.copy_disk(3, 9);
         scene.spoil(&[3], &[1, 2, 9], Drops);
         scene.spoil(&[1, 2, 9], &[3], Drops);

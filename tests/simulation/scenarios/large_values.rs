@@ -14,7 +14,7 @@ use super::redis_crowds::{cluster_of, together};
 use super::transactions::{call, key_of};
 use crate::cluster::{self, Cluster, DATABASE, client, location, stats};
 use crate::kernel::{self, Host, Link, eventually, ms, now, sleep, up_to};
-use crate::run::simulate_seeds;
+use crate::run::{simulate, simulate_seeds};
 use crate::scene::{NO_REPLICATION, next_call, owners};
 use crate::trial::assert_nobody_was_removed;
 
@@ -55,10 +55,10 @@ fn assert_others_go_on(hosts: &[Host], event: impl Fn() + Sync) {
 
 #[test]
 fn a_change_of_a_large_value_sends_little_from_any_node() {
-    simulate_seeds(4, |seed| {
+    simulate_seeds(2, |seed| {
         // A call that is late would be sent again.
         kernel::end_random_delays();
-        let _cluster = cluster_of(4, seed, ["", "--data"][seed as usize / 2 % 2]);
+        let _cluster = cluster_of(4, ["", "--data"][seed as usize % 2]);
         for fill in [
             format!("RPUSH l{}", items(2_000, "", "")),
             format!("HSET h{}", items(2_000, "", " v")),
@@ -106,9 +106,9 @@ fn a_change_of_a_large_value_sends_little_from_any_node() {
 
 #[test]
 fn a_large_value_that_is_slow_to_copy_holds_up_no_other_key() {
-    simulate_seeds(8, |seed| {
-        let mut cluster = cluster_of(3, seed, ["", "--data"][seed as usize / 2 % 2]);
-        let key = key_of("list", [[4, 1, 2, 3], [1, 2, 4, 3]][seed as usize / 4 % 2]);
+    simulate_seeds(4, |seed| {
+        let mut cluster = cluster_of(3, ["", "--data"][seed as usize % 2]);
+        let key = key_of("list", [[4, 1, 2, 3], [1, 2, 4, 3]][seed as usize / 2 % 2]);
         fill_list(1, &key, 100);
         cluster.spoil(&[4], &[1, 2, 3], Link::DelaysCalls("read_piece", ms(150)));
         // A change of the list is under way when the new node arrives.
@@ -145,7 +145,7 @@ fn a_large_value_that_is_slow_to_copy_holds_up_no_other_key() {
 #[test]
 fn a_push_that_is_acknowledged_as_a_node_returns_is_on_two_disks() {
     simulate_seeds(4, |seed| {
-        let options = format!("{OPTIONS} --data --on-split stop --cluster-size 3");
+        let options = format!("{OPTIONS} --data --cluster-size 3");
         let mut cluster = Cluster::of(3, &options);
         let [lost, stopped, returning] = owners("list");
         cluster.kill(returning);
@@ -181,8 +181,8 @@ fn a_push_that_is_acknowledged_as_a_node_returns_is_on_two_disks() {
 
 #[test]
 fn a_change_that_begins_early_in_a_join_holds_up_no_other_key() {
-    simulate_seeds(4, |seed| {
-        let mut cluster = cluster_of(3, seed, ["", "--data"][seed as usize / 2 % 2]);
+    simulate_seeds(2, |seed| {
+        let mut cluster = cluster_of(3, ["", "--data"][seed as usize % 2]);
         let key = key_of("list", [1, 2, 4, 3]);
         fill_list(1, &key, 100);
         // With a consensus, the new node counts a recurrence as it joins. The primary hears of that after the change.
@@ -209,8 +209,8 @@ fn a_change_that_begins_early_in_a_join_holds_up_no_other_key() {
 
 #[test]
 fn a_change_that_waits_for_a_newcomer_ends_although_its_placement_recurs() {
-    simulate_seeds(4, |seed| {
-        let mut cluster = cluster_of(3, seed, ["", "--data"][seed as usize / 2 % 2]);
+    simulate_seeds(2, |seed| {
+        let mut cluster = cluster_of(3, ["", "--data"][seed as usize % 2]);
         let [key, other] = ["list", "other"].map(|name| key_of(name, [1, 2, 4, 3, 5]));
         fill_list(1, &key, 20);
         let begin = |command: String| {
@@ -240,8 +240,8 @@ fn a_change_that_waits_for_a_newcomer_ends_although_its_placement_recurs() {
 
 #[test]
 fn a_restart_holds_up_no_other_key_while_a_large_value_is_copied() {
-    simulate_seeds(8, |seed| {
-        let mut cluster = cluster_of(4, seed, "");
+    simulate_seeds(4, |seed| {
+        let mut cluster = cluster_of(4, "");
         let [primary, next, third, outsider] = owners("list");
         fill_list(primary, "list", 100);
         let slow = Link::DelaysCalls("read_piece", ms(150));
@@ -251,7 +251,7 @@ fn a_restart_holds_up_no_other_key_while_a_large_value_is_copied() {
             slow,
         );
         // The replicas replay the last push, or the next primary makes one. Either waits for the outsider's copy.
-        let is_replayed = seed / 2 % 2 == 0;
+        let is_replayed = seed % 2 == 0;
         cluster.spoil(
             &[primary],
             &[next, third],
@@ -279,8 +279,8 @@ fn a_restart_holds_up_no_other_key_while_a_large_value_is_copied() {
 
 #[test]
 fn a_large_value_that_stays_pending_holds_up_no_key_of_its_batch() {
-    simulate_seeds(4, |seed| {
-        let mut cluster = cluster_of(3, seed, "");
+    simulate(4, || {
+        let mut cluster = cluster_of(3, "");
         let [primary, next, third] = owners("list");
         let other = key_of("other", [primary, next, third]);
         fill_list(primary, "list", 100);
@@ -326,8 +326,8 @@ fn a_large_value_that_stays_pending_holds_up_no_key_of_its_batch() {
 
 #[test]
 fn a_change_is_acknowledged_only_when_every_replica_has_the_whole_value() {
-    simulate_seeds(4, |seed| {
-        let cluster = cluster_of(3, seed, "--replicas 2");
+    simulate(4, || {
+        let cluster = cluster_of(3, "--replicas 2");
         let [primary, replica, other] = owners("list");
         fill_list(primary, "first", 20);
         let source = key_of("source", [primary, other, replica]);
@@ -347,8 +347,8 @@ fn a_change_is_acknowledged_only_when_every_replica_has_the_whole_value() {
 
 #[test]
 fn a_node_that_is_no_replica_reads_one_version_although_its_source_dies() {
-    simulate_seeds(4, |seed| {
-        let cluster = cluster_of(4, seed, "");
+    simulate(4, || {
+        let cluster = cluster_of(4, "");
         let [primary, one, two, outsider] = owners("list");
         fill_list(primary, "list", 50);
         let all = call(primary, "LRANGE list 0 -1");
@@ -370,8 +370,8 @@ fn a_node_that_is_no_replica_reads_one_version_although_its_source_dies() {
 
 #[test]
 fn a_node_that_is_no_replica_copies_a_value_although_a_piece_fails() {
-    simulate_seeds(4, |seed| {
-        let cluster = cluster_of(5, seed, "--replicas 2");
+    simulate(4, || {
+        let cluster = cluster_of(5, "--replicas 2");
         let [one, two, ..] = owners::<5>("source");
         let mut copies = (0..).map(|number| format!("copy{number}"));
         let is_apart = |key: &String| {
@@ -404,9 +404,9 @@ fn a_node_that_is_no_replica_copies_a_value_although_a_piece_fails() {
 
 #[test]
 fn a_snapshot_needs_room_only_for_the_replaced_parts_of_a_large_value() {
-    simulate_seeds(2, |seed| {
+    simulate(2, || {
         kernel::end_random_delays();
-        let cluster = cluster_of(1, seed, "--max-memory 1mb");
+        let cluster = cluster_of(1, "--max-memory 1mb");
         let ring = RingClient::connect(&location(1)).unwrap();
         fill_list(1, "list", 4_000);
         let dump_during = |change: &str| {
@@ -438,8 +438,8 @@ fn a_snapshot_needs_room_only_for_the_replaced_parts_of_a_large_value() {
 
 #[test]
 fn a_power_cut_in_the_middle_of_changes_keeps_those_that_were_acknowledged() {
-    simulate_seeds(8, |seed| {
-        let mut cluster = cluster_of(3, seed, ["--data", DATABASE][seed as usize / 2 % 2]);
+    simulate_seeds(4, |seed| {
+        let mut cluster = cluster_of(3, ["--data", DATABASE][seed as usize % 2]);
         fill_list(1, "list", 10);
         let mut length = 10;
         for _ in 0..3 {
@@ -468,8 +468,8 @@ fn a_power_cut_in_the_middle_of_changes_keeps_those_that_were_acknowledged() {
 
 #[test]
 fn a_load_replaces_a_large_value_although_its_primary_dies_between_the_pieces() {
-    simulate_seeds(8, |seed| {
-        let cluster = cluster_of(4, seed, ["", "--data"][seed as usize / 2 % 2]);
+    simulate_seeds(4, |seed| {
+        let cluster = cluster_of(4, ["", "--data"][seed as usize % 2]);
         let [primary, .., outsider] = owners::<4>("list");
         fill_list(primary, "list", 30);
         let all = call(primary, "LRANGE list 0 -1");
@@ -483,7 +483,7 @@ fn a_load_replaces_a_large_value_although_its_primary_dies_between_the_pieces() 
             if number == 0 {
                 return bulk::load(&ring, &lines[..]).unwrap();
             }
-            next_call(["write_piece", "write_link"][seed as usize / 4 % 2]);
+            next_call(["write_piece", "write_link"][seed as usize / 2 % 2]);
             sleep(up_to(5));
             cluster.kill(primary);
         });
@@ -494,8 +494,8 @@ fn a_load_replaces_a_large_value_although_its_primary_dies_between_the_pieces() 
 
 #[test]
 fn a_full_collection_warns_first_and_still_shrinks() {
-    simulate_seeds(2, |seed| {
-        let _cluster = cluster_of(4, seed, "--max-value 10000");
+    simulate(2, || {
+        let _cluster = cluster_of(4, "--max-value 10000");
         let [primary, .., outsider] = owners::<4>("list");
         let warnings = || stats(primary).unwrap().size_warnings.unwrap_or_default();
         fill_list(outsider, "list", 70);

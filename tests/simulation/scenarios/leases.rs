@@ -1,5 +1,5 @@
-//! Tests leases and consensus under `--on-split stop`. A node must stop serving before the others continue
-//! without it, and all members must reach the same decision.
+//! Tests leases and consensus. A node must stop serving before the others continue without it, and all
+//! members must reach the same decision.
 
 use std::time::Duration;
 
@@ -11,14 +11,13 @@ use crate::run::{simulate, simulate_seeds};
 use crate::scene::{NO_REPLICATION, Scene, next_call};
 use crate::workload::Workload;
 
-const STOP: &str = "--on-split stop";
 /// A node still gets its grants, but the others have no contact with it.
 const NO_REPORTS: Link = DelaysCalls("report", ms(12_000));
 
 #[test]
 fn a_grant_that_has_waited_while_a_node_hung_is_no_lease() {
     simulate(3, || {
-        let (scene, [hangs, next, _]) = Scene::of(STOP);
+        let (scene, [hangs, next, _]) = Scene::of("");
         let reader = client(hangs);
         scene.judge.read(&reader, &scene.key).unwrap();
         assert!((0..100).any(|_| next_call("report").0 == hangs));
@@ -35,7 +34,7 @@ fn a_grant_that_has_waited_while_a_node_hung_is_no_lease() {
 #[test]
 fn a_node_that_only_the_others_do_not_reach_is_dropped_when_its_lease_is_over() {
     simulate_seeds(3, |seed| {
-        let (scene, [cut, next, third, last]) = Scene::of(STOP);
+        let (scene, [cut, next, third, last]) = Scene::of("");
         sleep(ms(3_000));
         let placement = || stats(next).unwrap().placement_id;
         let before = placement();
@@ -59,7 +58,7 @@ fn a_node_that_only_the_others_do_not_reach_is_dropped_when_its_lease_is_over() 
 #[test]
 fn a_removed_primary_that_returns_rolls_back_no_write_that_the_others_have_committed() {
     simulate(2, || {
-        let (scene, [primary, next, last]) = Scene::of(STOP);
+        let (scene, [primary, next, last]) = Scene::of("");
         let before = scene.read(primary);
         scene.spoil(&[primary], &[last], NO_REPLICATION);
         scene.begin(&[primary], Judge::put);
@@ -77,7 +76,7 @@ fn a_removed_primary_that_returns_rolls_back_no_write_that_the_others_have_commi
 fn an_owner_without_a_lease_answers_no_member_that_still_has_one() {
     long_test!();
     simulate(1, || {
-        let (scene, [owner, second, third, fourth, asks]) = Scene::of(STOP);
+        let (scene, [owner, second, third, fourth, asks]) = Scene::of("");
         for (host, after) in [(owner, 3_000), (asks, 2_100)] {
             sleep(ms(after));
             scene.spoil(&[host], &[second, third, fourth], NO_REPORTS);
@@ -92,7 +91,7 @@ fn an_owner_without_a_lease_answers_no_member_that_still_has_one() {
 #[test]
 fn a_majority_of_joiners_waits_for_the_member_that_has_the_keys() {
     simulate(1, || {
-        let (mut scene, [first]) = Scene::of(STOP);
+        let (mut scene, [first]) = Scene::of("");
         scene.spoil(
             &[2, 3],
             &[first],
@@ -133,7 +132,7 @@ fn storm(cluster: &mut Cluster, hosts: &[Host]) {
 fn promises_hold_while_decisions_are_interrupted() {
     long_test!();
     simulate(crate::long::amount(2, 12), || {
-        let mut cluster = Cluster::of(any(&[3, 3, 4, 5]), &format!("{STOP} --data"));
+        let mut cluster = Cluster::of(any(&[3, 3, 4, 5]), "--data");
         let hosts = cluster.running();
         let workload = Workload::start(&cluster, Duration::ZERO);
         while now() < ms(15_000) {

@@ -2,17 +2,14 @@
 
 use crate::kernel::Link::{DelaysCalls, Drops, Rejects};
 use crate::kernel::{eventually, ms, now, sleep};
-use crate::run::simulate_seeds;
+use crate::run::{simulate, simulate_seeds};
 use crate::scene::{NO_PULLS, Scene, next_call};
-
-const MODES: [&str; 2] = ["continue", "stop"];
 
 #[test]
 fn a_leaving_node_hands_over_its_only_replica_although_its_successor_cannot_call_it() {
-    simulate_seeds(8, |seed| {
-        let mode = MODES[seed as usize % 2];
-        let link = [Rejects, Drops][seed as usize / 2 % 2];
-        let (scene, [leaver, next, _, _]) = Scene::of(&format!("--replicas 1 --on-split {mode}"));
+    simulate_seeds(4, |seed| {
+        let link = [Rejects, Drops][seed as usize % 2];
+        let (scene, [leaver, next, _, _]) = Scene::of("--replicas 1");
         scene.spoil(&[leaver], &[next], link);
         scene.spoil(&[next], &[leaver], link);
         scene.interrupt(leaver);
@@ -25,9 +22,8 @@ fn a_leaving_node_hands_over_its_only_replica_although_its_successor_cannot_call
 
 #[test]
 fn no_member_reads_from_a_leaving_node_that_another_member_has_given_up() {
-    simulate_seeds(8, |seed| {
-        let mode = MODES[seed as usize % 2];
-        let (scene, hosts @ [leaver, next, third, last]) = Scene::of(&format!("--on-split {mode}"));
+    simulate(8, || {
+        let (scene, hosts @ [leaver, next, third, last]) = Scene::of("");
         // The handoff cannot end while the new replica gets no keys.
         scene.spoil(&[last], &hosts, NO_PULLS);
         scene.spoil(&[leaver], &[next], Rejects);
@@ -81,8 +77,7 @@ fn a_leaving_node_is_not_given_up_because_the_helpers_are_slow_to_reply() {
 #[test]
 fn a_leaving_node_that_a_third_node_reaches_is_not_given_up_however_long_the_calls_fail() {
     simulate_seeds(4, |seed| {
-        let mode = MODES[seed as usize / 3 % 2];
-        let (scene, [leaver, next, helper]) = Scene::of(&format!("--replicas 1 --on-split {mode}"));
+        let (scene, [leaver, next, helper]) = Scene::of("--replicas 1");
         scene.spoil(&[next], &[helper], DelaysCalls("tunnel", ms(60_000)));
         scene.spoil(&[next], &[leaver], [Rejects, Drops][seed as usize % 2]);
         scene.interrupt(leaver);

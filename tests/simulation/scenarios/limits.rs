@@ -11,10 +11,9 @@ use super::original::their_keys;
 use crate::attempts::{attempt, write};
 use crate::cluster::{Cluster, call, client, location, stats};
 use crate::kernel::{Link, eventually, ms, now, sleep, without_late_packets};
-use crate::run::{simulate, simulate_seeds};
+use crate::run::simulate;
 use crate::scene::NO_PULLS;
 use crate::story::has_logged;
-use crate::trial::MODES;
 
 const FULL: &str = "the memory for keys and values is full";
 /// This many consecutive write ids visit every shard of the result cache: 16 shards, with eight ids in a row each.
@@ -78,8 +77,8 @@ fn full_memory_is_reported_and_deleting_makes_room_again_and_again() {
 
 #[test]
 fn a_write_that_a_slow_replica_rejects_is_refused_with_the_reason() {
-    simulate_seeds(2, |seed| {
-        let mut cluster = Cluster::of(2, MODES[seed as usize % 2]);
+    simulate(2, || {
+        let mut cluster = Cluster::of(2, "");
         cluster.start_with(3, &format!("-h {} --max-memory 5000", location(1)));
         cluster.settle();
         cluster.spoil(&[1, 2], &[3], Link::DelaysCalls("replicate", ms(150)));

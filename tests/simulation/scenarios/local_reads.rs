@@ -7,7 +7,7 @@ use super::interrupted_merges::visit_unnoticed;
 use super::original::Original;
 use super::redis::resp::{Resp, eval};
 use super::redis::{OPTIONS as REDIS, connect};
-use super::tombstones::{A_MINUTE, holders, mode};
+use super::tombstones::{A_MINUTE, holders};
 use crate::cluster::{call, client, stats};
 use crate::judge::Judge;
 use crate::kernel::Link::{self, DelaysCalls, Drops};
@@ -18,8 +18,8 @@ use crate::scene::{NO_PULLS, NO_REPLICATION, Scene, next_call, owners};
 const NO_NOTICES: Link = DelaysCalls("mark_committed", ms(1_000_000));
 
 /// A scene whose replicas know that the key's write is committed.
-fn quiet_scene<const N: usize>(seed: u64, options: &str) -> (Scene, [Host; N]) {
-    let scene = Scene::of(&format!("{} {options}", mode(seed)));
+fn quiet_scene<const N: usize>(options: &str) -> (Scene, [Host; N]) {
+    let scene = Scene::of(options);
     sleep(ms(500));
     scene
 }
@@ -42,9 +42,9 @@ fn redis(host: Host, command: &str) -> String {
 
 #[test]
 fn every_replica_answers_by_itself_within_milliseconds_of_a_write() {
-    simulate_seeds(2, |seed| {
+    simulate(2, || {
         end_random_delays();
-        let (scene, [primary, next, last, other]) = quiet_scene(seed, REDIS);
+        let (scene, [primary, next, last, other]) = quiet_scene(REDIS);
         let key = scene.key.as_bytes();
         for host in [primary, next, last, other] {
             client(primary)
@@ -76,9 +76,9 @@ fn every_replica_answers_by_itself_within_milliseconds_of_a_write() {
 
 #[test]
 fn a_replica_without_notices_learns_of_commits_from_its_own_calls() {
-    simulate_seeds(2, |seed| {
+    simulate(2, || {
         end_random_delays();
-        let (scene, [primary, next, _]) = quiet_scene(seed, "");
+        let (scene, [primary, next, _]) = quiet_scene("");
         scene.spoil(&[primary], &[next], NO_NOTICES);
         assert!(scene.put(primary));
         assert!(forwards(&scene, next, Judge::read));
@@ -94,8 +94,8 @@ fn a_replica_without_notices_learns_of_commits_from_its_own_calls() {
 
 #[test]
 fn no_replica_shows_a_write_that_a_full_replica_refuses() {
-    simulate_seeds(2, |seed| {
-        let (scene, hosts @ [primary, next, full]) = quiet_scene(seed, "--data");
+    simulate(2, || {
+        let (scene, hosts @ [primary, next, full]) = quiet_scene("--data");
         let before = scene.read(primary);
         let read_all = || hosts.map(|host| scene.read(host));
         scene.set_disk(full, Health::Full);
@@ -115,10 +115,10 @@ fn no_replica_shows_a_write_that_a_full_replica_refuses() {
 
 #[test]
 fn a_later_replica_that_was_paused_shows_no_old_value() {
-    simulate_seeds(4, |seed| {
-        let (scene, [primary, _, hangs, _, companion]) = quiet_scene(seed, "");
+    simulate_seeds(2, |seed| {
+        let (scene, [primary, _, hangs, _, companion]) = quiet_scene("");
         // Two nodes that wake together have contact with each other.
-        let paused = &[hangs, companion][..=seed as usize / 2 % 2];
+        let paused = &[hangs, companion][..=seed as usize % 2];
         paused.iter().for_each(|host| scene.stop(*host));
         scene.split(paused, Drops);
         sleep(ms(6_000));
@@ -137,8 +137,8 @@ fn a_later_replica_that_was_paused_shows_no_old_value() {
 
 #[test]
 fn a_new_replica_forwards_the_reads_of_keys_that_it_has_yet_to_copy() {
-    simulate_seeds(2, |seed| {
-        let (mut scene, hosts @ [joins, old, _]) = Scene::before_join(mode(seed));
+    simulate(2, || {
+        let (mut scene, hosts @ [joins, old, _]) = Scene::before_join("");
         scene.spoil(&[joins], &hosts, NO_PULLS);
         scene.start(joins);
         assert!(eventually(ms(10_000), || stats(joins)
@@ -150,9 +150,8 @@ fn a_new_replica_forwards_the_reads_of_keys_that_it_has_yet_to_copy() {
 
 #[test]
 fn a_reader_at_a_replica_that_is_being_replaced_does_not_find_the_key_missing() {
-    simulate_seeds(2, |seed| {
-        let (mut scene, [joins, _, replaced]) =
-            Scene::before_join(&format!("--replicas 2 {}", mode(seed)));
+    simulate(2, || {
+        let (mut scene, [joins, _, replaced]) = Scene::before_join("--replicas 2");
         sleep(ms(1_000));
         let reader = Trap::set(replaced, "connection", "Stripe");
         scene.begin(&[replaced], Judge::read);
@@ -166,8 +165,8 @@ fn a_reader_at_a_replica_that_is_being_replaced_does_not_find_the_key_missing() 
 }
 
 /// Leaves an unacknowledged write on the disk of the first host, and lets the other two settle without it.
-fn scene_with_stranded_write(seed: u64) -> (Scene, [Host; 3]) {
-    let (mut scene, hosts @ [late, next, slow]) = quiet_scene(seed, "--data");
+fn scene_with_stranded_write() -> (Scene, [Host; 3]) {
+    let (mut scene, hosts @ [late, next, slow]) = quiet_scene("--data");
     scene.spoil(&[late], &hosts, NO_REPLICATION);
     scene.begin(&[late], Judge::put);
     next_call("replicate");
@@ -190,8 +189,8 @@ fn read_alternately(scene: &Scene, hosts: [Host; 2]) {
 
 #[test]
 fn a_write_that_returns_from_a_disk_is_not_shown_while_a_replica_is_still_settled() {
-    simulate_seeds(2, |seed| {
-        let (mut scene, [late, next, slow]) = scene_with_stranded_write(seed);
+    simulate(2, || {
+        let (mut scene, [late, next, slow]) = scene_with_stranded_write();
         let trap = Trap::set(slow, "", "Rebalance");
         // The first request for keys finds the returning node ready.
         scene.spoil(&[next], &[late], DelaysCalls("pull", ms(1_000)));
@@ -204,8 +203,8 @@ fn a_write_that_returns_from_a_disk_is_not_shown_while_a_replica_is_still_settle
 
 #[test]
 fn a_replica_that_has_missed_a_short_visit_shows_no_older_value_than_the_others() {
-    simulate_seeds(4, |seed| {
-        let (mut scene, [visitor, next, unaware]) = scene_with_stranded_write(seed);
+    simulate(4, || {
+        let (mut scene, [visitor, next, unaware]) = scene_with_stranded_write();
         visit_unnoticed(&mut scene, [visitor, next, unaware]);
         read_alternately(&scene, [next, unaware]);
         scene.heal();
@@ -216,8 +215,8 @@ fn a_replica_that_has_missed_a_short_visit_shows_no_older_value_than_the_others(
 
 #[test]
 fn a_later_replica_has_an_expired_value_deleted() {
-    simulate_seeds(2, |seed| {
-        let (scene, [primary, next, _]) = quiet_scene(seed, "");
+    simulate(2, || {
+        let (scene, [primary, next, _]) = quiet_scene("");
         let (key, _no_scan) = (scene.key.as_bytes(), Trap::set(primary, "expiry", "Stripe"));
         client(primary)
             .put_expiring(key, b"1", ms(300), None)
@@ -236,7 +235,7 @@ fn a_later_replica_has_an_expired_value_deleted() {
 #[test]
 fn a_condition_holds_although_the_replicas_drop_a_tombstone_at_different_times() {
     simulate_seeds(3, |seed| {
-        let (scene, [primary, next]) = quiet_scene(seed, REDIS);
+        let (scene, [primary, next]) = quiet_scene(REDIS);
         let (keeps, is_redis) = [(next, false), (next, true), (primary, true)][seed as usize % 3];
         scene.delete(primary);
         let _no_sweep = Trap::set(keeps, "mover", "Stripe");

@@ -18,7 +18,7 @@ use crate::scene::owners;
 
 const WAITERS: Host = 101;
 
-/// A cluster of three nodes in either mode, with a lock that the test holds at first.
+/// A cluster of three nodes, with a lock that the test holds at first.
 struct Queue {
     cluster: Cluster,
     primary: Host,
@@ -31,10 +31,7 @@ struct Queue {
 
 impl Queue {
     fn new(options: &str) -> Queue {
-        let cluster = Cluster::of(
-            3,
-            &format!("--on-split {} {options}", any(&["stop", "continue"])),
-        );
+        let cluster = Cluster::of(3, options);
         let [primary, peer] = owners(str::from_utf8(LOCK).unwrap());
         let store = RingClient::connect(&location(peer)).unwrap();
         let gate = Some(store.lock(LOCK, Lock::DEFAULT_TTL).unwrap());

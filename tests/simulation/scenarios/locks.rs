@@ -20,7 +20,7 @@ const WAITER: Host = 102;
 const TTL: Duration = ms(3_000);
 const FOREVER: Duration = ms(600_000);
 
-/// A cluster of three nodes with `--on-split stop`, and the contenders for one lock.
+/// A cluster of three nodes, and the contenders for one lock.
 struct Contest {
     cluster: Cluster,
     lockers: Arc<Lockers>,
@@ -31,7 +31,7 @@ struct Contest {
 impl Contest {
     fn new() -> Contest {
         let [primary, others @ ..] = owners::<3>(str::from_utf8(LOCK).unwrap());
-        let cluster = Cluster::of(3, "--on-split stop");
+        let cluster = Cluster::of(3, "");
         Contest {
             cluster,
             lockers: Arc::default(),

@@ -10,7 +10,7 @@ use thrifty_p2p::status::store::StoreStatus;
 use thrifty_p2p::testing::sys::simulated::net::listen;
 
 use super::sides::HOUR;
-use super::tombstones::{A_MINUTE, bytes, delete_long_keys, holders, mode};
+use super::tombstones::{A_MINUTE, bytes, delete_long_keys, holders};
 use crate::attempts::{attempt, write};
 use crate::cluster::{Cluster, call, client, location};
 use crate::kernel::Link::{DelaysCalls, Drops, Rejects};
@@ -435,7 +435,7 @@ fn stores_that_return_apart_to_a_network_that_the_original_has_founded_become_on
 #[test]
 fn tombstones_last_an_hour_beside_the_original_also_after_a_restart() {
     simulate_seeds(4, |seed| {
-        let (mut scene, [_, ours]) = Scene::before_join(&format!("--data {}", mode(seed)));
+        let (mut scene, [_, ours]) = Scene::before_join("--data");
         let original = join_original(&scene);
         scene.delete(ours);
         if seed % 4 >= 2 {
@@ -452,8 +452,8 @@ fn tombstones_last_an_hour_beside_the_original_also_after_a_restart() {
 
 #[test]
 fn an_operator_is_told_of_tombstones_that_pile_up_and_can_let_them_go() {
-    simulate_seeds(2, |seed| {
-        let mut cluster = Cluster::of(1, &format!("--max-memory 1000000 {}", mode(seed)));
+    simulate(2, || {
+        let mut cluster = Cluster::of(1, "--max-memory 1000000");
         let original = Original::start(3, Some(1));
         sleep(ms(3_000));
         kernel::kill(original.process);

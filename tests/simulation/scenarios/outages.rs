@@ -8,12 +8,13 @@ use thrifty_p2p::status::store::StoreStatus;
 
 use crate::cluster::{Cluster, call, client, location, stats};
 use crate::kernel::{self, Host, eventually, ms, sleep};
-use crate::run::simulate_seeds;
+use crate::run::{simulate, simulate_seeds};
 use crate::story;
 
-pub const SIZED: &str = "--data --on-split stop --cluster-size 3";
-pub const STOP: &str = "--data --on-split stop";
-const CONTINUE: &str = "--data --on-split continue";
+pub const DATA: &str = "--data";
+pub const SIZED: &str = "--data --cluster-size 3";
+/// The last node of such a cluster carries on after the others have left.
+pub const UNSIZED: &str = "--data --cluster-size 1";
 
 const HOSTS: [Host; 3] = [1, 2, 3];
 const ORDERS: [[Host; 3]; 6] = [
@@ -108,6 +109,11 @@ impl Outage {
         starts.map(|(host, _)| *host).collect()
     }
 
+    /// Returns true if an empty node founds a store alone. `--bootstrap` does that unless there is a `--cluster-size`.
+    fn founds_by_force(&self) -> bool {
+        self.options == DATA && self.bootstraps && self.hosts_with(Disk::Empty).contains(&1)
+    }
+
     fn start(&self, cluster: &mut Cluster, host: Host) {
         if self.bootstraps && host == 1 {
             cluster.start_with(host, "--bootstrap");
@@ -138,7 +144,7 @@ impl Outage {
             self.start_all(&mut cluster);
         }
         let has_old_majority =
-            self.hosts_with(Disk::OldCopy).len() > usize::from(self.options == SIZED);
+            self.hosts_with(Disk::OldCopy).len() > usize::from(self.options != UNSIZED);
         if has_old_majority {
             story::allow_forks();
         }
@@ -173,7 +179,7 @@ impl Outage {
             let (key, holders) = (format!("before {host} stopped"), cluster.running());
             if call(host, |node| node.write(key.clone().into(), Vec::new())).is_ok() {
                 assert!(
-                    holders.len() > 1 || self.options != SIZED,
+                    holders.len() > 1 || self.options == UNSIZED,
                     "it writes alone"
                 );
                 writes.push(Write { key, holders });
@@ -184,7 +190,7 @@ impl Outage {
             if end == End::Crash {
                 cluster.cut_power(host);
                 sleep(ms(6_000));
-            } else if self.options == SIZED {
+            } else if self.options != UNSIZED {
                 cluster.leave(host);
                 assert!(kernel::now() - began < ms(5_000), "the exit is slow");
                 sleep(ms(3_000));
@@ -206,10 +212,11 @@ impl Outage {
                 .count()
         };
         // Without a cluster size, the last node carries on if the one before it leaves.
-        let keeps_votes = self.options == SIZED
-            || (self.options == STOP
-                && self.stops[1].1 == End::Crash
-                && running.len() == count(Disk::Intact));
+        let keeps_votes = self.options != UNSIZED
+            || (self.stops[1].1 == End::Crash && running.len() == count(Disk::Intact));
+        if self.founds_by_force() {
+            return;
+        }
         if count(Disk::Intact) == 3 || (keeps_votes && count(Disk::Intact) == 2) {
             cluster.settle();
             assert_has(running[0], writes.iter());
@@ -222,8 +229,8 @@ impl Outage {
     fn recover(&self, cluster: &mut Cluster) {
         let knows_all = |host| call(host, |node| node.get_all()).is_ok_and(|it| it.len() == 3);
         if !eventually(ms(5_000), || HOSTS.into_iter().all(knows_all)) {
-            assert_ne!(
-                self.options, SIZED,
+            assert!(
+                self.options == UNSIZED || self.founds_by_force(),
                 "empty nodes have founded a second store"
             );
             let empty = self.hosts_with(Disk::Empty);
@@ -258,15 +265,15 @@ fn assert_has<'a>(host: Host, writes: impl Iterator<Item = &'a Write>) {
 
 #[test]
 fn any_two_intact_directories_serve_every_write_and_one_never_serves_alone() {
-    simulate_seeds(24, |seed| Outage::of_seed(SIZED, seed).run());
+    simulate_seeds(40, |seed| {
+        Outage::of_seed([DATA, SIZED][seed as usize % 2], seed / 2).run()
+    });
 }
 
 #[test]
 fn no_outage_without_a_cluster_size_discards_a_last_copy() {
     long_test!();
-    simulate_seeds(32, |seed| {
-        Outage::of_seed([STOP, CONTINUE][seed as usize % 2], seed / 2).run()
-    });
+    simulate_seeds(16, |seed| Outage::of_seed(UNSIZED, seed).run());
 }
 
 #[test]
@@ -275,17 +282,17 @@ fn the_ordinary_outages_keep_their_promises() {
     long_test!();
     let cases = [
         // The last node to stop is the last to return.
-        (SIZED, [Leave; 3], [(1, Intact), (2, Intact), (3, Intact)]),
+        (DATA, [Leave; 3], [(1, Intact), (2, Intact), (3, Intact)]),
         (
-            STOP,
+            UNSIZED,
             [Leave, Crash, Crash],
             [(1, Intact), (2, Intact), (3, Intact)],
         ),
         // Its directory is restored from a backup, and boots first.
-        (SIZED, [Leave; 3], [(3, OldCopy), (1, Intact), (2, Intact)]),
-        (SIZED, [Crash; 3], [(3, OldCopy), (1, Intact), (2, Intact)]),
+        (DATA, [Leave; 3], [(3, OldCopy), (1, Intact), (2, Intact)]),
+        (DATA, [Crash; 3], [(3, OldCopy), (1, Intact), (2, Intact)]),
         // Two replaced disks boot before the survivor.
-        (SIZED, [Crash; 3], [(1, Empty), (2, Empty), (3, Intact)]),
+        (DATA, [Crash; 3], [(1, Empty), (2, Empty), (3, Intact)]),
     ];
     simulate_seeds(5, |seed| {
         let (options, ends, starts) = cases[seed as usize % cases.len()];
@@ -304,9 +311,8 @@ fn the_ordinary_outages_keep_their_promises() {
 #[test]
 fn an_outdated_directory_keeps_its_keys_if_the_newest_is_of_a_node_that_had_left() {
     long_test!();
-    simulate_seeds(2, |seed| {
-        let options = format!("{} --replicas 2", [STOP, CONTINUE][seed as usize % 2]);
-        let mut cluster = Cluster::of(4, &options);
+    simulate(2, || {
+        let mut cluster = Cluster::of(4, "--data --replicas 2");
         for number in 0..60 {
             client(1)
                 .put(format!("key{number}").as_bytes(), b"")

@@ -11,7 +11,7 @@ use crate::story::hosts_that_logged;
 #[test]
 fn promises_from_before_a_downgrade_do_not_stop_the_cluster() {
     simulate(2, || {
-        let (mut scene, _) = Scene::of::<3>("--on-split stop --data");
+        let (mut scene, _) = Scene::of::<3>("--data");
         sleep(ms(2_000));
         let outdated = fs::read("1/promises").unwrap();
         scene.kill(1);
@@ -22,10 +22,9 @@ fn promises_from_before_a_downgrade_do_not_stop_the_cluster() {
             scene.leave(old);
         }
         scene.settle();
-        // A release without consensus would have left the directories like this.
         for host in [1, 4, 5] {
             scene.kill(host);
-            fs::remove_file(format!("{host}/promises")).unwrap();
+            scene.forget_votes(host);
         }
         fs::write("1/promises", outdated).unwrap();
         for host in [4, 5, 1] {
@@ -42,7 +41,7 @@ fn promises_from_before_a_downgrade_do_not_stop_the_cluster() {
 
 /// Returns a cluster of the hosts 1 to 3 with many decisions behind it, in which the node on host 4 was a member.
 fn without_fourth_node(has_left: bool) -> Scene {
-    let (mut scene, _) = Scene::of::<3>("--on-split stop --data");
+    let (mut scene, _) = Scene::of::<3>("--data");
     for host in [4, 5, 6] {
         scene.start(host);
         scene.settle();
@@ -62,7 +61,7 @@ fn without_fourth_node(has_left: bool) -> Scene {
 fn forget_votes(scene: &Scene, hosts: &[Host]) {
     for host in hosts {
         scene.kill(*host);
-        fs::remove_file(format!("{host}/promises")).unwrap();
+        scene.forget_votes(*host);
     }
 }
 
@@ -102,7 +101,7 @@ fn a_forgotten_node_that_starts_together_with_the_others_does_not_overrule_them(
 #[test]
 fn an_operators_decision_survives_a_restart_beside_the_members_that_were_declared_gone() {
     simulate(2, || {
-        let (mut scene, _) = Scene::of::<3>("--on-split stop --data");
+        let (mut scene, _) = Scene::of::<3>("--data");
         sleep(ms(2_000));
         scene.cut_power(2);
         scene.cut_power(3);

@@ -183,7 +183,7 @@ fn a_node_that_leaves_does_not_wait_for_a_page_that_it_was_about_to_ask_for() {
 #[test]
 fn a_call_may_stand_still_at_any_lock_while_its_key_moves_and_is_written() {
     simulate(crate::long::amount(4, 60), || {
-        let options = any(&["--replicas 1", "--replicas 2", "--data", "--on-split stop"]);
+        let options = any(&["--replicas 1", "--replicas 2", "--data", ""]);
         let (mut scene, [joins, primary, next, _]) = Scene::before_join(options);
         let before = scene.judge.read(&client(primary), &scene.key).unwrap();
         let begin_any = |scene: &Scene, host| {
@@ -222,7 +222,7 @@ fn a_call_may_stand_still_at_any_lock_while_its_key_moves_and_is_written() {
 #[test]
 fn a_returning_primary_does_not_repeat_a_write_about_which_it_could_ask_nobody() {
     simulate(6, || {
-        let (scene, [primary, one, two]) = Scene::of("--on-split stop");
+        let (scene, [primary, one, two]) = Scene::of("");
         let before = scene.judge.read(&client(primary), &scene.key).unwrap();
         scene.spoil(&[one, two], &[primary], Drops);
         scene.begin(&[primary], move |judge, at, key| {

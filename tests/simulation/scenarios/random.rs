@@ -5,7 +5,7 @@
 //! replication of a write or a rebalance.
 //!
 //! In liveness mode, the last episode never repairs the faults of one node. The other nodes must recover
-//! anyway. `second_faults` has a liveness mode that aims its faults at the stages of a verdict.
+//! anyway. `second_faults` has a liveness storage that aims its faults at the stages of a verdict.
 
 mod episodes;
 
@@ -13,8 +13,8 @@ use log::info;
 
 use super::redis::OPTIONS;
 use super::tombstones::A_MINUTE;
-use crate::cluster::{DATABASE, client, stats};
-use crate::kernel::{self, Host, Link, any, below, ms, now, one_in, sleep, up_to, with_own_stream};
+use crate::cluster::{DATABASE, client};
+use crate::kernel::{self, any, below, ms, now, one_in, sleep, up_to, with_own_stream};
 use crate::long::amount;
 use crate::meter::{Meter, RECOVERY_TIME};
 use crate::queues::Queues;
@@ -57,9 +57,6 @@ fn run_with_lasting_fault(seed: u64, options: &str, faults: &[Fault]) {
 
     let mut healthy = scenario.cluster.running();
     healthy.retain(|host| *host != victim);
-    if fault == Defective && !scenario.cluster.stops_on_split() {
-        keep_clients_on_one_side(healthy[0], victim);
-    }
     let meter = Meter::start(&scenario.workload, &healthy);
     sleep(RECOVERY_TIME);
     meter.assert_half_of(former, amount(2, 6));
@@ -120,20 +117,6 @@ fn run_with_queues(options: &str, faults: &[Fault]) {
     queues.stop(&scenario.members);
     scenario.workload.finish(&scenario.cluster);
     queues.check(scenario.members[0]);
-}
-
-/// Cuts the clients off from `victim` if it stays out of reach. Its link is then so bad that it is a side of a
-/// network partition, and a write on that side would be lost with the node.
-fn keep_clients_on_one_side(healthy: Host, victim: Host) {
-    kernel::start(CLIENTS[0], move || {
-        let is_apart = || stats(healthy).is_some_and(|it| it.silent_for >= Some(3_000));
-        while !is_apart() {
-            sleep(ms(500));
-        }
-        for client in CLIENTS {
-            kernel::set_link(client, victim, Link::Rejects);
-        }
-    });
 }
 
 #[test]
@@ -240,20 +223,19 @@ fn promises_hold_while_anything_happens() {
 }
 
 #[test]
-fn promises_hold_while_anything_happens_to_a_consensus() {
-    let faults = [&ANYTHING[..], &[Isolate; 6]].concat();
-    simulate_seeds(amount(4, 24), |seed| match one_in(2) {
-        true => run(seed, "--on-split stop", &faults),
-        false => run(
+fn promises_hold_while_anything_happens_and_nodes_are_isolated() {
+    simulate_seeds(amount(4, 24), |seed| {
+        let options = any(&STORAGE);
+        run(
             seed,
-            "--on-split stop --data",
-            &[&faults[..], &OF_DISKS].concat(),
-        ),
+            options,
+            &[faults_of(options), vec![Isolate; 2]].concat(),
+        )
     });
 }
 
-/// The options of the scenarios with defects, which the seeds take in turn.
-const MODES: [&str; 4] = ["", "--on-split stop --data", "--data", "--on-split stop"];
+/// The options that the seeds of a scenario take in turn.
+const STORAGE: [&str; 2] = ["", "--data"];
 
 #[test]
 fn promises_hold_while_nodes_are_half_alive() {
@@ -262,36 +244,38 @@ fn promises_hold_while_nodes_are_half_alive() {
         Defective, Defective, Defective, Kill, Restart, Join, Leave, Slow,
     ];
     simulate_seeds(amount(2, 24), |seed| {
-        run(seed, MODES[seed as usize % 4], &faults)
+        run(seed, STORAGE[seed as usize % 2], &faults)
     });
 }
 
 /// Returns all faults that a cluster with these options tolerates.
-fn faults_of(mode: &str) -> Vec<Fault> {
+fn faults_of(storage: &str) -> Vec<Fault> {
     let mut faults = ANYTHING.to_vec();
-    if mode.contains("--data") {
+    if storage.contains("--data") {
         faults.extend(OF_DISKS);
     }
-    if mode.contains("stop") {
-        faults.extend([Isolate; 4]);
-    }
+    faults.extend([Isolate; 4]);
     faults
 }
 
 #[test]
 fn queues_lose_no_job_while_anything_happens() {
     simulate_seeds(amount(4, 8), |seed| {
-        let mode = MODES[seed as usize % 4];
-        run_with_queues(&format!("{OPTIONS} {mode}"), &faults_of(mode))
+        let storage = STORAGE[seed as usize % 2];
+        run_with_queues(&format!("{OPTIONS} {storage}"), &faults_of(storage))
     });
 }
 
 #[test]
 fn transactions_are_serializable_while_anything_happens() {
     simulate_seeds(amount(4, 16), |seed| {
-        let mode = MODES[seed as usize % 4];
+        let storage = STORAGE[seed as usize % 2];
         let cache = any(&["", "--evict-prefix cache: --max-memory 1M"]);
-        run(seed, &format!("{OPTIONS} {mode} {cache}"), &faults_of(mode))
+        run(
+            seed,
+            &format!("{OPTIONS} {storage} {cache}"),
+            &faults_of(storage),
+        )
     });
 }
 
@@ -299,7 +283,7 @@ fn transactions_are_serializable_while_anything_happens() {
 fn the_others_recover_although_one_node_is_never_repaired() {
     long_test!();
     simulate_seeds(amount(2, 24), |seed| {
-        run_with_lasting_fault(seed, MODES[seed as usize % 4], &ANYTHING)
+        run_with_lasting_fault(seed, STORAGE[seed as usize % 2], &ANYTHING)
     });
 }
 
@@ -307,12 +291,11 @@ fn the_others_recover_although_one_node_is_never_repaired() {
 fn no_deleted_key_comes_back_whatever_happens_around_its_deletion() {
     long_test!();
     simulate_seeds(amount(1, 8), |seed| {
-        let options = MODES[seed as usize % 4];
+        let options = STORAGE[seed as usize % 2];
         let mut faults = vec![
-            Kill, PowerOff, Hang, Sleep, Leave, Join, Restart, Slow, Break,
+            Kill, PowerOff, Hang, Sleep, Leave, Join, Restart, Slow, Break, Isolate,
         ];
         faults.extend(options.contains("--data").then_some(Blackout));
-        faults.extend(options.contains("stop").then_some(Isolate));
         run_with_deletions(seed, options, &faults)
     });
 }

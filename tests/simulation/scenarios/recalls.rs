@@ -13,11 +13,10 @@ use crate::defect::Defect;
 use crate::kernel::{
     Firewall, Host, Link, NetworkFault, Trap, address_of, any, eventually, ms, sleep, up_to,
 };
-use crate::run::{simulate_seeds, simulate_timed};
+use crate::run::{simulate, simulate_seeds, simulate_timed};
 use crate::scene::hold_notices;
 use crate::story::has_logged;
 
-const MODES: [&str; 2] = ["--on-split continue", "--on-split stop"];
 pub const OUT: Host = 3;
 
 /// Returns a cluster of three in which the node `OUT` is out of service, and has missed a write and a deletion.
@@ -80,11 +79,11 @@ fn balanced_hosts(cluster: &Cluster) -> Vec<Host> {
 
 #[test]
 fn the_last_members_to_leave_hand_their_keys_to_a_node_on_probation() {
-    simulate_seeds(8, |seed| {
-        let disk = ["", "--data"][seed as usize / 4 % 2];
-        let mut cluster = with_outdated_node(&format!("{} {disk}", MODES[seed as usize % 2]), 3);
+    simulate_seeds(4, |seed| {
+        let disk = ["", "--data"][seed as usize / 2 % 2];
+        let mut cluster = with_outdated_node(disk, 3);
         Defect::repair(&cluster, OUT);
-        if seed / 2 % 2 == 0 {
+        if seed % 2 == 0 {
             cluster.leave(1);
         } else {
             cluster.interrupt(1);
@@ -103,8 +102,8 @@ fn the_last_members_to_leave_hand_their_keys_to_a_node_on_probation() {
 
 #[test]
 fn the_last_member_fails_in_time_if_the_recalled_node_cannot_take_its_keys() {
-    simulate_seeds(2, |seed| {
-        let cluster = with_outdated_node(MODES[seed as usize % 2], 3);
+    simulate(2, || {
+        let cluster = with_outdated_node("", 3);
         cluster.leave(1);
         cluster.stop(OUT);
         cluster.interrupt(2);
@@ -115,11 +114,11 @@ fn the_last_member_fails_in_time_if_the_recalled_node_cannot_take_its_keys() {
 #[test]
 fn a_node_that_has_missed_writes_serves_them_to_nobody_until_an_operator_decides() {
     long_test!();
-    simulate_seeds(8, |seed| {
+    simulate_seeds(4, |seed| {
         // Otherwise the empty nodes meet each other while the node is still faulty.
-        let is_repaired_first = seed / 2 % 2 == 0;
+        let is_repaired_first = seed % 2 == 0;
         let began_with = if is_repaired_first { 2 } else { 3 };
-        let mut cluster = with_outdated_node(MODES[seed as usize % 2], began_with);
+        let mut cluster = with_outdated_node("", began_with);
         cluster.kill(1);
         cluster.kill(2);
         if is_repaired_first {
@@ -132,15 +131,13 @@ fn a_node_that_has_missed_writes_serves_them_to_nobody_until_an_operator_decides
         sleep(ms(20_000));
         assert_nobody_serves(&cluster);
 
-        let keeps_its_keys = seed / 4 % 2 == 0;
+        let keeps_its_keys = seed / 2 % 2 == 0;
         if !keeps_its_keys {
             cluster.kill(OUT);
             cluster.start(OUT);
         }
-        if keeps_its_keys || cluster.stops_on_split() {
-            cluster.declare_gone(1);
-            cluster.declare_gone(2);
-        }
+        cluster.declare_gone(1);
+        cluster.declare_gone(2);
         cluster.settle();
         let expected = keeps_its_keys.then(|| "old".to_owned());
         assert_eq!(values_at(1), [(); 3].map(|()| expected.clone()));
@@ -149,8 +146,8 @@ fn a_node_that_has_missed_writes_serves_them_to_nobody_until_an_operator_decides
 
 #[test]
 fn no_node_asks_for_requests_while_the_only_keys_are_outdated() {
-    simulate_seeds(2, |seed| {
-        let options = format!("{} --http 0.0.0.0:8800", MODES[seed as usize % 2]);
+    simulate(2, || {
+        let options = "--http 0.0.0.0:8800";
         let mut cluster = with_outdated_node(&options, 3);
         cluster.kill(1);
         cluster.kill(2);
@@ -170,13 +167,13 @@ fn no_node_asks_for_requests_while_the_only_keys_are_outdated() {
 #[test]
 fn a_node_that_has_missed_writes_gets_them_from_members_that_restart_from_disk() {
     long_test!();
-    simulate_seeds(4, |seed| {
-        let mut cluster = with_outdated_node(&format!("--data {}", MODES[seed as usize % 2]), 3);
+    simulate_seeds(2, |seed| {
+        let mut cluster = with_outdated_node("--data", 3);
         cluster.kill(1);
         cluster.kill(2);
         Defect::repair(&cluster, OUT);
         cluster.start(1);
-        sleep(ms([0, 10_000][seed as usize / 2 % 2]));
+        sleep(ms([0, 10_000][seed as usize % 2]));
         cluster.start(2);
         cluster.settle();
         assert_current(OUT);
@@ -222,8 +219,8 @@ fn a_joiner_learns_in_one_step_that_a_member_is_down_and_that_it_is_out_of_servi
 #[test]
 fn the_status_of_a_node_that_is_out_of_service_names_the_members_that_have_just_died() {
     long_test!();
-    simulate_seeds(2, |seed| {
-        let mut cluster = with_outdated_node(&format!("--data {}", MODES[seed as usize % 2]), 3);
+    simulate(2, || {
+        let mut cluster = with_outdated_node("--data", 3);
         (1..=2).for_each(|host| cluster.cut_power(host));
         Defect::repair(&cluster, OUT);
         let (verdict, names) = (verdict(OUT), format!("{}, {}", location(1), location(2)));

@@ -69,11 +69,10 @@ fn a_redis_client_gets_back_the_exact_expiry_of_a_forwarded_write() {
     });
 }
 
-/// Runs `call` at a node while the primary or another replica of the key `k` pauses. The seed chooses which, the
-/// `--on-split` mode, and whether the pause is long enough for a failover.
+/// Runs `call` at a node while the primary or another replica of the key `k` pauses. The seed chooses which, and
+/// whether the pause is long enough for a failover.
 fn while_a_replica_pauses(seed: u64, call: impl Fn(Host) + Sync) {
-    let mode = ["continue", "stop"][seed as usize % 2];
-    let cluster = Cluster::of(3, &format!("{OPTIONS} --on-split {mode}"));
+    let cluster = Cluster::of(3, OPTIONS);
     let [primary, other, asked] = owners("k");
     let paused = [primary, other][seed as usize / 2 % 2];
     cluster.stop(paused);
@@ -154,11 +153,10 @@ fn a_delayed_write_has_not_expired_when_it_is_acknowledged() {
 
 #[test]
 fn exec_notices_that_a_watched_missing_key_was_created_and_deleted_while_it_ran() {
-    simulate_seeds(4, |seed| {
-        let mode = ["continue", "stop"][seed as usize % 2];
-        let cluster = Cluster::of(3, &format!("{OPTIONS} --on-split {mode}"));
+    simulate_seeds(2, |seed| {
+        let cluster = Cluster::of(3, OPTIONS);
         let [primary, _, asked] = owners("k");
-        if seed / 2 % 2 == 1 {
+        if seed % 2 == 1 {
             client(primary).delete(b"k").unwrap();
         }
         let stream = connect(asked);
@@ -199,10 +197,9 @@ fn a_redis_client_may_be_idle_for_long_and_then_send_over_a_slow_link() {
 
 #[test]
 fn a_flush_empties_only_its_database_although_a_node_is_killed_meanwhile() {
-    simulate_seeds(4, |seed| {
-        let mode = ["continue", "stop"][seed as usize % 2];
-        let cluster = Cluster::of(3, &format!("{OPTIONS} --on-split {mode}"));
-        let (stream, flushed) = (connect(1), seed / 2 % 2);
+    simulate_seeds(2, |seed| {
+        let cluster = Cluster::of(3, OPTIONS);
+        let (stream, flushed) = (connect(1), seed % 2);
         let mut redis = Resp::new(&stream);
         let pairs = String::from_iter((0..amount(500, 5_000)).map(|number| format!(" {number} v")));
         let filled = redis.pipeline(&[

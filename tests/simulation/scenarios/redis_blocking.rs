@@ -8,7 +8,7 @@ use thrifty_p2p::testing::sys::simulated::net::TcpStream;
 use super::redis::resp::{Resp, encode};
 use super::redis::{OPTIONS, connect};
 use super::redis_crowds::{cluster_of, keys_at};
-use crate::cluster::{Cluster, stats};
+use crate::cluster::Cluster;
 use crate::kernel::{self, Host, Link, eventually, ms, now, sleep};
 use crate::run::{simulate, simulate_seeds};
 use crate::scene::{next_call, owners};
@@ -58,8 +58,8 @@ fn reply_within(stream: &TcpStream, time: Duration) -> String {
 
 #[test]
 fn a_push_at_any_node_wakes_a_waiter_at_any_other() {
-    simulate_seeds(2, |seed| {
-        let _cluster = cluster_of(4, seed, "");
+    simulate(2, || {
+        let _cluster = cluster_of(4, "");
         call(1, "XGROUP CREATE s g $ MKSTREAM");
         for (waiter, pusher) in [(1, 2), (2, 3), (3, 4), (4, 1)] {
             for (wait, push, wanted) in [
@@ -100,8 +100,8 @@ fn a_push_at_any_node_wakes_a_waiter_at_any_other() {
 
 #[test]
 fn the_longest_waiters_get_the_items_of_a_push_and_the_others_go_on_waiting() {
-    simulate_seeds(4, |seed| {
-        let cluster = cluster_of(3, seed, "");
+    simulate(4, || {
+        let cluster = cluster_of(3, "");
         let [primary, host, _] = owners("q");
         let streams = [(); 6].map(|()| block(host, "BLPOP q 0"));
         // The newcomer finds the items before their notice arrives.
@@ -117,8 +117,8 @@ fn the_longest_waiters_get_the_items_of_a_push_and_the_others_go_on_waiting() {
 
 #[test]
 fn waiters_that_wake_together_get_the_items_in_their_order() {
-    simulate_seeds(4, |seed| {
-        let _cluster = cluster_of(3, seed, "");
+    simulate(4, || {
+        let _cluster = cluster_of(3, "");
         let streams = [(); 40].map(|()| block(1, "BLPOP q 0"));
         for some in streams.chunks(5) {
             call(2, "RPUSH q 0 1 2 3 4");
@@ -131,8 +131,8 @@ fn waiters_that_wake_together_get_the_items_in_their_order() {
 
 #[test]
 fn a_waiter_that_takes_from_another_key_leaves_the_item_to_the_next() {
-    simulate_seeds(4, |seed| {
-        let _cluster = cluster_of(3, seed, "");
+    simulate(4, || {
+        let _cluster = cluster_of(3, "");
         let (both, only_second) = (block(1, "BLPOP a b 0"), block(1, "BLPOP b 0"));
         sleep(FIRST_RENEWAL);
         Resp::new(&connect(2)).pipeline(&["MULTI", "RPUSH a x", "RPUSH b y", "EXEC"]);
@@ -143,8 +143,8 @@ fn a_waiter_that_takes_from_another_key_leaves_the_item_to_the_next() {
 
 #[test]
 fn a_push_between_an_attempt_and_its_request_for_a_notice_is_not_missed() {
-    simulate_seeds(2, |seed| {
-        let cluster = cluster_of(3, seed, "");
+    simulate(2, || {
+        let cluster = cluster_of(3, "");
         let [primary, host, _] = owners("q");
         cluster.spoil(&[host], &[primary], Link::DelaysCalls("deliver", ms(500)));
         let stream = block(host, "BLPOP q 0");
@@ -155,8 +155,8 @@ fn a_push_between_an_attempt_and_its_request_for_a_notice_is_not_missed() {
 
 #[test]
 fn nothing_is_popped_for_a_client_that_leaves_while_its_key_is_read() {
-    simulate_seeds(2, |seed| {
-        let cluster = cluster_of(4, seed, "");
+    simulate(2, || {
+        let cluster = cluster_of(4, "");
         let [primary, _, _, host] = owners("q");
         call(primary, "RPUSH q x");
         cluster.spoil(
@@ -175,7 +175,7 @@ fn nothing_is_popped_for_a_client_that_leaves_while_its_key_is_read() {
 #[test]
 fn an_item_is_put_back_if_its_client_leaves_during_the_pop() {
     simulate_seeds(4, |seed| {
-        let cluster = cluster_of(3, seed, "");
+        let cluster = cluster_of(3, "");
         let [primary, slow, host] = owners("q");
         for (fill, pop, read) in [
             (
@@ -211,8 +211,8 @@ fn an_item_is_put_back_if_its_client_leaves_during_the_pop() {
 
 #[test]
 fn a_timeout_does_not_overtake_a_pop() {
-    simulate_seeds(2, |seed| {
-        let cluster = cluster_of(3, seed, "");
+    simulate(2, || {
+        let cluster = cluster_of(3, "");
         let [primary, slow, host] = owners("q");
         call(host, "RPUSH q x");
         cluster.spoil(&[primary], &[slow], Link::DelaysCalls("replicate", ms(700)));
@@ -230,8 +230,8 @@ fn a_timeout_does_not_overtake_a_pop() {
 
 #[test]
 fn a_pop_whose_outcome_is_unknown_gets_an_error_and_not_nil() {
-    simulate_seeds(2, |seed| {
-        let cluster = cluster_of(3, seed, "");
+    simulate(2, || {
+        let cluster = cluster_of(3, "");
         let [primary, _, host] = owners("q");
         call(host, "RPUSH q x");
         for method in ["write_as_primary", "update_as_primary"] {
@@ -249,8 +249,8 @@ fn a_pop_whose_outcome_is_unknown_gets_an_error_and_not_nil() {
 
 #[test]
 fn a_waiter_is_woken_at_once_after_its_key_has_moved() {
-    simulate_seeds(6, |seed| {
-        let mut cluster = cluster_of(4, seed, "");
+    simulate_seeds(3, |seed| {
+        let mut cluster = cluster_of(4, "");
         let key = (0..)
             .map(|number| format!("q{number}"))
             .find(|key| owners::<5>(key)[0] == 5)
@@ -258,7 +258,7 @@ fn a_waiter_is_woken_at_once_after_its_key_has_moved() {
         let [primary, _, _, host] = owners(&key);
         let stream = block(host, &format!("BLPOP {key} 0"));
         sleep(FIRST_RENEWAL);
-        match seed / 2 {
+        match seed {
             0 => cluster.kill(primary),
             1 => cluster.leave(primary),
             _ => {
@@ -307,8 +307,8 @@ fn a_waiter_for_an_unavailable_key_does_not_hold_up_the_waiters_of_its_other_key
 
 #[test]
 fn the_readers_of_a_stream_all_wake_for_a_new_entry_and_not_for_other_changes() {
-    simulate_seeds(2, |seed| {
-        let _cluster = cluster_of(3, seed, "");
+    simulate(2, || {
+        let _cluster = cluster_of(3, "");
         call(2, "XGROUP CREATE s g 0 MKSTREAM");
         let streams = ["9", "0", "0"].map(|id| block(1, &format!("XREAD BLOCK 0 STREAMS s {id}")));
         call(2, "XGROUP CREATECONSUMER s g c");
@@ -324,7 +324,7 @@ fn the_readers_of_a_stream_all_wake_for_a_new_entry_and_not_for_other_changes() 
 #[test]
 fn a_node_that_stops_delivers_what_it_is_popping_and_pops_nothing_further() {
     simulate_seeds(4, |seed| {
-        let cluster = cluster_of(4, seed, "");
+        let cluster = cluster_of(4, "");
         let [primary, slow, _, host] = owners("q");
         let idle = block(host, "BLPOP other 0");
         call(host, "RPUSH q x");
@@ -345,8 +345,8 @@ fn a_node_that_stops_delivers_what_it_is_popping_and_pops_nothing_further() {
 
 #[test]
 fn a_node_that_has_handed_over_its_keys_still_finishes_its_pop() {
-    simulate_seeds(2, |seed| {
-        let cluster = cluster_of(4, seed, "");
+    simulate(2, || {
+        let cluster = cluster_of(4, "");
         let [primary, _, _, host] = owners("q");
         call(host, "RPUSH q x");
         // The first attempt of the write times out long after the handoff, and the second one succeeds.
@@ -368,7 +368,7 @@ fn a_node_that_has_handed_over_its_keys_still_finishes_its_pop() {
 #[test]
 fn a_node_that_cannot_serve_lets_its_waiters_go_and_the_others_keep_theirs() {
     simulate(2, || {
-        let cluster = cluster_of(3, 1, "");
+        let cluster = cluster_of(3, "");
         let [isolated, one, other] = owners("q");
         let (cut_off, kept) = (block(isolated, "BLPOP q 0"), block(one, "BLPOP q 0"));
         cluster.split(&[isolated], Link::Drops);
@@ -383,7 +383,7 @@ fn a_node_that_cannot_serve_lets_its_waiters_go_and_the_others_keep_theirs() {
 #[test]
 fn an_idle_waiter_reads_nothing_and_is_exempt_from_the_idle_timeout_and_the_slow_log() {
     simulate(1, || {
-        let _cluster = cluster_of(3, 1, "--replicas 1 --idle-timeout 5");
+        let _cluster = cluster_of(3, "--replicas 1 --idle-timeout 5");
         let key = keys_at([2, 3]).next().unwrap();
         let stream = block(1, &format!("BLPOP {key} 0"));
         assert_eq!(kernel::wait_for_call("fetch_as_owner", ms(25_000)), None);
@@ -394,21 +394,9 @@ fn an_idle_waiter_reads_nothing_and_is_exempt_from_the_idle_timeout_and_the_slow
 }
 
 #[test]
-fn only_a_cluster_that_continues_on_a_split_warns_of_its_use_as_a_queue() {
-    simulate_seeds(2, |seed| {
-        let cluster = cluster_of(3, seed, "");
-        let warnings = || stats(1).unwrap().queue_warnings.unwrap_or_default().len();
-        call(1, "XREAD BLOCK 1 STREAMS s $");
-        assert_eq!(warnings(), 0);
-        call(1, "BLPOP q 0.001");
-        assert_eq!(warnings(), usize::from(!cluster.stops_on_split()));
-    });
-}
-
-#[test]
 fn the_ids_of_a_stream_grow_whatever_the_clocks_say_and_outlast_its_entries() {
-    simulate_seeds(2, |seed| {
-        let mut cluster = cluster_of(3, seed, "--data");
+    simulate(2, || {
+        let mut cluster = cluster_of(3, "--data");
         let mut last = (0, 0);
         for (host, ahead) in [(1, 86_400_000), (2, -86_400_000), (3, 0), (1, -3_600_000)] {
             cluster.set_clock(host, ahead);

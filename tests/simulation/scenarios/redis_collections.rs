@@ -6,13 +6,13 @@ use super::redis::connect;
 use super::redis::resp::Resp;
 use super::redis_crowds::{cluster_of, key_at, keys_at, together};
 use crate::kernel::{Link, ms, now, sleep, up_to};
-use crate::run::simulate_seeds;
+use crate::run::simulate;
 use crate::scene::owners;
 
 #[test]
 fn each_element_is_pushed_and_popped_once_although_the_primary_is_killed() {
-    simulate_seeds(4, |seed| {
-        let cluster = cluster_of(4, seed, "");
+    simulate(4, || {
+        let cluster = cluster_of(4, "");
         let hosts = owners::<4>("list");
         let mut popped = together(4, |number| {
             if number == 0 {
@@ -40,8 +40,8 @@ fn each_element_is_pushed_and_popped_once_although_the_primary_is_killed() {
 
 #[test]
 fn a_name_reaches_an_index_only_after_its_record_is_written() {
-    simulate_seeds(2, |seed| {
-        let cluster = cluster_of(3, seed, "--replicas 1 --redis-transactions per-key");
+    simulate(2, || {
+        let cluster = cluster_of(3, "--replicas 1 --redis-transactions per-key");
         let (record, index) = (key_at([2, 3]), key_at([3, 2]));
         cluster.spoil(&[1], &[2], Link::Delays(ms(60)));
         let [producer, worker] = [1, 3].map(connect);
@@ -75,8 +75,8 @@ fn a_name_reaches_an_index_only_after_its_record_is_written() {
 
 #[test]
 fn a_long_pipeline_fills_a_collection_with_few_writes() {
-    simulate_seeds(2, |seed| {
-        let cluster = cluster_of(3, seed, "");
+    simulate(2, || {
+        let cluster = cluster_of(3, "");
         let (key, stream) = (key_at([2, 3]), connect(1));
         cluster.spoil(&[1], &[2], Link::DelaysCalls("update_as_primary", ms(500)));
         let began = now();
@@ -92,8 +92,8 @@ fn a_long_pipeline_fills_a_collection_with_few_writes() {
 
 #[test]
 fn a_pipeline_that_must_wait_for_memory_still_shares_its_writes() {
-    simulate_seeds(2, |seed| {
-        let cluster = cluster_of(3, seed, "--max-work-memory 67108864 --max-value 2097152");
+    simulate(2, || {
+        let cluster = cluster_of(3, "--max-work-memory 67108864 --max-value 2097152");
         let (key, stream) = (key_at([2, 3]), connect(1));
         // A value that was written as a whole is flat, so each change needs memory for all of it.
         Resp::new(&stream).call(&format!("SET {key} {}", "x".repeat(800_000)));
@@ -106,8 +106,8 @@ fn a_pipeline_that_must_wait_for_memory_still_shares_its_writes() {
 
 #[test]
 fn a_bulk_edit_is_answered_although_its_last_command_stays_incomplete() {
-    simulate_seeds(2, |seed| {
-        let _cluster = cluster_of(1, seed, "");
+    simulate(2, || {
+        let _cluster = cluster_of(1, "");
         let stream = connect(1);
         stream.set_read_timeout(Some(ms(2_000))).unwrap();
         (&stream)
@@ -122,8 +122,8 @@ fn a_bulk_edit_is_answered_although_its_last_command_stays_incomplete() {
 
 #[test]
 fn a_small_write_does_not_wait_behind_large_writes() {
-    simulate_seeds(2, |seed| {
-        let cluster = cluster_of(3, seed, "--replicas 1");
+    simulate(2, || {
+        let cluster = cluster_of(3, "--replicas 1");
         let keys = Vec::from_iter(keys_at([2, 3]).take(13));
         // The first write to a primary takes a further call.
         Resp::new(&connect(1)).call(&format!("SET {} 0", keys[0]));
@@ -146,8 +146,8 @@ fn a_small_write_does_not_wait_behind_large_writes() {
 
 #[test]
 fn no_replica_shows_a_field_before_its_write_commits_or_after_it_expires() {
-    simulate_seeds(2, |seed| {
-        let cluster = cluster_of(3, seed, "");
+    simulate(2, || {
+        let cluster = cluster_of(3, "");
         let [primary, quick, slow] = owners("h");
         let call = |host, command| Resp::new(&connect(host)).call(command);
         call(primary, "HSET h f old");

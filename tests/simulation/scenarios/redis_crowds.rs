@@ -11,7 +11,7 @@ use super::redis::resp::{Resp, encode};
 use super::redis::{OPTIONS, connect};
 use crate::cluster::{Cluster, client};
 use crate::kernel::{Host, Link, ms, now, sleep, up_to};
-use crate::run::simulate_seeds;
+use crate::run::{simulate, simulate_seeds};
 use crate::scene::{next_call, owners};
 
 /// More connections than the two event loops of a simulated node lend to workers.
@@ -20,9 +20,8 @@ const CROWD: usize = 24;
 /// What late packets and preempted threads can add up to in a command. Each fault here lasts over a second.
 const UNDISTURBED: Duration = Duration::from_millis(400);
 
-pub fn cluster_of(nodes: Host, seed: u64, more: &str) -> Cluster {
-    let mode = ["continue", "stop"][seed as usize % 2];
-    Cluster::of(nodes, &format!("{OPTIONS} --on-split {mode} {more}"))
+pub fn cluster_of(nodes: Host, more: &str) -> Cluster {
+    Cluster::of(nodes, &format!("{OPTIONS} {more}"))
 }
 
 /// Runs `task` on `count` threads, each with its number.
@@ -74,8 +73,8 @@ pub fn key_at(replicas: [Host; 2]) -> String {
 
 #[test]
 fn the_commands_of_a_crowd_take_effect_once_and_in_order_although_a_node_is_killed() {
-    simulate_seeds(4, |seed| {
-        let cluster = cluster_of(3, seed, "");
+    simulate(4, || {
+        let cluster = cluster_of(3, "");
         let [primary, _, asked] = owners("n");
         together(CROWD + 1, |number| {
             if number == CROWD {
@@ -103,8 +102,8 @@ fn the_commands_of_a_crowd_take_effect_once_and_in_order_although_a_node_is_kill
 #[test]
 fn commands_that_wait_for_a_failover_delay_no_other_connection() {
     long_test!();
-    simulate_seeds(4, |seed| {
-        let cluster = cluster_of(3, seed, "--replicas 2");
+    simulate(4, || {
+        let cluster = cluster_of(3, "--replicas 2");
         let (local, remote, stuck) = (key_at([1, 2]), key_at([2, 1]), key_at([3, 2]));
         let others = |_| {
             vec![
@@ -137,15 +136,15 @@ fn commands_that_wait_for_a_failover_delay_no_other_connection() {
 
 #[test]
 fn a_silent_replica_does_not_hold_up_the_other_keys_of_a_batch() {
-    simulate_seeds(8, |seed| {
-        let cluster = cluster_of(3, seed, "--replicas 2");
-        let asked = 1 + (seed / 2 % 2) as Host;
+    simulate_seeds(4, |seed| {
+        let cluster = cluster_of(3, "--replicas 2");
+        let asked = 1 + (seed % 2) as Host;
         let stuck = Vec::from_iter(keys_at([1, 3]).take(6));
         let free = Vec::from_iter(keys_at([1, 2]).take(CROWD));
         client(1).put(stuck[0].as_bytes(), b"").unwrap();
         let others = |number: usize| vec![format!("SET {} v", free[number])];
         beside_a_crowd(asked, others, || {
-            if seed / 4 % 2 == 0 {
+            if seed / 2 % 2 == 0 {
                 cluster.stop(3);
             } else {
                 cluster.split(&[3], Link::Drops);
@@ -164,8 +163,8 @@ fn a_silent_replica_does_not_hold_up_the_other_keys_of_a_batch() {
 
 #[test]
 fn a_silent_replica_does_not_hold_up_a_condition_that_fails() {
-    simulate_seeds(4, |seed| {
-        let cluster = cluster_of(3, seed, "--replicas 2");
+    simulate(4, || {
+        let cluster = cluster_of(3, "--replicas 2");
         let (first, stuck) = (key_at([1, 2]), key_at([1, 3]));
         let taken = keys_at([1, 2]).nth(1).unwrap();
         client(2).put(taken.as_bytes(), b"").unwrap();
@@ -185,8 +184,8 @@ fn a_silent_replica_does_not_hold_up_a_condition_that_fails() {
 
 #[test]
 fn a_silent_replica_does_not_hold_up_another_that_pauses_briefly() {
-    simulate_seeds(4, |seed| {
-        let cluster = cluster_of(4, seed, "--replicas 2");
+    simulate(4, || {
+        let cluster = cluster_of(4, "--replicas 2");
         let [free, paused, stuck] = [2, 3, 4].map(|replica| {
             let mut keys = (0..).map(|number| format!("key{number}"));
             keys.find(|key| owners::<4>(key)[..2] == [1, replica])
@@ -211,8 +210,8 @@ fn a_silent_replica_does_not_hold_up_another_that_pauses_briefly() {
 
 #[test]
 fn a_slow_reader_delays_no_other_connection_and_gets_all_its_replies() {
-    simulate_seeds(2, |seed| {
-        let _cluster = cluster_of(2, seed, "");
+    simulate(2, || {
+        let _cluster = cluster_of(2, "");
         let others = |_| vec!["INCR n".into()];
         beside_a_crowd(1, others, || {
             let (stream, value) = (connect(1), "x".repeat(150_000));
@@ -230,8 +229,8 @@ fn a_slow_reader_delays_no_other_connection_and_gets_all_its_replies() {
 
 #[test]
 fn a_write_overtakes_a_slow_call_to_its_primary_although_no_other_write_follows() {
-    simulate_seeds(4, |seed| {
-        let cluster = cluster_of(3, seed, "");
+    simulate(4, || {
+        let cluster = cluster_of(3, "");
         let (slow, quick) = (key_at([2, 1]), key_at([2, 3]));
         client(1).put(quick.as_bytes(), b"").unwrap();
         // Only the increment travels in this call, which stands for one with a large value.
@@ -257,8 +256,8 @@ fn a_write_overtakes_a_slow_call_to_its_primary_although_no_other_write_follows(
 
 #[test]
 fn a_node_that_leaves_answers_every_write_of_a_crowd_that_takes_effect() {
-    simulate_seeds(4, |seed| {
-        let cluster = cluster_of(3, seed, "");
+    simulate(4, || {
+        let cluster = cluster_of(3, "");
         let streams = Vec::from_iter((0..CROWD).map(|_| connect(1)));
         let counts = together(CROWD + 1, |number| {
             let Some(stream) = streams.get(number) else {
@@ -282,8 +281,8 @@ fn a_node_that_leaves_answers_every_write_of_a_crowd_that_takes_effect() {
 
 #[test]
 fn a_crowd_sees_the_right_time_to_live_of_short_and_long_values_after_the_clock_is_set() {
-    simulate_seeds(2, |seed| {
-        let cluster = cluster_of(1, seed, "");
+    simulate(2, || {
+        let cluster = cluster_of(1, "");
         for (key, length) in [(b"0", 10), (b"1", 10_000)] {
             client(1)
                 .put_expiring(key, &vec![0; length], ms(100_000), None)

@@ -11,16 +11,16 @@ use super::redis_crowds::{cluster_of, key_at, keys_at, together};
 use super::redis_pubsub::{assert_closed, assert_receives, subscribe};
 use crate::kernel::{Host, Link, address_of, any, below, eventually, ms, now, sleep, up_to};
 use crate::long::amount;
-use crate::run::simulate_seeds;
+use crate::run::{simulate, simulate_seeds};
 
 const COUNT: &str = "redis.call('publish', 'c', redis.call('incr', KEYS[1]) - 1)";
 
 #[test]
 fn the_release_of_a_lock_does_not_overtake_the_write_before_it() {
-    simulate_seeds(4, |seed| {
-        let mode = ["by-kind", "ordered"][seed as usize / 2 % 2];
+    simulate_seeds(2, |seed| {
+        let mode = ["by-kind", "ordered"][seed as usize % 2];
         let options = format!("--replicas 1 --redis-transactions per-key --redis-pipelines {mode}");
-        let cluster = cluster_of(3, seed, &options);
+        let cluster = cluster_of(3, &options);
         let (data, lock) = (key_at([2, 3]), key_at([3, 2]));
         let (write, release) = (format!("SET {data} new"), format!("DEL {lock}"));
         let script = |code: &str, key: &str| eval(code, &format!("1 {key}"));
@@ -63,8 +63,8 @@ fn the_release_of_a_lock_does_not_overtake_the_write_before_it() {
 
 #[test]
 fn a_lock_is_not_released_after_a_write_whose_outcome_is_unknown() {
-    simulate_seeds(2, |seed| {
-        let cluster = cluster_of(3, seed, "--replicas 1 --redis-transactions per-key");
+    simulate(2, || {
+        let cluster = cluster_of(3, "--replicas 1 --redis-transactions per-key");
         let (data, lock, stream) = (key_at([2, 3]), key_at([3, 2]), connect(1));
         let (mut redis, release) = (Resp::new(&stream), format!("DEL {lock}"));
         redis.call(&format!("MSET {data} old {lock} mine"));
@@ -86,8 +86,8 @@ fn a_lock_is_not_released_after_a_write_whose_outcome_is_unknown() {
 
 #[test]
 fn commands_that_repeat_for_each_key_share_their_round_trips() {
-    simulate_seeds(2, |seed| {
-        let cluster = cluster_of(3, seed, "");
+    simulate(2, || {
+        let cluster = cluster_of(3, "");
         let of_key = |key| {
             [
                 format!("INCR {key}"),
@@ -105,8 +105,8 @@ fn commands_that_repeat_for_each_key_share_their_round_trips() {
 
 #[test]
 fn a_slow_pipeline_sends_its_first_replies_before_it_ends() {
-    simulate_seeds(2, |seed| {
-        let cluster = cluster_of(3, seed, "");
+    simulate(2, || {
+        let cluster = cluster_of(3, "");
         cluster.split(&[1], Link::Delays(ms(15)));
         let stream = connect(1);
         stream.set_read_timeout(Some(ms(1_000))).unwrap();
@@ -121,8 +121,8 @@ fn a_slow_pipeline_sends_its_first_replies_before_it_ends() {
 
 #[test]
 fn messages_arrive_in_the_order_of_their_writes_at_any_node() {
-    simulate_seeds(2, |seed| {
-        let cluster = cluster_of(3, seed, "");
+    simulate(2, || {
+        let cluster = cluster_of(3, "");
         let stream = connect(3);
         let mut subscriber = subscribe(&stream);
         cluster.spoil(&[1], &[3], Link::DelaysCalls("deliver", ms(20)));
@@ -139,8 +139,8 @@ fn messages_arrive_in_the_order_of_their_writes_at_any_node() {
 
 #[test]
 fn the_last_message_of_competing_transactions_names_the_stored_value() {
-    simulate_seeds(2, |seed| {
-        let cluster = cluster_of(3, seed, "");
+    simulate(2, || {
+        let cluster = cluster_of(3, "");
         let streams = [1, 2, 3].map(connect);
         let mut subscriber = subscribe(&streams[2]);
         cluster.spoil(&[1], &[3], Link::DelaysCalls("deliver", ms(20)));
@@ -166,8 +166,8 @@ fn the_last_message_of_competing_transactions_names_the_stored_value() {
 
 #[test]
 fn the_scripts_of_a_pipeline_publish_in_its_order() {
-    simulate_seeds(2, |seed| {
-        let _cluster = cluster_of(3, seed, "");
+    simulate(2, || {
+        let _cluster = cluster_of(3, "");
         let streams = [1, 2].map(connect);
         let mut subscriber = subscribe(&streams[1]);
         let script =
@@ -187,8 +187,8 @@ fn the_scripts_of_a_pipeline_publish_in_its_order() {
 
 #[test]
 fn a_node_that_fails_between_a_write_and_its_message_costs_the_subscriber_its_connection() {
-    simulate_seeds(6, |seed| {
-        let cluster = cluster_of(3, seed, "--redis-transactions per-key");
+    simulate_seeds(3, |seed| {
+        let cluster = cluster_of(3, "--redis-transactions per-key");
         let [mut writer, reader, stream, bystander] = [1, 2, 3, 3].map(|host| Owned(connect(host)));
         let (mut subscriber, mut reader, mut bystander) = (
             subscribe(&stream.0),
@@ -201,7 +201,7 @@ fn a_node_that_fails_between_a_write_and_its_message_costs_the_subscriber_its_co
             "PUBLISH c 0",
             "SET second v\nPUBLISH c 0",
             "SET second v\nEVAL \"redis.call('publish', 'c', 0)\" 0",
-        ][seed as usize / 2 % 3];
+        ][seed as usize % 3];
         writeln!(writer, "MULTI\nSET k v\n{rest}\nEXEC").unwrap();
         while reader.call("GET k") != "\"v" {
             sleep(ms(5));
@@ -217,8 +217,8 @@ fn a_node_that_fails_between_a_write_and_its_message_costs_the_subscriber_its_co
 
 #[test]
 fn locks_and_subscribers_see_the_right_order_under_random_faults() {
-    simulate_seeds(amount(2, 4), |seed| {
-        let mut cluster = cluster_of(3, seed, "");
+    simulate(amount(2, 4), || {
+        let mut cluster = cluster_of(3, "");
         let connect = |node| {
             let stream = TcpStream::connect_timeout(
                 &(address_of(node as Host + 1), 6379).into(),
@@ -236,7 +236,7 @@ fn locks_and_subscribers_see_the_right_order_under_random_faults() {
                     let (host, before) = (any(&[1, 2, 3]), load.progress());
                     assert!(eventually(ms(60_000), || load.progress() > before + 5));
                     // With `continue`, both sides of a partition would count.
-                    match below(if cluster.stops_on_split() { 6 } else { 4 }) {
+                    match below(6) {
                         0 => cluster.kill(host),
                         1 => cluster.leave(host),
                         2 => cluster.stop(host),

@@ -11,7 +11,7 @@ use crate::cluster::Cluster;
 use crate::kernel::{Link, address_of, ms, now, sleep};
 use crate::run::{simulate, simulate_seeds};
 use crate::scene::next_call;
-use crate::trial::{MODES, SLOW_DISK, Trial};
+use crate::trial::{SLOW_DISK, Trial};
 
 pub fn subscribe(stream: &TcpStream) -> Resp<&TcpStream> {
     stream.set_read_timeout(Some(ms(20_000))).unwrap();
@@ -43,8 +43,8 @@ pub fn assert_closed(subscriber: &mut Resp<&TcpStream>) {
 
 #[test]
 fn messages_arrive_once_and_in_order_although_the_calls_that_carry_them_are_repeated() {
-    simulate_seeds(4, |seed| {
-        let cluster = cluster_of(3, seed, "");
+    simulate(4, || {
+        let cluster = cluster_of(3, "");
         let streams = [1, 2].map(connect);
         let (mut publisher, mut subscriber) = (Resp::new(&streams[0]), subscribe(&streams[1]));
         for number in 0..40 {
@@ -63,8 +63,8 @@ fn messages_arrive_once_and_in_order_although_the_calls_that_carry_them_are_repe
 
 #[test]
 fn a_node_that_hangs_delays_a_publisher_only_once() {
-    simulate_seeds(4, |seed| {
-        let cluster = cluster_of(3, seed, "");
+    simulate(4, || {
+        let cluster = cluster_of(3, "");
         let streams = [1, 2].map(connect);
         let (mut publisher, mut subscriber) = (Resp::new(&streams[0]), subscribe(&streams[1]));
         cluster.stop(3);
@@ -80,8 +80,8 @@ fn a_node_that_hangs_delays_a_publisher_only_once() {
 
 #[test]
 fn a_subscription_at_a_joining_node_is_confirmed_only_when_every_member_reaches_it() {
-    simulate_seeds(8, |seed| {
-        let mut cluster = cluster_of(4, seed, "");
+    simulate(8, || {
+        let mut cluster = cluster_of(4, "");
         let publishers = [1, 2, 3, 4].map(connect);
         cluster.spoil(&[1, 2, 3, 5], &[4], Link::Delays(ms(100)));
         cluster.start(5);
@@ -102,10 +102,10 @@ fn a_subscription_at_a_joining_node_is_confirmed_only_when_every_member_reaches_
 
 #[test]
 fn a_node_that_returns_after_a_hang_gets_messages_again() {
-    simulate_seeds(8, |seed| {
-        let cluster = cluster_of(3, seed, "");
+    simulate_seeds(4, |seed| {
+        let cluster = cluster_of(3, "");
         cluster.stop(3);
-        sleep(ms([5_000, 15_000][seed as usize / 2 % 2]));
+        sleep(ms([5_000, 15_000][seed as usize % 2]));
         cluster.split(&[3], Link::Delays(ms(50)));
         cluster.resume(3);
         let newcomer = connect(3);
@@ -118,7 +118,7 @@ fn a_node_that_returns_after_a_hang_gets_messages_again() {
 #[test]
 fn a_node_without_a_quorum_confirms_no_subscription_and_no_message() {
     simulate(2, || {
-        let cluster = Cluster::of(3, &format!("{OPTIONS} --on-split stop"));
+        let cluster = Cluster::of(3, OPTIONS);
         cluster.split(&[3], Link::Drops);
         sleep(ms(5_000));
         for command in ["SUBSCRIBE c", "PUBLISH c m", "PUBSUB NUMSUB c"] {
@@ -130,11 +130,11 @@ fn a_node_without_a_quorum_confirms_no_subscription_and_no_message() {
 
 #[test]
 fn only_the_subscribers_of_a_node_that_is_cut_off_or_hangs_lose_their_connections() {
-    simulate_seeds(4, |seed| {
-        let cluster = cluster_of(3, seed, "");
+    simulate_seeds(2, |seed| {
+        let cluster = cluster_of(3, "");
         let streams = [1, 2, 3].map(connect);
         let (mut healthy, mut deaf) = (subscribe(&streams[1]), subscribe(&streams[2]));
-        let (mut publisher, hangs) = (Resp::new(&streams[0]), seed / 2 % 2 == 0);
+        let (mut publisher, hangs) = (Resp::new(&streams[0]), seed % 2 == 0);
         if hangs {
             cluster.stop(3);
         } else {
@@ -148,19 +148,16 @@ fn only_the_subscribers_of_a_node_that_is_cut_off_or_hangs_lose_their_connection
         }
         assert_closed(&mut deaf);
         assert_receives(&mut healthy, 1);
-        // With `continue`, a node that was cut off may have served, and its return closes all subscribers.
-        if hangs || cluster.stops_on_split() {
-            cluster.heal();
-            cluster.settle();
-        }
+        cluster.heal();
+        cluster.settle();
         assert_eq!(healthy.call("PING"), "[\"pong, \"]");
     });
 }
 
 #[test]
 fn the_subscribers_of_a_node_that_is_out_of_service_lose_their_connections() {
-    simulate_seeds(2, |seed| {
-        let trial = Trial::start(3, &format!("{OPTIONS} --data {}", MODES[seed as usize % 2]));
+    simulate(2, || {
+        let trial = Trial::start(3, &format!("{OPTIONS} --data"));
         let stream = connect(trial.bad);
         let mut subscriber = subscribe(&stream);
         trial.take_out(SLOW_DISK);
@@ -187,8 +184,8 @@ fn subscribers_lose_their_connections_when_a_side_returns_that_has_published() {
 
 #[test]
 fn a_count_waits_for_a_member_that_is_slow_to_answer() {
-    simulate_seeds(2, |seed| {
-        let cluster = cluster_of(3, seed, "");
+    simulate(2, || {
+        let cluster = cluster_of(3, "");
         let streams = [1, 2].map(connect);
         let _subscriber = subscribe(&streams[1]);
         cluster.spoil(&[1], &[2], Link::DelaysCalls("deliver", ms(1_500)));
@@ -201,8 +198,8 @@ fn a_count_waits_for_a_member_that_is_slow_to_answer() {
 
 #[test]
 fn a_message_that_a_member_does_not_take_in_time_fails_and_closes_its_subscribers() {
-    simulate_seeds(2, |seed| {
-        let cluster = cluster_of(3, seed, "");
+    simulate(2, || {
+        let cluster = cluster_of(3, "");
         let streams = [1, 2].map(connect);
         let (mut publisher, mut subscriber) = (Resp::new(&streams[0]), subscribe(&streams[1]));
         cluster.spoil(&[1], &[2], Link::DelaysCalls("deliver", ms(600_000)));
@@ -220,7 +217,7 @@ fn a_message_that_a_member_does_not_take_in_time_fails_and_closes_its_subscriber
 #[test]
 fn a_message_that_a_cut_off_node_has_given_up_neither_arrives_late_nor_closes_subscribers() {
     simulate(1, || {
-        let cluster = Cluster::of(3, &format!("{OPTIONS} --on-split stop"));
+        let cluster = Cluster::of(3, OPTIONS);
         let streams = [1, 2].map(connect);
         let (mut publisher, mut subscriber) = (Resp::new(&streams[0]), subscribe(&streams[1]));
         cluster.split(&[1], Link::Rejects);
@@ -244,8 +241,8 @@ fn the_smaller_side_of_a_partition_closes_its_subscribers() {
 
 #[test]
 fn a_publishing_node_that_leaves_and_joins_again_closes_no_other_subscriber() {
-    simulate_seeds(2, |seed| {
-        let mut cluster = cluster_of(3, seed, "");
+    simulate(2, || {
+        let mut cluster = cluster_of(3, "");
         let streams = [1, 2].map(connect);
         let mut subscriber = subscribe(&streams[1]);
         cluster.spoil(&[1], &[2], Link::DelaysCalls("deliver", ms(100)));
@@ -263,9 +260,9 @@ fn a_publishing_node_that_leaves_and_joins_again_closes_no_other_subscriber() {
 
 #[test]
 fn a_subscriber_that_is_behind_gets_all_counted_messages_before_the_reply_to_quit_or_reset() {
-    simulate_seeds(4, |seed| {
-        let _cluster = cluster_of(2, seed, "");
-        let (command, reply) = [("QUIT", "+OK"), ("RESET", "+RESET")][seed as usize / 2 % 2];
+    simulate_seeds(2, |seed| {
+        let _cluster = cluster_of(2, "");
+        let (command, reply) = [("QUIT", "+OK"), ("RESET", "+RESET")][seed as usize % 2];
         let streams = [1, 2].map(connect);
         let [mut subscriber, mut publisher] = streams.each_ref().map(Resp::new);
         subscriber.call("SUBSCRIBE news");

@@ -6,7 +6,7 @@ use super::redis::connect;
 use super::redis::resp::{Resp, eval};
 use super::redis_crowds::{cluster_of, together};
 use crate::kernel::{Host, Link, ms, now, sleep, up_to};
-use crate::run::simulate_seeds;
+use crate::run::{simulate, simulate_seeds};
 use crate::scene::owners;
 
 fn call(host: Host, command: &str) -> String {
@@ -15,8 +15,8 @@ fn call(host: Host, command: &str) -> String {
 
 #[test]
 fn a_script_takes_effect_and_publishes_once_although_its_primary_is_killed() {
-    simulate_seeds(4, |seed| {
-        let cluster = cluster_of(4, seed, "");
+    simulate(4, || {
+        let cluster = cluster_of(4, "");
         let [primary, others @ ..] = owners::<4>("n");
         let stream = connect(others[0]);
         let mut subscriber = Resp::new(&stream);
@@ -55,13 +55,13 @@ fn a_script_takes_effect_and_publishes_once_although_its_primary_is_killed() {
 
 #[test]
 fn a_distant_node_gets_its_turn_at_a_key_that_the_primary_writes_without_a_pause() {
-    simulate_seeds(4, |seed| {
-        let cluster = cluster_of(3, seed, "--replicas 2");
+    simulate_seeds(2, |seed| {
+        let cluster = cluster_of(3, "--replicas 2");
         let [primary, _, distant] = owners("n");
         cluster.spoil(&[distant], &[primary], Link::Delays(ms(40)));
         let script = eval("return redis.call('incr', KEYS[1])", "1 n");
         let (flood, is_over) = (
-            ["INCR n", &script][seed as usize / 2 % 2],
+            ["INCR n", &script][seed as usize % 2],
             AtomicBool::new(false),
         );
         let counts = together(3, |number| {
@@ -92,8 +92,8 @@ fn a_distant_node_gets_its_turn_at_a_key_that_the_primary_writes_without_a_pause
 
 #[test]
 fn the_commands_that_wait_for_one_key_share_their_rounds() {
-    simulate_seeds(2, |seed| {
-        let cluster = cluster_of(3, seed, "");
+    simulate(2, || {
+        let cluster = cluster_of(3, "");
         let [primary, _, asked] = owners("k");
         cluster.spoil(&[asked], &[primary], Link::Delays(ms(50)));
         let began = now();
@@ -112,8 +112,8 @@ fn the_commands_that_wait_for_one_key_share_their_rounds() {
 
 #[test]
 fn only_one_of_the_watching_transactions_in_a_round_succeeds() {
-    simulate_seeds(2, |seed| {
-        let cluster = cluster_of(3, seed, "");
+    simulate(2, || {
+        let cluster = cluster_of(3, "");
         let [primary, _, asked] = owners("k");
         let streams = [(); 8].map(|()| connect(asked));
         for stream in &streams {
@@ -127,8 +127,8 @@ fn only_one_of_the_watching_transactions_in_a_round_succeeds() {
 
 #[test]
 fn a_script_that_joins_a_round_late_sees_no_stale_value() {
-    simulate_seeds(4, |seed| {
-        let cluster = cluster_of(3, seed, "--replicas 2");
+    simulate(4, || {
+        let cluster = cluster_of(3, "--replicas 2");
         let [primary, _, asked] = owners("k");
         let streams = [(); 2].map(|()| connect(asked));
         let read = eval("return redis.call('get', KEYS[1])", "1 k");
@@ -150,8 +150,8 @@ fn a_script_that_joins_a_round_late_sees_no_stale_value() {
 #[test]
 fn scripts_and_databases_survive_a_rolling_restart() {
     long_test!();
-    simulate_seeds(2, |seed| {
-        let mut cluster = cluster_of(4, seed, "");
+    simulate(2, || {
+        let mut cluster = cluster_of(4, "");
         let sha = call(1, "SCRIPT LOAD return(redis.call('incr',KEYS[1]))");
         let scripts = (0..20).map(|key| format!("EVALSHA {} 1 {key}", &sha[1..]));
         let commands = Vec::from_iter(

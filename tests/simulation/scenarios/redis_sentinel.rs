@@ -96,7 +96,7 @@ fn subscribe_to_switches(stream: &TcpStream) -> Resp<&TcpStream> {
 #[test]
 fn all_sentinels_announce_one_successor_and_keep_it_when_the_old_master_returns() {
     simulate_seeds(8, |seed| {
-        let mut cluster = cluster_of(3, seed, SENTINEL);
+        let mut cluster = cluster_of(3, SENTINEL);
         let (failed, others) = roles(&[1, 2, 3]);
         let streams = [others[0], others[1], others[0]].map(connect);
         let (listeners, began) = ([&streams[0], &streams[1]].map(subscribe_to_switches), now());
@@ -122,7 +122,7 @@ fn all_sentinels_announce_one_successor_and_keep_it_when_the_old_master_returns(
 #[test]
 fn the_sentinels_keep_their_master_while_replicas_fail_and_return() {
     simulate_seeds(8, |seed| {
-        let mut cluster = cluster_of(3, seed, SENTINEL);
+        let mut cluster = cluster_of(3, SENTINEL);
         let (master, replicas) = roles(&[1, 2, 3]);
         let stream = connect(master);
         for replica in replicas {
@@ -139,29 +139,23 @@ fn the_sentinels_keep_their_master_while_replicas_fail_and_return() {
 
 #[test]
 fn the_sentinels_of_a_minority_attract_no_client() {
-    simulate_seeds(16, |seed| {
-        let hosts = Vec::from_iter(1..=[3, 5][seed as usize / 2 % 2]);
-        let cluster = cluster_of(hosts.len() as Host, seed, SENTINEL);
+    simulate_seeds(8, |seed| {
+        let hosts = Vec::from_iter(1..=[3, 5][seed as usize % 2]);
+        let cluster = cluster_of(hosts.len() as Host, SENTINEL);
         let (first, mut order) = roles(&hosts);
-        order.insert([0, order.len()][seed as usize / 4 % 2], first);
+        order.insert([0, order.len()][seed as usize / 2 % 2], first);
         let (minority, majority) = order.split_at(hosts.len() / 2);
         let stream = connect(minority[0]);
         cluster.split(
             minority,
-            [Link::Drops, Link::Rejects][seed as usize / 8 % 2],
+            [Link::Drops, Link::Rejects][seed as usize / 4 % 2],
         );
         for _ in 0..2 {
             throughout(|| assert!(master_at(minority[0]).is_none_or(|named| named == first)));
         }
         assert_closed(&mut Resp::new(&stream));
-        if !cluster.stops_on_split() && hosts.len() == 3 {
-            sleep(ms(50_000));
-        }
         for host in minority {
             assert_eq!((master_at(*host), &*role(*host)), (None, "unavailable"));
-        }
-        if !cluster.stops_on_split() {
-            assert_eq!(Resp::new(&connect(minority[0])).call("SET apart v"), "+OK");
         }
         let (master, _) = roles(majority);
         assert!(master == first || minority.contains(&first));
@@ -179,11 +173,10 @@ fn a_sentinel_that_restarts_in_a_minority_names_no_master() {
         let mut cluster = Cluster::of(3, &format!("{OPTIONS} {SENTINEL} --data"));
         let (master, replicas) = roles(&[1, 2, 3]);
         cluster.split(&replicas[..1], Link::Drops);
-        cluster.settle_among(&replicas[..1]);
-        sleep(ms(3_000));
+        sleep(ms(6_000));
         cluster.kill(replicas[0]);
         cluster.start(replicas[0]);
-        cluster.settle_among(&replicas[..1]);
+        sleep(ms(1_000));
         throughout(|| assert_eq!(master_at(replicas[0]), None));
         cluster.heal();
         cluster.settle();
@@ -193,8 +186,8 @@ fn a_sentinel_that_restarts_in_a_minority_names_no_master() {
 
 #[test]
 fn a_sentinel_that_thaws_drops_the_commands_that_their_clients_have_given_up_on() {
-    simulate_seeds(2, |seed| {
-        let cluster = cluster_of(3, seed, SENTINEL);
+    simulate(2, || {
+        let cluster = cluster_of(3, SENTINEL);
         let (frozen, others) = roles(&[1, 2, 3]);
         let earlier = connect(frozen);
         Resp::new(&earlier).call("PING");
@@ -249,8 +242,8 @@ fn the_sentinels_of_two_halves_agree_again_and_send_the_clients_of_one_master_aw
 
 #[test]
 fn the_sentinel_port_reveals_addresses_and_nothing_else() {
-    simulate_seeds(2, |seed| {
-        let cluster = cluster_of(3, seed, &format!("{SENTINEL} --redis-sentinel-port 26379"));
+    simulate(2, || {
+        let cluster = cluster_of(3, &format!("{SENTINEL} --redis-sentinel-port 26379"));
         let (master, replicas) = roles(&[1, 2, 3]);
         let (data, stream) = (connect(replicas[0]), sentinel_port(replicas[0]));
         let (mut data, mut client) = (Resp::new(&data), Resp::new(&stream));
@@ -295,7 +288,7 @@ fn the_sentinel_port_reveals_addresses_and_nothing_else() {
 #[test]
 fn a_node_that_is_no_sentinel_is_a_master_only_while_it_serves() {
     simulate(1, || {
-        let cluster = Cluster::of(3, &format!("{OPTIONS} --on-split stop"));
+        let cluster = Cluster::of(3, OPTIONS);
         assert_eq!([1, 2, 3].map(role), ["master"; 3]);
         cluster.split(&[1], Link::Drops);
         cluster.settle_among(&[2, 3]);
@@ -307,7 +300,7 @@ fn a_node_that_is_no_sentinel_is_a_master_only_while_it_serves() {
 #[test]
 fn a_sentinel_without_a_quorum_sends_its_clients_away_until_it_serves_again() {
     simulate(2, || {
-        let cluster = Cluster::of(3, &format!("{OPTIONS} {SENTINEL} --on-split stop"));
+        let cluster = Cluster::of(3, &format!("{OPTIONS} {SENTINEL}"));
         let is_sent_away = |stream: TcpStream| {
             stream.set_read_timeout(Some(ms(5_000))).unwrap();
             assert_closed(&mut Resp::new(&stream));
@@ -335,7 +328,7 @@ fn a_sentinel_without_a_quorum_sends_its_clients_away_until_it_serves_again() {
 #[test]
 fn an_isolated_sentinel_closes_a_tls_connection_without_waiting_for_its_command() {
     simulate(2, || {
-        let site = Site::with_options(&format!("{OPTIONS} {SENTINEL} --on-split stop"), &[], None);
+        let site = Site::with_options(&format!("{OPTIONS} {SENTINEL}"), &[], None);
         let certificate = |name| CertificateDer::from_pem_file(site.path(name)).unwrap();
         let key = PrivateKeyDer::from_pem_file(site.path("0")).unwrap();
         let mut roots = RootCertStore::empty();

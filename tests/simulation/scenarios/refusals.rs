@@ -53,7 +53,7 @@ fn a_definite_refusal_keeps_its_kind_from_the_replica_to_the_client() {
 #[test]
 fn a_node_without_a_quorum_is_unavailable() {
     simulate(1, || {
-        let cluster = Cluster::of(3, "--on-split stop");
+        let cluster = Cluster::of(3, "");
         cluster.split(&[1], Link::Drops);
         sleep(ms(8_000));
         assert_definite(client(1).put(b"a", b""), RefusalKind::Unavailable);

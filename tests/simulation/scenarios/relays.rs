@@ -1,4 +1,4 @@
-//! Tests `--on-split stop` in clusters that are large enough to pass their leases through a relay.
+//! Tests clusters that are large enough to pass their leases through a relay.
 
 use std::time::Duration;
 
@@ -12,7 +12,6 @@ use crate::run::{simulate, simulate_seeds};
 use crate::scene::{Scene, next_call};
 use crate::story::hosts_that_logged;
 
-const STOP: &str = "--on-split stop";
 const NO_REPORTS: Link = DelaysCalls("report", ms(12_000));
 /// The member that starts the cluster is the first of every configuration.
 const RELAY: Host = 1;
@@ -40,7 +39,7 @@ fn assert_at_rest(cluster: &Cluster) {
 fn the_reports_of_a_cluster_at_rest_grow_no_faster_than_the_cluster() {
     long_test!();
     simulate(1, || {
-        let mut cluster = Cluster::of(6, STOP);
+        let mut cluster = Cluster::of(6, "");
         assert_at_rest(&cluster);
         (7..=crate::long::amount(8, 20) as Host).for_each(|host| cluster.start(host));
         cluster.settle();
@@ -54,7 +53,7 @@ fn the_reports_of_a_cluster_at_rest_grow_no_faster_than_the_cluster() {
 fn a_decision_in_a_large_cluster_adds_few_reports_to_the_regular_ones() {
     long_test!();
     simulate(1, || {
-        let cluster = Cluster::of(12, STOP);
+        let cluster = Cluster::of(12, "");
         sleep(CALM);
         cluster.interrupt(12);
         let (reports, pairs) = (reports_per_second(), 12 * 11);
@@ -67,7 +66,7 @@ fn a_decision_in_a_large_cluster_adds_few_reports_to_the_regular_ones() {
 fn a_large_cluster_that_is_short_of_processor_time_keeps_its_members() {
     long_test!();
     simulate(1, || {
-        let mut cluster = Cluster::of(10, STOP);
+        let mut cluster = Cluster::of(10, "");
         for host in cluster.running() {
             Defect::Processor(ProcessorFault::Slow(ms(4))).inflict(&cluster, host);
         }
@@ -88,7 +87,7 @@ fn a_large_cluster_that_is_short_of_processor_time_keeps_its_members() {
 fn the_members_keep_their_leases_when_the_relay_fails() {
     long_test!();
     simulate_seeds(2, |seed| {
-        let cluster = Cluster::of(7, STOP);
+        let cluster = Cluster::of(7, "");
         sleep(CALM + up_to(250));
         [Cluster::kill, Cluster::stop][seed as usize % 2](&cluster, RELAY);
         let (began, before) = (now(), stats(2).unwrap().placement_id);
@@ -105,7 +104,7 @@ fn the_members_keep_their_leases_when_the_relay_fails() {
 
 /// Returns a scene at rest, with the primary of its key and another member. Neither of them is the relay.
 fn resting_scene() -> (Scene, Host, Host) {
-    let (mut scene, [primary, others @ ..]) = Scene::before_join::<6>(STOP);
+    let (mut scene, [primary, others @ ..]) = Scene::before_join::<6>("");
     scene.start(primary);
     scene.settle();
     sleep(CALM + up_to(250));

@@ -4,7 +4,7 @@ use std::fs;
 
 use super::recalls::{OUT, assert_current, with_outdated_node};
 use super::sides::HOUR;
-use super::tombstones::{A_MINUTE, mode};
+use super::tombstones::A_MINUTE;
 use crate::cluster::{Cluster, client, location};
 use crate::defect::Defect;
 use crate::kernel::{Host, Link, ms, sleep};
@@ -13,8 +13,8 @@ use crate::scene::Scene;
 use crate::story::has_logged;
 
 /// Returns a named cluster of three that has lost power.
-fn after_power_cut(mode: &str) -> Scene {
-    let (scene, hosts) = Scene::of::<3>(&format!("--data --network shop {mode}"));
+fn after_power_cut() -> Scene {
+    let (scene, hosts) = Scene::of::<3>("--data --network shop");
     hosts.into_iter().for_each(|host| scene.cut_power(host));
     scene
 }
@@ -42,7 +42,7 @@ fn start_intact_disks_first(mut scene: Scene) {
 #[test]
 fn intact_disks_refuse_a_store_that_an_empty_disk_has_founded_under_their_name() {
     simulate_seeds(4, |seed| {
-        let mut scene = after_power_cut(mode(seed));
+        let mut scene = after_power_cut();
         if seed % 4 >= 2 {
             // Releases up to 0.1.2 wrote no lineage.
             (2..=3).for_each(|host| fs::remove_file(format!("{host}/lineage")).unwrap());
@@ -64,8 +64,8 @@ fn intact_disks_refuse_a_store_that_an_empty_disk_has_founded_under_their_name()
 
 #[test]
 fn a_waiting_directory_takes_neither_writes_nor_votes_from_a_new_store() {
-    simulate_seeds(4, |seed| {
-        let mut scene = after_power_cut(mode(seed));
+    simulate(4, || {
+        let mut scene = after_power_cut();
         scene.replace_disk(1);
         scene.split(&[1], Link::Rejects);
         scene.start_with(2, &all_peers());
@@ -93,8 +93,8 @@ fn a_waiting_directory_takes_neither_writes_nor_votes_from_a_new_store() {
 
 #[test]
 fn the_last_intact_disk_merges_with_two_empty_ones_only_by_force() {
-    simulate_seeds(2, |seed| {
-        let mut scene = after_power_cut(mode(seed));
+    simulate(2, || {
+        let mut scene = after_power_cut();
         for host in [1, 2] {
             scene.replace_disk(host);
             scene.start_with(host, &all_peers());
@@ -113,10 +113,8 @@ fn the_last_intact_disk_merges_with_two_empty_ones_only_by_force() {
 #[test]
 fn a_forced_merge_of_one_directory_does_not_vouch_for_the_keys_of_the_next() {
     simulate_seeds(4, |seed| {
-        let (mut scene, hosts @ [owner, forced, empty]) = Scene::of(&format!(
-            "--data --replicas 1 --network shop {}",
-            mode(seed)
-        ));
+        let (mut scene, hosts @ [owner, forced, empty]) =
+            Scene::of("--data --replicas 1 --network shop");
         (0..20).for_each(|key| client(1).put(&[key], b"").unwrap());
         for host in hosts {
             scene.cut_power(host);
@@ -140,7 +138,7 @@ fn a_forced_merge_of_one_directory_does_not_vouch_for_the_keys_of_the_next() {
 #[test]
 fn no_key_is_lost_if_an_outdated_node_restarts_beside_peers_without_their_volumes() {
     simulate_seeds(8, |seed| {
-        let mut cluster = with_outdated_node(&format!("--data {}", mode(seed / 4)), 3);
+        let mut cluster = with_outdated_node("--data", 3);
         for host in [1, 2] {
             cluster.kill(host);
             cluster.move_disk(host, host + 10);
@@ -193,8 +191,8 @@ fn a_volume_that_returns_long_after_its_replacement_brings_the_only_copies() {
 #[test]
 fn a_member_rejoins_after_a_month_in_which_the_others_have_forgotten_its_terms() {
     long_test!();
-    simulate_seeds(2, |seed| {
-        let (mut scene, _) = Scene::of::<2>(&format!("--data --network shop {}", mode(seed)));
+    simulate(2, || {
+        let (mut scene, _) = Scene::of::<2>("--data --network shop");
         scene.leave(2);
         scene.delete(1);
         fold_terms(&mut scene);

@@ -6,7 +6,6 @@ use std::time::Duration;
 use thrifty_p2p::diststore::TStoreSyncClient;
 
 use super::sides::HOUR;
-use super::tombstones::mode;
 use super::updates::process;
 use crate::attempts::write;
 use crate::cluster::{Cluster, call, client, location, stats};
@@ -59,8 +58,8 @@ fn assert_all_restored(mut cluster: Cluster, restart: impl FnOnce(&mut Cluster))
 
 #[test]
 fn every_directory_is_restored_although_a_dead_member_had_a_fast_clock() {
-    simulate_seeds(2, |seed| {
-        let mut cluster = Cluster::of(3, &format!("--data --replicas 2 {}", mode(seed)));
+    simulate(2, || {
+        let mut cluster = Cluster::of(3, "--data --replicas 2");
         cluster.set_clock(3, 100_000);
         cluster.black_out();
         assert_all_restored(cluster, |cluster| {
@@ -71,8 +70,8 @@ fn every_directory_is_restored_although_a_dead_member_had_a_fast_clock() {
 
 #[test]
 fn every_directory_is_restored_although_the_network_returns_an_hour_after_the_power() {
-    simulate_seeds(2, |seed| {
-        let cluster = Cluster::of(3, &format!("--data --replicas 2 {}", mode(seed)));
+    simulate(2, || {
+        let cluster = Cluster::of(3, "--data --replicas 2");
         assert_all_restored(cluster, start_an_hour_before_the_network);
     });
 }
@@ -105,8 +104,8 @@ fn every_directory_is_restored_although_the_restore_has_begun_without_one() {
 
 #[test]
 fn every_directory_is_restored_although_one_fails_during_the_restore_for_an_hour() {
-    simulate_seeds(2, |seed| {
-        let cluster = Cluster::of(3, &format!("--data --replicas 2 {}", mode(seed)));
+    simulate(2, || {
+        let cluster = Cluster::of(3, "--data --replicas 2");
         assert_all_restored(cluster, |cluster| {
             cluster.spoil(&[1], &[2], NO_PULLS);
             cluster.spoil(&[2], &[1], NO_PULLS);
@@ -136,20 +135,19 @@ fn a_restart_with_more_replicas_waits_for_the_only_replica_on_disk() {
 }
 
 #[test]
-fn a_restart_of_all_nodes_changes_the_replicas_and_the_partition_mode() {
+fn a_restart_of_all_nodes_changes_the_replicas() {
     simulate_seeds(3, |seed| {
-        let (mut scene, _) = Scene::of::<3>("--data --on-split stop");
-        for (replicas, mode) in [(2, "continue"), (3, "stop")] {
+        let (mut scene, _) = Scene::of::<3>("--data");
+        for replicas in [2, 3] {
             let hosts = scene.running();
             let stop = [Cluster::kill, Cluster::interrupt, Cluster::leave][seed as usize % 3];
             hosts.iter().for_each(|host| stop(&scene, *host));
             hosts.iter().for_each(|host| _ = scene.wait_for_end(*host));
-            scene.set_options(&format!("--data --replicas {replicas} --on-split {mode}"));
+            scene.set_options(&format!("--data --replicas {replicas}"));
             hosts.iter().for_each(|host| scene.start(*host));
             scene.settle();
             let stats = stats(hosts[0]).unwrap();
             assert_eq!(stats.replicas, Some(replicas));
-            assert_eq!(stats.stops_on_split, Some(mode == "stop"));
             assert!(scene.read(hosts[0]).is_some());
             // After two such changes, most members of the first configuration are gone.
             for host in &hosts[1..] {
@@ -185,7 +183,7 @@ fn a_node_that_has_gone_on_alone_knows_that_after_a_power_cut() {
 #[test]
 fn a_network_starts_again_after_a_power_cut_in_any_step_of_a_join() {
     simulate_seeds(12, |seed| {
-        let options = any(&["", "--replicas 1", "--replicas 1 --on-split stop"]);
+        let options = any(&["", "--replicas 1"]);
         let (mut scene, [joins, old]) = Scene::before_join(&format!("--data {options}"));
         scene.start(joins);
         // The joiner stays in the step that it has reached.
@@ -303,8 +301,8 @@ fn the_last_of_several_writes_in_one_batch_is_on_the_disk_of_an_owner() {
 #[test]
 fn small_networks_keep_their_keys_through_power_cuts_in_a_row() {
     simulate(crate::long::amount(3, 30), || {
-        let (replicas, on_split) = (any(&[1, 2, 3]), any(&["continue", "stop"]));
-        let options = format!("--data --replicas {replicas} --on-split {on_split}");
+        let replicas = any(&[1, 2, 3]);
+        let options = format!("--data --replicas {replicas}");
         let mut scene = match below(3) {
             0 => Scene::of::<1>(&options).0,
             1 => Scene::of::<2>(&options).0,

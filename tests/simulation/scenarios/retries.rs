@@ -61,9 +61,8 @@ fn a_write_is_not_run_again_by_its_primary() {
 
 #[test]
 fn a_first_attempt_that_stalls_at_its_own_node_is_not_run_again() {
-    simulate_seeds(6, |seed| {
-        let mode = ["--on-split continue", "--on-split stop"][seed as usize % 2];
-        let (scene, [primary, next, _]) = Scene::of(mode);
+    simulate(6, || {
+        let (scene, [primary, next, _]) = Scene::of("");
         scene.delete(primary);
         let increment = || {
             call(primary, |node| {
@@ -136,9 +135,8 @@ fn a_write_is_not_run_again_after_a_power_cut() {
 
 #[test]
 fn a_node_that_restarts_soon_after_a_power_cut_runs_only_the_retries_that_began_after_it() {
-    simulate_seeds(4, |seed| {
-        let mode = ["continue", "stop"][seed as usize % 2];
-        let (mut scene, [primary, ..]) = Scene::of::<3>(&format!("--data --on-split {mode}"));
+    simulate(4, || {
+        let (mut scene, [primary, ..]) = Scene::of::<3>("--data");
         let before_the_cut = now();
         sleep(ms(500));
         scene.black_out();

@@ -11,10 +11,10 @@ use crate::kernel::{
 };
 use crate::long::amount;
 use crate::meter::{Meter, RECOVERY_TIME};
-use crate::run::simulate_seeds;
+use crate::run::{simulate, simulate_seeds};
 use crate::scene::{NO_PULLS, NO_REPLICATION, Scene, next_call, owners};
 use crate::story::{has_logged, hosts_that_logged};
-use crate::trial::{CLOSED_PORT, MODES, RETURN, Trial, WITHDRAWAL};
+use crate::trial::{CLOSED_PORT, RETURN, Trial, WITHDRAWAL};
 
 /// A disk that is slow enough for a verdict, but on which a vote can still be saved in time.
 const SLOW_DISK: Defect = Defect::SlowDisk(ms(400));
@@ -34,8 +34,8 @@ fn with_node_out_of_service(nodes: Host, options: &str, defect: Defect) -> Trial
 
 #[test]
 fn a_node_that_is_out_of_service_bridges_a_cut_link() {
-    simulate_seeds(amount(2, 6), |seed| {
-        let options = format!("{} --data", MODES[seed as usize % 2]);
+    simulate(amount(2, 6), || {
+        let options = "--data";
         let mut trial = with_node_out_of_service(3, &options, SLOW_DISK);
         let [one, other] = trial.healthy[..].try_into().unwrap();
         trial.assert_recovery_from(|cluster, _| cut_link(cluster, one, other));
@@ -47,7 +47,7 @@ fn a_node_that_is_out_of_service_bridges_a_cut_link() {
 fn the_ends_of_a_cut_link_keep_their_votes_for_a_node_that_is_faulty() {
     long_test!();
     simulate_seeds(amount(2, 8), |seed| {
-        let mut trial = Trial::start(4, MODES[seed as usize % 2]);
+        let mut trial = Trial::start(4, "");
         if seed % 4 < 2 {
             // The member that sorts last is the last to get a contested vote.
             (trial.healthy, trial.bad) = (vec![1, 2, 3], 4);
@@ -64,8 +64,8 @@ fn the_ends_of_a_cut_link_keep_their_votes_for_a_node_that_is_faulty() {
 #[test]
 fn a_suspected_node_does_not_tie_up_the_vote_from_across_its_cut_link() {
     long_test!();
-    simulate_seeds(2, |seed| {
-        let cluster = Cluster::of(4, MODES[seed as usize % 2]);
+    simulate(2, || {
+        let cluster = Cluster::of(4, "");
         cut_link(&cluster, 1, 2);
         sleep(ms(10_000));
         // A node that cannot call out suspects the others, which then ask for their own reviews.
@@ -83,8 +83,8 @@ fn a_suspected_node_does_not_tie_up_the_vote_from_across_its_cut_link() {
 #[test]
 fn the_only_accuser_collects_a_vote_from_across_a_cut_link() {
     long_test!();
-    simulate_seeds(2, |seed| {
-        let cluster = Cluster::of(4, &format!("{} --replicas 2", MODES[seed as usize % 2]));
+    simulate(2, || {
+        let cluster = Cluster::of(4, "--replicas 2");
         let [primary, bad, _, far] = owners("large");
         cut_link(&cluster, primary, far);
         assert!(eventually(RECOVERY_TIME, || has_logged(primary, " is cut")));
@@ -97,8 +97,8 @@ fn the_only_accuser_collects_a_vote_from_across_a_cut_link() {
 #[test]
 fn a_slow_node_does_not_pass_its_probation_because_a_peer_hangs() {
     long_test!();
-    simulate_seeds(4, |seed| {
-        let trial = with_node_out_of_service(5, MODES[seed as usize % 2], CLOSED_PORT);
+    simulate(4, || {
+        let trial = with_node_out_of_service(5, "", CLOSED_PORT);
         Defect::repair(&trial.cluster, trial.bad);
         // Only the links are slow, so the node cannot find the fault by probing itself.
         let slow = Link::DelaysCalls("health_probe", ms(500));
@@ -118,7 +118,7 @@ fn a_slow_node_does_not_pass_its_probation_because_a_peer_hangs() {
 fn a_faulty_node_breaks_the_tie_without_a_data_directory_too() {
     long_test!();
     simulate_seeds(2, |seed| {
-        let mut trial = with_node_out_of_service(3, "--on-split stop", CLOSED_PORT);
+        let mut trial = with_node_out_of_service(3, "", CLOSED_PORT);
         let crashed = trial.healthy.swap_remove(seed as usize % 2);
         trial.assert_recovery_from(|cluster, _| cluster.cut_power(crashed));
         trial.cluster.start(crashed);
@@ -131,7 +131,7 @@ fn a_node_that_is_out_of_service_breaks_the_tie_when_one_of_the_others_crashes()
     long_test!();
     simulate_seeds(amount(4, 12), |seed| {
         let defect = [CLOSED_PORT, SLOW_DISK][seed as usize % 2];
-        let mut trial = with_node_out_of_service(3, "--on-split stop --data", defect);
+        let mut trial = with_node_out_of_service(3, "--data", defect);
         let crashed = trial.healthy.swap_remove(below(2));
         trial.assert_recovery_from(|cluster, bad| {
             if seed / 2 % 2 == 0 {
@@ -148,7 +148,7 @@ fn a_node_that_is_out_of_service_breaks_the_tie_when_one_of_the_others_crashes()
 fn the_last_member_waits_for_the_keys_of_a_leaving_member_that_is_cut_off() {
     long_test!();
     simulate_seeds(amount(2, 4), |_| {
-        let mut trial = Trial::start(3, "--on-split stop --replicas 2 --data");
+        let mut trial = Trial::start(3, "--replicas 2 --data");
         let [leaves, stays] = trial.healthy[..].try_into().unwrap();
         let keys = || (0..30).map(|number| [number]);
         keys().for_each(|key| client(stays).put(&key, b"value").unwrap());
@@ -171,7 +171,7 @@ fn the_last_member_waits_for_the_keys_of_a_leaving_member_that_is_cut_off() {
 fn one_side_serves_if_the_tie_breaker_cannot_bridge_the_cut_link() {
     long_test!();
     simulate_seeds(amount(2, 8), |_| {
-        let trial = with_node_out_of_service(3, "--on-split stop", CLOSED_PORT);
+        let trial = with_node_out_of_service(3, "", CLOSED_PORT);
         cut_link(&trial.cluster, trial.healthy[0], trial.healthy[1]);
         sleep(RECOVERY_TIME);
         let serves = |host: &&Host| client(**host).put(b"probe", b"").is_ok();
@@ -311,12 +311,12 @@ fn strike(trial: &mut Trial, fault: SecondFault, other: Host) {
 #[test]
 fn the_others_recover_from_a_second_fault_at_every_stage_of_a_verdict() {
     long_test!();
-    simulate_seeds(amount(4, 96), |seed| {
+    simulate_seeds(amount(4, 48), |seed| {
         let stage = STAGES[seed as usize % 6];
         let fault = SECOND_FAULTS[seed as usize / 6 % 8];
-        let (mode, disk) = (MODES[seed as usize / 48 % 2], any(&["", "--data"]));
+        let disk = any(&["", "--data"]);
         let nodes = any(&[3, 3, 4, 5]);
-        let mut trial = Trial::start(nodes, &format!("{mode} {disk}"));
+        let mut trial = Trial::start(nodes, disk);
         let load = Meter::start(&trial.workload, &trial.healthy);
         let former = load.measure();
         reach(&trial, stage);
@@ -331,9 +331,7 @@ fn the_others_recover_from_a_second_fault_at_every_stage_of_a_verdict() {
             _ => nodes <= 4 && stage < Stage::Replaced,
         };
         if is_short_of_nodes {
-            // A cut that the bad node cannot bridge is a partition. If it lasted, both sides would continue.
-            let may_split = fault == SecondFault::Cut && mode.ends_with("continue");
-            sleep(up_to(if may_split { 1_000 } else { 8_000 }));
+            sleep(up_to(8_000));
             Defect::repair(&trial.cluster, trial.bad);
         }
         let meter = Meter::start(&trial.workload, &trial.healthy);
@@ -357,7 +355,7 @@ fn the_others_recover_from_a_second_fault_at_every_stage_of_a_verdict() {
 fn a_faulty_node_that_is_told_to_leave_before_its_verdict_stalls_nobody() {
     long_test!();
     simulate_seeds(amount(4, 16), |seed| {
-        let mut trial = Trial::start(3, MODES[seed as usize % 2]);
+        let mut trial = Trial::start(3, "");
         let defects = [NoOutgoing(Firewall::Drops), PacketSize(1_400)];
         trial.assert_recovery_from(|cluster, bad| {
             Defect::Network(defects[seed as usize / 2 % 2]).inflict(cluster, bad);
@@ -371,8 +369,8 @@ fn a_faulty_node_that_is_told_to_leave_before_its_verdict_stalls_nobody() {
 
 #[test]
 fn a_leaving_node_that_has_closed_its_port_does_not_remove_the_member_that_stays() {
-    simulate_seeds(amount(2, 12), |seed| {
-        let options = format!("{} --data", MODES[seed as usize % 2]);
+    simulate(amount(2, 12), || {
+        let options = "--data";
         let trial = with_node_out_of_service(3, &options, Defect::SlowDisk(ms(60)));
         let [leaver, stayer] = trial.healthy[..].try_into().unwrap();
         // Unfinished calls keep the process running after it has closed its port.
@@ -392,7 +390,7 @@ fn a_leaving_node_that_has_closed_its_port_does_not_remove_the_member_that_stays
 fn a_leaving_node_whose_last_peer_is_dead_hands_its_keys_to_the_tie_breaker() {
     long_test!();
     simulate_seeds(4, |_| {
-        let trial = with_node_out_of_service(3, "--on-split stop", CLOSED_PORT);
+        let trial = with_node_out_of_service(3, "", CLOSED_PORT);
         let [leaver, dead] = trial.healthy[..].try_into().unwrap();
         client(leaver).put(b"key", b"value").unwrap();
         Defect::repair(&trial.cluster, trial.bad);
@@ -405,8 +403,8 @@ fn a_leaving_node_whose_last_peer_is_dead_hands_its_keys_to_the_tie_breaker() {
 
 #[test]
 fn a_leaving_node_that_cannot_call_out_declares_no_member_down() {
-    simulate_seeds(4, |seed| {
-        let (scene, [leaves, second, third]) = Scene::of(MODES[seed as usize % 2]);
+    simulate(4, || {
+        let (scene, [leaves, second, third]) = Scene::of("");
         Defect::Network(NoOutgoing(Firewall::Drops)).inflict(&scene, leaves);
         // This write cannot be replicated, so it holds up the handoff.
         scene.begin(&[leaves], |judge, client, key| judge.put(client, key));
@@ -440,8 +438,8 @@ fn a_leaving_node_that_cannot_call_out_exits_although_no_verdict_is_possible() {
 
 #[test]
 fn a_leaving_node_acknowledges_no_write_that_its_unreachable_successor_lacks() {
-    simulate_seeds(4, |seed| {
-        let (scene, [primary, other]) = Scene::of::<2>(MODES[seed as usize % 2]);
+    simulate(4, || {
+        let (scene, [primary, other]) = Scene::of::<2>("");
         scene.spoil(&[primary], &[other], NO_REPLICATION);
         scene.begin(&[primary], |judge, client, key| judge.put(client, key));
         next_call("replicate");
@@ -458,17 +456,15 @@ fn a_leaving_node_acknowledges_no_write_that_its_unreachable_successor_lacks() {
         scene.split(&[primary], Link::Rejects);
         scene.wait_for_end(primary);
         scene.heal();
-        if scene.stops_on_split() {
-            scene.declare_gone(primary);
-        }
+        scene.declare_gone(primary);
         scene.finish();
     });
 }
 
 #[test]
 fn a_leaving_node_that_hears_from_nobody_does_not_report_success() {
-    simulate_seeds(2, |seed| {
-        let cluster = Cluster::of(3, MODES[seed as usize % 2]);
+    simulate(2, || {
+        let cluster = Cluster::of(3, "");
         client(1).put(b"key", b"value").unwrap();
         sleep(ms(3_000));
         cluster.split(&[1], Link::Drops);

@@ -1,27 +1,21 @@
 //! Tests the sides of a network partition. Once the partition has healed, every key must hold its last
-//! acknowledged write, unless clients wrote the key on more than one side.
+//! acknowledged write.
 
 use std::time::Duration;
 
 use log::info;
-use thrifty_p2p::diststore::{Copy, Phase, TStoreSyncClient};
+use thrifty_p2p::diststore::{Copy, TStoreSyncClient};
 use thrifty_p2p::locator::TLocatorSyncClient;
 use thrifty_p2p::testing::protocol::next_version;
 
-use crate::cluster::{Cluster, call, client, location, stats};
+use crate::cluster::{Cluster, call, client, location};
 use crate::judge::{Judge, value_of};
-use crate::kernel::{
-    self, Firewall, Health, Host, Link, NetworkFault, any, below, eventually, ms, now, one_in,
-    sleep, up_to,
-};
+use crate::kernel::{Host, Link, any, below, eventually, ms, now, one_in, sleep, up_to};
 use crate::linearizable::Kind;
 use crate::long::amount;
 use crate::run::{simulate, simulate_seeds};
 use crate::scene::{NO_REPLICATION, RESEND_TIME, Scene, next_call, owners};
-use crate::story::has_logged;
 use crate::workload::{CLIENTS, Workload};
-
-pub const MODES: [&str; 2] = ["--on-split continue", "--on-split stop"];
 
 /// After this time, each side has declared the other side down.
 pub const DETECTION: Duration = ms(9_000);
@@ -34,44 +28,16 @@ fn ring_size(host: Host) -> usize {
     call(host, |node| node.get_all()).unwrap().len()
 }
 
-/// Waits until a node that has lost all other members has settled by itself.
-fn wait_until_it_serves(host: Host) {
-    let serves = || ring_size(host) == 1 && stats(host).unwrap().phase == Some(Phase::SETTLED);
-    assert!(eventually(ms(60_000), serves));
-}
-
-/// Heals a partition so that the nodes `first` settle by themselves under new generations, and the nodes `second`
-/// then join them. Returns in the middle of that rebalance.
-fn heal_so_that_one_side_settles_first(scene: &Scene, first: &[Host], second: &[Host]) {
-    scene.spoil(first, second, Link::Delays(ms(200)));
-    let slow_pulls = Link::DelaysCalls("pull", ms(3_000));
-    scene.spoil(second, first, slow_pulls);
-    // Whichever side is called learns first that it was declared down. So only `second` may open connections.
-    let set_port = |fault| {
-        for host in second {
-            kernel::set_interface(*host, fault);
-        }
-    };
-    let has_refuted = || first.iter().all(|host| has_logged(*host, "refuted"));
-    set_port(Some(NetworkFault::ClosedPort(Firewall::Drops)));
-    assert!(eventually(ms(30_000), has_refuted));
-    scene.spoil(first, second, Link::Drops);
-    scene.settle_among(first);
-    set_port(None);
-    scene.spoil(first, second, slow_pulls);
-    sleep(ms(1_500));
-}
-
 #[test]
 fn a_side_without_writers_does_not_expire_a_value_that_the_other_side_has_kept() {
-    simulate_seeds(12, |seed| {
-        let (scene, hosts) = Scene::of::<3>(MODES[seed as usize % 2]);
+    simulate_seeds(6, |seed| {
+        let (scene, hosts) = Scene::of::<3>("");
         let (alone, key) = (any(&hosts), scene.key.as_bytes());
         let other = client(hosts.into_iter().find(|host| *host != alone).unwrap());
         other.put_expiring(key, b"old", ms(15_000), None).unwrap();
         scene.split(&[alone], Link::Drops);
         sleep(DETECTION);
-        let kept = if seed / 2 % 2 == 0 {
+        let kept = if seed % 2 == 0 {
             assert!(other.touch(key, Some(HOUR)).unwrap());
             b"old"
         } else {
@@ -80,7 +46,7 @@ fn a_side_without_writers_does_not_expire_a_value_that_the_other_side_has_kept()
         };
         sleep(ms(6_010));
         // Neither a read nor a touch that finds no value is a client's write.
-        match seed / 4 % 3 {
+        match seed / 2 % 3 {
             0 => sleep(ms(5_000)),
             1 => assert!(!matches!(client(alone).get(key), Ok(Some(_)))),
             _ => assert!(!matches!(client(alone).touch(key, None), Ok(true))),
@@ -92,85 +58,13 @@ fn a_side_without_writers_does_not_expire_a_value_that_the_other_side_has_kept()
 }
 
 #[test]
-fn a_touch_that_finds_no_value_does_not_delete_a_value_of_the_other_side() {
-    simulate(2, || {
-        let cluster = Cluster::of(4, "");
-        cluster.split(&[1, 2], Link::Drops);
-        sleep(DETECTION);
-        client(1).put(b"key", b"new").unwrap();
-        sleep(ms(10));
-        assert!(!client(3).touch(b"key", Some(HOUR)).unwrap());
-        cluster.heal();
-        cluster.settle();
-        assert_eq!(client(3).get(b"key").unwrap().unwrap(), b"new");
-    });
-}
-
-#[test]
-fn no_increment_starts_from_the_other_sides_value_while_a_partition_heals() {
-    simulate(2, || {
-        let (scene, [alone, one, two]) = Scene::of("");
-        scene.split(&[alone], Link::Drops);
-        wait_until_it_serves(alone);
-        let count = || {
-            client(one)
-                .increment(scene.key.as_bytes(), 1, None)
-                .unwrap()
-        };
-        let last = count();
-        scene.write_neighbor(one);
-        heal_so_that_one_side_settles_first(&scene, &[alone], &[one, two]);
-        assert_eq!(count(), last + 1);
-    });
-}
-
-#[test]
-fn no_conditional_write_is_forwarded_to_a_primary_that_still_believes_in_a_partition() {
-    simulate(4, || {
-        let (scene, [far, near]) = Scene::of("");
-        let (client, key) = (client(near), scene.key.as_bytes());
-        let old = client.read(key).unwrap().version;
-        scene.split(&[far], Link::Drops);
-        wait_until_it_serves(far);
-        wait_until_it_serves(near);
-        client.put(key, b"new").unwrap();
-        // The node that opens the first connection learns of the other node one exchange earlier.
-        let slow_gossip = Link::DelaysCalls("exchange", ms(400));
-        scene.spoil(&[near], &[far], slow_gossip);
-        kernel::set_interface(near, Some(NetworkFault::ClosedPort(Firewall::Drops)));
-        scene.spoil(&[far], &[near], slow_gossip);
-        assert!(eventually(ms(30_000), || has_logged(near, "refuted")));
-        kernel::set_interface(near, None);
-        client.put_if(key, b"stale", old).unwrap();
-        scene.heal();
-        scene.settle();
-        assert_eq!(client.get(key).unwrap().unwrap(), b"new");
-    });
-}
-
-#[test]
-fn a_side_without_writers_holds_up_no_read_when_it_returns() {
-    simulate(2, || {
-        let (scene, [one, two, alone]) = Scene::of("");
-        scene.split(&[alone], Link::Drops);
-        wait_until_it_serves(alone);
-        assert!(scene.put(one));
-        heal_so_that_one_side_settles_first(&scene, &[one, two], &[alone]);
-        let began = now();
-        assert!(scene.read(one).is_some());
-        assert!(now() - began < ms(200));
-        scene.finish();
-    });
-}
-
-#[test]
 fn the_keys_of_a_side_that_has_not_noticed_a_partition_are_not_missing_afterwards() {
     simulate(4, || {
         let (scene, [one, two, alone]) = Scene::of("--replicas 2");
         // The two replicas hang, so they declare nobody down.
         scene.stop(one);
         scene.stop(two);
-        wait_until_it_serves(alone);
+        sleep(DETECTION);
         scene.spoil(&[alone], &[one, two], Link::DelaysCalls("pull", ms(900)));
         scene.resume(one);
         scene.resume(two);
@@ -179,19 +73,6 @@ fn the_keys_of_a_side_that_has_not_noticed_a_partition_are_not_missing_afterward
             scene.begin(&[any(&[one, two])], Judge::read);
         }
         scene.finish();
-    });
-}
-
-#[test]
-fn a_key_that_a_large_other_side_has_created_is_not_missing() {
-    simulate(1, || {
-        let (scene, [near, one, two]) = Scene::of("--replicas 2");
-        let mut keys = (0..).map(|nth| format!("new{nth}"));
-        let key = keys.find(|key| owners::<3>(key)[0] == near).unwrap();
-        scene.split(&[near], Link::Drops);
-        wait_until_it_serves(near);
-        client(any(&[one, two])).put(key.as_bytes(), b"").unwrap();
-        assert!(client(near).get(key.as_bytes()).is_err());
     });
 }
 
@@ -216,23 +97,6 @@ fn a_forwarded_write_that_was_stuck_in_a_partition_does_not_run_again_when_it_he
 }
 
 #[test]
-fn a_write_that_finds_no_room_on_one_side_does_not_undo_a_write_of_the_other_side() {
-    simulate(2, || {
-        let (scene, [primary, full, far, _]) = Scene::of("--data");
-        scene.split(&[primary, full], Link::Drops);
-        sleep(DETECTION);
-        assert!(scene.put(far));
-        scene.set_disk(full, Health::Full);
-        sleep(ms(3_000));
-        // A write may get through before the primary knows of the full disk, but the next one is refused.
-        scene.put(primary);
-        assert!(!scene.put(primary));
-        scene.set_disk(full, Health::Good);
-        scene.finish();
-    });
-}
-
-#[test]
 fn a_replica_keeps_to_its_memory_limit_while_a_member_is_out_of_reach() {
     simulate(1, || {
         let mut cluster = Cluster::of(2, "");
@@ -250,8 +114,8 @@ fn a_replica_keeps_to_its_memory_limit_while_a_member_is_out_of_reach() {
 
 #[test]
 fn a_value_is_not_missing_while_a_dead_primarys_renewal_can_still_take_effect() {
-    simulate_seeds(2, |seed| {
-        let (scene, [dies, next, last]) = Scene::of(MODES[seed as usize % 2]);
+    simulate(2, || {
+        let (scene, [dies, next, last]) = Scene::of("");
         let key = scene.key.as_bytes();
         let ttl = ms(200);
         client(dies).put_expiring(key, b"1", ttl, None).unwrap();
@@ -295,10 +159,10 @@ fn a_touch_that_is_retried_across_a_partition_does_not_delete_a_value_of_the_oth
 }
 
 #[test]
-fn with_a_quorum_an_expiry_cancels_a_renewal_that_only_a_hanging_replica_holds() {
+fn an_expiry_cancels_a_renewal_that_only_a_hanging_replica_holds() {
     long_test!();
     simulate(1, || {
-        let (scene, [dies, next, hangs, ..]) = Scene::of::<5>("--on-split stop");
+        let (scene, [dies, next, hangs, ..]) = Scene::of::<5>("");
         let key = scene.key.as_bytes();
         client(dies).put_expiring(key, b"1", ms(200), None).unwrap();
         scene.write_neighbor(dies);
@@ -356,7 +220,6 @@ impl Sides {
     fn start(nodes: Host, options: &str) -> Sides {
         let cluster = Cluster::of(nodes, options);
         let workload = Workload::start(&cluster, Duration::ZERO);
-        workload.judge().expect_partitions();
         Sides {
             near: cluster.running(),
             far: Vec::new(),
@@ -434,7 +297,7 @@ impl Sides {
         self.start_sessions();
         self.workload.rush();
         sleep(up_to(20));
-        let (began, crashes) = (now(), self.cluster.has_disks() && one_in(3));
+        let crashes = self.cluster.has_disks() && one_in(3);
         if crashes {
             self.far.iter().for_each(|host| self.cluster.kill(*host));
         } else {
@@ -448,11 +311,6 @@ impl Sides {
         // A near node that still counted on a far primary would forward writes to it when the links heal.
         let has_noticed = |host: &Host| ring_size(*host) <= self.near.len();
         assert!(eventually(ms(60_000), || self.near.iter().all(has_noticed)));
-        // A write that had just reached a far primary is a write on that side. If its retry outlived the partition, it
-        // would be acknowledged, and the clients would have written the key on both sides.
-        if !crashes && !self.cluster.stops_on_split() {
-            sleep((began + RETRY_TIME).saturating_sub(now()));
-        }
         if crashes {
             for host in self.far.clone() {
                 self.cluster.start(host);
@@ -472,10 +330,13 @@ impl Sides {
 #[test]
 fn promises_hold_while_the_clients_are_on_one_side_of_a_partition() {
     long_test!();
-    const OPTIONS: [&str; 4] = ["", "--data", "", "--data --on-split stop"];
-    simulate_seeds(amount(4, 24), |seed| {
+
+    simulate_seeds(amount(2, 8), |seed| {
         let (nodes, replicas) = (any(&[3, 4, 5]), any(&[2, 3]));
-        let options = format!("--replicas {replicas} {}", OPTIONS[seed as usize % 4]);
+        let options = format!(
+            "--replicas {replicas} {}",
+            ["", "--data"][seed as usize % 2]
+        );
         let mut sides = Sides::start(nodes, &options);
         for _ in 0..2 {
             sides.run_episode();

@@ -13,7 +13,7 @@ use super::redis_crowds::cluster_of;
 use crate::cluster::{Cluster, client, location};
 use crate::kernel::NetworkFault::Bandwidth;
 use crate::kernel::{self, address_of, ms, now, sleep};
-use crate::run::{simulate, simulate_seeds};
+use crate::run::simulate;
 use crate::scene::{NO_REPLICATION, owners};
 
 const MEGABYTE: usize = 1_000_000;
@@ -44,11 +44,8 @@ fn a_reply_may_take_longer_than_every_timeout_while_it_keeps_arriving() {
 
 #[test]
 fn a_batch_that_stalls_is_closed_after_one_message_timeout() {
-    simulate_seeds(2, |seed| {
-        Cluster::of(
-            1,
-            ["--on-split continue", "--on-split stop"][seed as usize % 2],
-        );
+    simulate(2, || {
+        Cluster::of(1, "");
         // A list of one write, whose key is to have a megabyte.
         let head = b"\x80\x01\0\x01\0\0\0\x10write_as_primary\0\0\0\0\x0f\0\x01\x0c\0\0\0\x01\x0b\0\x01\0\x10\0\0";
         let address = (address_of(1), location(1).port()).into();
@@ -111,8 +108,8 @@ fn set_many(keys: usize, value: &str) -> String {
 
 #[test]
 fn writes_reach_a_replica_that_needs_longer_for_a_full_message_than_a_call_may_take() {
-    simulate_seeds(2, |seed| {
-        cluster_of(2, seed, "");
+    simulate(2, || {
+        cluster_of(2, "");
         kernel::set_interface(2, Some(Bandwidth(120_000)));
         assert_eq!(set_many(50, &"v".repeat(5_000)), "+OK");
     });
@@ -120,8 +117,8 @@ fn writes_reach_a_replica_that_needs_longer_for_a_full_message_than_a_call_may_t
 
 #[test]
 fn the_messages_for_a_slow_replica_stay_small_after_it_has_answered_one() {
-    simulate_seeds(2, |seed| {
-        cluster_of(2, seed, "");
+    simulate(2, || {
+        cluster_of(2, "");
         kernel::set_interface(2, Some(Bandwidth(90_000)));
         assert_eq!(set_many(70, &"v".repeat(5_000)), "+OK");
     });
@@ -129,8 +126,8 @@ fn the_messages_for_a_slow_replica_stay_small_after_it_has_answered_one() {
 
 #[test]
 fn a_command_with_many_keys_may_take_longer_than_a_write_lives() {
-    simulate_seeds(2, |seed| {
-        cluster_of(2, seed, "");
+    simulate(2, || {
+        cluster_of(2, "");
         kernel::set_interface(2, Some(Bandwidth(250_000)));
         let start = now();
         assert_eq!(set_many(4_000, &"v".repeat(500)), "+OK");
@@ -141,8 +138,8 @@ fn a_command_with_many_keys_may_take_longer_than_a_write_lives() {
 #[test]
 fn a_command_with_many_keys_ends_at_its_first_timeout() {
     long_test!();
-    simulate_seeds(2, |seed| {
-        cluster_of(2, seed, "").split(&[1], NO_REPLICATION);
+    simulate(2, || {
+        cluster_of(2, "").split(&[1], NO_REPLICATION);
         let (start, reply) = (now(), set_many(3_000, "v"));
         assert!(
             reply.starts_with('-') && now() - start < ms(15_000),

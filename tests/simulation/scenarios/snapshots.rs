@@ -19,7 +19,7 @@ use crate::workload::transact;
 #[test]
 fn a_snapshot_holds_all_or_nothing_of_each_transaction() {
     simulate_seeds(amount(3, 6), |seed| {
-        let cluster = cluster_of(3 + seed as Host % 2, seed, "");
+        let cluster = cluster_of(3 + seed as Host % 2, "");
         let (ledger, is_over) = (Ledger::open(&client(1)), AtomicBool::new(false));
         // One member hears of each step late.
         cluster.spoil(
@@ -55,8 +55,8 @@ fn a_snapshot_holds_all_or_nothing_of_each_transaction() {
 
 #[test]
 fn a_snapshot_is_lost_when_a_node_joins_although_it_leaves_again() {
-    simulate_seeds(2, |seed| {
-        let cluster = cluster_of(3, seed, "");
+    simulate(2, || {
+        let cluster = cluster_of(3, "");
         let store = RingClient::connect(&location(1)).unwrap();
         let keys = Vec::from_iter((0..60).map(|number| format!("key{number}")));
         let set_all = |value: &str| {

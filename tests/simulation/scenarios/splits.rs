@@ -1,4 +1,4 @@
-//! Tests `--on-split stop` in network partitions: no acknowledged write is lost, no stale value is read, and
+//! Tests network partitions: no acknowledged write is lost, no stale value is read, and
 //! the cluster serves again once the partition has healed.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -22,7 +22,7 @@ const RECOVERY: Duration = ms(10_000);
 const FAILOVER: Duration = ms(5_000);
 
 fn network(nodes: Host, options: &str) -> Cluster {
-    Cluster::of(nodes, &format!("--on-split stop {options}"))
+    Cluster::of(nodes, options)
 }
 
 fn loaded(nodes: Host, options: &str) -> (Cluster, Workload) {
@@ -181,7 +181,7 @@ fn members_that_fall_silent_together_are_removed_in_one_decision() {
 fn neither_of_two_halves_serves_even_after_a_restart() {
     long_test!();
     simulate_seeds(2, |seed| {
-        let (mut scene, hosts) = Scene::of::<4>("--on-split stop --data");
+        let (mut scene, hosts) = Scene::of::<4>("--data");
         scene.split(&[1, 2], [Link::Drops, Link::Rejects][seed as usize % 2]);
         sleep(ms(6_000));
         (1..=2).for_each(|host| scene.kill(host));
@@ -305,7 +305,7 @@ fn a_network_starts_again_from_most_of_its_disks_or_by_force_from_one() {
 #[test]
 fn a_forced_start_that_is_paused_declares_no_running_member_gone() {
     simulate(2, || {
-        let (mut scene, [forced, other]) = Scene::of("--on-split stop --data");
+        let (mut scene, [forced, other]) = Scene::of("--data");
         scene.cut_power(forced);
         scene.cut_power(other);
         scene.start(other);

@@ -1,4 +1,4 @@
-//! Tests that minor faults do not stall a cluster with `--on-split stop`, and that the cluster reports
+//! Tests that minor faults do not stall a cluster, and that the cluster reports
 //! `settled` only when a node can safely be stopped.
 
 use thrifty_p2p::rpc::dialer::Dialer;
@@ -11,12 +11,10 @@ use crate::run::{simulate, simulate_seeds};
 use crate::scene::{Scene, next_call};
 use crate::story::{has_logged, hosts_that_logged};
 
-const STOP: &str = "--on-split stop";
-
 #[test]
 fn a_node_leaves_although_its_link_to_one_member_is_cut() {
     simulate_seeds(4, |seed| {
-        let (scene, [leaver, second, third, last]) = Scene::of(STOP);
+        let (scene, [leaver, second, third, last]) = Scene::of("");
         let (other, link) = (any(&[second, last]), [Drops, Rejects][seed as usize % 2]);
         scene.spoil(&[leaver], &[other], link);
         scene.spoil(&[other], &[leaver], link);
@@ -34,7 +32,7 @@ fn a_node_leaves_although_its_link_to_one_member_is_cut() {
 fn a_node_that_stalls_briefly_is_not_mistaken_for_a_cut_link() {
     long_test!();
     simulate(2, || {
-        let (scene, hosts) = Scene::of::<5>(STOP);
+        let (scene, hosts) = Scene::of::<5>("");
         for _ in 0..8 {
             let host = any(&hosts);
             scene.stop(host);
@@ -50,7 +48,7 @@ fn a_node_that_stalls_briefly_is_not_mistaken_for_a_cut_link() {
 #[test]
 fn a_link_is_not_cut_merely_because_replies_are_late() {
     simulate(1, || {
-        let (scene, _) = Scene::of::<3>(STOP);
+        let (scene, _) = Scene::of::<3>("");
         scene.spoil(&[1, 2], &[1, 2], DelaysCalls("exchange", ms(700)));
         sleep(ms(4_000));
         assert!(hosts_that_logged("is cut").is_empty());
@@ -61,7 +59,7 @@ fn a_link_is_not_cut_merely_because_replies_are_late() {
 #[test]
 fn the_store_is_not_called_settled_while_a_member_is_about_to_be_removed() {
     simulate(3, || {
-        let (scene, [returns, second, third]) = Scene::of(STOP);
+        let (scene, [returns, second, third]) = Scene::of("");
         sleep(ms(3_000));
         let decisions = || hosts_that_logged("agreed on").len();
         let before = decisions();
@@ -89,7 +87,7 @@ fn the_store_is_not_called_settled_while_a_member_is_about_to_be_removed() {
 #[test]
 fn a_key_is_unavailable_for_about_one_lease_after_a_kill() {
     simulate(2, || {
-        let (scene, hosts @ [primary, next, _]) = Scene::of(STOP);
+        let (scene, hosts @ [primary, next, _]) = Scene::of("");
         scene.spoil(&hosts, &hosts, Delays(up_to(3)));
         sleep(ms(3_000));
         next_call("report");

@@ -1,8 +1,7 @@
 //! Tests the votes that members keep while they are away, and the changes of a cluster that has a size.
 
-use super::outages::{SIZED, STOP, peers, serves};
-use super::tombstones::mode;
-use crate::cluster::{Cluster, client, stats};
+use super::outages::{DATA, SIZED, UNSIZED, peers, serves};
+use crate::cluster::{Cluster, client};
 use crate::kernel::{self, Host, Link, any, below, eventually, ms, one_in, sleep, up_to};
 use crate::run::{simulate, simulate_seeds};
 use crate::story::has_logged;
@@ -23,7 +22,7 @@ pub fn assert_stops(host: Host) {
 #[test]
 fn a_rebooted_member_makes_a_majority_with_the_survivor_of_a_second_failure() {
     simulate_seeds(4, |seed| {
-        let mut cluster = Cluster::of(3, STOP);
+        let mut cluster = Cluster::of(3, UNSIZED);
         sleep(ms(1_000));
         [Cluster::leave, Cluster::cut_power][seed as usize % 2](&cluster, 1);
         count(3, 0);
@@ -74,7 +73,7 @@ fn two_directories_are_enough_if_the_third_dies_before_it_has_passed_its_keys_on
 fn a_backup_from_before_the_cluster_had_a_size_does_not_serve_alone() {
     long_test!();
     simulate(1, || {
-        let mut cluster = Cluster::of(3, STOP);
+        let mut cluster = Cluster::of(3, UNSIZED);
         (1..=3).for_each(|host| cluster.leave(host));
         cluster.set_options(SIZED);
         cluster.start(3);
@@ -88,7 +87,7 @@ fn a_backup_from_before_the_cluster_had_a_size_does_not_serve_alone() {
 fn a_cluster_adopts_a_size_replaces_a_machine_grows_and_shrinks_while_it_serves() {
     long_test!();
     simulate(2, || {
-        let mut cluster = Cluster::of(3, STOP);
+        let mut cluster = Cluster::of(3, DATA);
         cluster.set_options(SIZED);
         for host in 1..=3 {
             cluster.leave(host);
@@ -102,7 +101,7 @@ fn a_cluster_adopts_a_size_replaces_a_machine_grows_and_shrinks_while_it_serves(
         cluster.leave(2);
         count(4, 1);
 
-        cluster.set_options(&format!("{STOP} --cluster-size 5"));
+        cluster.set_options(&format!("{DATA} --cluster-size 5"));
         [2, 5, 6].into_iter().for_each(|host| cluster.start(host));
         cluster.settle();
         cluster.leave(3);
@@ -128,7 +127,7 @@ fn any_majority_has_every_write_whatever_the_order_of_stops_and_the_clocks() {
     long_test!();
     simulate_seeds(8, |seed| {
         let size = [3, 5][seed as usize % 2];
-        let mut cluster = Cluster::of(size, &format!("{STOP} --cluster-size {size}"));
+        let mut cluster = Cluster::of(size, &format!("{DATA} --cluster-size {size}"));
         for round in 0..4 {
             let mut running = cluster.running();
             count(any(&running), round);
@@ -183,8 +182,8 @@ fn all_nodes_exit_quickly_if_they_are_stopped_at_once() {
 #[test]
 fn a_boot_with_a_wrong_clock_expires_nothing_in_a_later_restart() {
     long_test!();
-    simulate_seeds(2, |seed| {
-        let mut cluster = Cluster::of(3, &format!("--data {}", mode(seed)));
+    simulate(2, || {
+        let mut cluster = Cluster::of(3, "--data");
         sleep(ms(1_000));
         cluster.leave(3);
         cluster.set_clock(3, 9 * 3_600_000);
@@ -203,35 +202,6 @@ fn a_boot_with_a_wrong_clock_expires_nothing_in_a_later_restart() {
 }
 
 #[test]
-fn the_writes_of_a_node_that_outlived_a_power_cut_are_awaited_or_else_reported_as_lost() {
-    long_test!();
-    simulate_seeds(6, |seed| {
-        let (last, is_late) = (seed as Host % 3 + 1, seed % 2 == 1);
-        let others = Vec::from_iter((1..=3).filter(|host| *host != last));
-        let mut cluster = Cluster::of(3, "--data");
-        count(last, 0);
-        others.iter().for_each(|host| cluster.cut_power(*host));
-        (1..10).for_each(|before| count(last, before));
-        cluster.cut_power(last);
-        others.iter().for_each(|host| cluster.start(*host));
-        assert_stops(others[0]);
-        if is_late {
-            cluster.settle();
-            count(others[0], 1);
-        }
-        // The returning node gets the winning value before the others can copy the losing one.
-        cluster.spoil(&others, &[last], Link::DelaysCalls("pull", ms(300)));
-        cluster.start(last);
-        cluster.settle();
-        count(last, if is_late { 2 } else { 10 });
-        let lost: i64 = (1..=3)
-            .map(|host| stats(host).unwrap().superseded.unwrap())
-            .sum();
-        assert_eq!(lost, i64::from(is_late));
-    });
-}
-
-#[test]
 fn a_node_that_is_stopped_as_the_others_lose_power_exits_quickly_with_status_0() {
     long_test!();
     simulate(2, || {
@@ -245,22 +215,14 @@ fn a_node_that_is_stopped_as_the_others_lose_power_exits_quickly_with_status_0()
 }
 
 #[test]
-fn a_cluster_size_rules_out_nodes_without_a_directory_or_with_continue() {
+fn a_cluster_size_rules_out_nodes_without_a_directory() {
     long_test!();
-    simulate(1, || {
-        let mut cluster = Cluster::of(3, SIZED);
-        for (options, advice) in [
-            ("", "with --data DIR"),
-            (
-                "--data --on-split continue --cluster-size 3",
-                "needs --on-split stop",
-            ),
-        ] {
-            cluster.set_options(options);
-            cluster.start(4);
-            assert_eq!(cluster.wait_for_end(4), 2);
-            assert!(has_logged(4, advice));
-        }
+    simulate_seeds(2, |seed| {
+        let mut cluster = Cluster::of(3, [DATA, SIZED][seed as usize % 2]);
+        cluster.set_options("");
+        cluster.start(4);
+        assert_eq!(cluster.wait_for_end(4), 2);
+        assert!(has_logged(4, "with --data DIR"));
     });
 }
 
@@ -269,7 +231,7 @@ fn a_grown_cluster_keeps_its_size_while_the_new_nodes_are_away() {
     long_test!();
     simulate(1, || {
         let mut cluster = Cluster::of(3, SIZED);
-        cluster.set_options(&format!("{STOP} --cluster-size 5"));
+        cluster.set_options(&format!("{DATA} --cluster-size 5"));
         (4..=5).for_each(|host| cluster.start(host));
         cluster.settle();
         (4..=5).for_each(|host| cluster.leave(host));

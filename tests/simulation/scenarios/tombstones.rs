@@ -16,10 +16,6 @@ use crate::trial::CLOSED_PORT;
 /// A cleared tombstone is gone after this time.
 pub const A_MINUTE: Duration = ms(65_000);
 
-pub fn mode(seed: u64) -> &'static str {
-    ["--on-split continue", "--on-split stop"][seed as usize % 2]
-}
-
 pub fn bytes(host: Host) -> i64 {
     stats(host).unwrap().bytes.unwrap()
 }
@@ -56,8 +52,8 @@ pub fn delete_long_keys(host: Host, count: u32) {
 
 #[test]
 fn tombstones_go_within_a_minute_from_memory_and_disks_also_after_restarts() {
-    simulate_seeds(2, |seed| {
-        let mut cluster = Cluster::of(4, &format!("--data {}", mode(seed)));
+    simulate(2, || {
+        let mut cluster = Cluster::of(4, "--data");
         for round in 0..2 {
             for number in 0..20 {
                 client(1)
@@ -80,8 +76,8 @@ fn tombstones_go_within_a_minute_from_memory_and_disks_also_after_restarts() {
 
 #[test]
 fn a_member_that_has_left_without_a_directory_keeps_no_tombstone_alive() {
-    simulate_seeds(2, |seed| {
-        let (scene, [leaves, stays, _]) = Scene::of(mode(seed));
+    simulate(2, || {
+        let (scene, [leaves, stays, _]) = Scene::of("");
         scene.leave(leaves);
         scene.delete(stays);
         sleep(A_MINUTE);
@@ -92,8 +88,8 @@ fn a_member_that_has_left_without_a_directory_keeps_no_tombstone_alive() {
 
 #[test]
 fn a_write_that_arrives_minutes_late_does_not_bring_a_deleted_key_back() {
-    simulate_seeds(2, |seed| {
-        let (scene, [primary, next, _]) = Scene::of(mode(seed));
+    simulate(2, || {
+        let (scene, [primary, next, _]) = Scene::of("");
         put_with_late_message(&scene, primary, next, A_MINUTE + ms(15_000));
         scene.delete(primary);
         sleep(A_MINUTE);
@@ -107,8 +103,8 @@ fn a_write_that_arrives_minutes_late_does_not_bring_a_deleted_key_back() {
 #[test]
 fn a_row_that_reaches_a_disk_minutes_late_does_not_bring_a_deleted_key_back() {
     long_test!();
-    simulate_seeds(2, |seed| {
-        let (mut scene, [primary, next, _]) = Scene::of(&format!("--data {}", mode(seed)));
+    simulate(2, || {
+        let (mut scene, [primary, next, _]) = Scene::of("--data");
         let receiver = Trap::set(next, "connection", "committer::Queue");
         scene.begin(&[primary], Judge::put);
         receiver.catch();
@@ -125,8 +121,8 @@ fn a_row_that_reaches_a_disk_minutes_late_does_not_bring_a_deleted_key_back() {
 #[test]
 fn a_write_that_its_primary_has_abandoned_does_not_come_back_from_the_disk() {
     long_test!();
-    simulate_seeds(2, |seed| {
-        let (mut scene, [primary, next, last]) = Scene::of(&format!("--data {}", mode(seed)));
+    simulate(2, || {
+        let (mut scene, [primary, next, last]) = Scene::of("--data");
         scene.spoil(&[primary], &[next, last], NO_REPLICATION);
         let resender = Trap::set(primary, "stalled writes", "");
         scene.begin(&[primary, next], Judge::put);
@@ -152,7 +148,7 @@ fn a_write_that_its_primary_has_abandoned_does_not_come_back_from_the_disk() {
 fn a_member_that_is_away_for_minutes_does_not_bring_a_deleted_key_back() {
     long_test!();
     simulate_seeds(6, |seed| {
-        let (scene, [away, stays, _]) = Scene::of(mode(seed));
+        let (scene, [away, stays, _]) = Scene::of("");
         match seed % 3 {
             0 => scene.stop(away),
             1 => scene.split(&[away], Link::Drops),
@@ -175,8 +171,8 @@ fn a_member_that_is_away_for_minutes_does_not_bring_a_deleted_key_back() {
 #[test]
 fn a_missing_directory_is_remembered_through_a_restart_of_everything() {
     long_test!();
-    simulate_seeds(2, |seed| {
-        let (mut scene, [away, stays, _]) = Scene::of(&format!("--data {}", mode(seed)));
+    simulate(2, || {
+        let (mut scene, [away, stays, _]) = Scene::of("--data");
         scene.leave(away);
         scene.delete(stays);
         scene.black_out();
@@ -193,8 +189,8 @@ fn a_missing_directory_is_remembered_through_a_restart_of_everything() {
 
 #[test]
 fn a_directory_brings_no_deleted_key_back_to_members_that_have_never_seen_it() {
-    simulate_seeds(2, |seed| {
-        let (mut scene, [away, first, second]) = Scene::before_join(mode(seed));
+    simulate(2, || {
+        let (mut scene, [away, first, second]) = Scene::before_join("");
         let with_directory = format!("--data {away} -h {}", location(first));
         scene.start_with(away, &with_directory);
         sleep(ms(5_000));
@@ -214,9 +210,8 @@ fn a_directory_brings_no_deleted_key_back_to_members_that_have_never_seen_it() {
 #[test]
 fn a_former_replica_that_is_slow_to_sweep_does_not_bring_a_deleted_key_back() {
     long_test!();
-    simulate_seeds(2, |seed| {
-        let (mut scene, [joins, stays, former, _]) =
-            Scene::before_join(&format!("--replicas 2 {}", mode(seed)));
+    simulate(2, || {
+        let (mut scene, [joins, stays, former, _]) = Scene::before_join("--replicas 2");
         put_with_late_message(&scene, stays, former, ms(25_000));
         scene.start(joins);
         sleep(ms(18_000));
@@ -302,8 +297,8 @@ fn a_client_that_outruns_the_sweeps_is_slowed_down_and_not_refused() {
 
 #[test]
 fn a_client_that_outruns_the_expiry_is_slowed_down_and_not_refused() {
-    simulate_seeds(2, |seed| {
-        Cluster::of(3, &format!("--max-memory 250000 {}", mode(seed)));
+    simulate(2, || {
+        Cluster::of(3, "--max-memory 250000");
         let client = client(1);
         client.put(b"lasting", &[0; 230_000]).unwrap();
         for number in 0..200 {
@@ -317,9 +312,9 @@ fn a_client_that_outruns_the_expiry_is_slowed_down_and_not_refused() {
 #[test]
 fn touching_a_deleted_key_takes_no_more_syncs_than_any_other_write() {
     const SYNC: Duration = ms(200);
-    simulate_seeds(2, |seed| {
+    simulate(2, || {
         end_random_delays();
-        let (scene, [primary, _]) = Scene::of(&format!("--data {}", mode(seed)));
+        let (scene, [primary, _]) = Scene::of("--data");
         scene.delete(primary);
         for host in scene.running() {
             Defect::SlowDisk(SYNC).inflict(&scene, host);

@@ -80,7 +80,7 @@ pub(super) fn metric(host: Host, name: &str) -> String {
 #[test]
 fn transactions_of_rival_nodes_are_serializable() {
     simulate_seeds(amount(6, 12), |seed| {
-        let cluster = cluster_of(3 + seed as Host % 3, seed, "");
+        let cluster = cluster_of(3 + seed as Host % 3, "");
         let (ledger, hosts) = (Ledger::open(&client(1)), cluster.running());
         cluster.spoil(&[any(&hosts)], &[any(&hosts)], Link::Delays(up_to(3)));
         together(10, |number| {
@@ -95,8 +95,7 @@ fn transactions_of_rival_nodes_are_serializable() {
 #[test]
 fn a_dead_coordinator_holds_its_keys_no_longer_than_a_failover() {
     simulate_seeds(amount(10, 20), |seed| {
-        let (cluster, one, other) =
-            with_two_keys(["", "--on-split stop --data"][seed as usize / 5 % 2]);
+        let (cluster, one, other) = with_two_keys(["", "--data"][seed as usize / 5 % 2]);
         let _stream = begin_locking(&cluster, &one, &other, ms(25));
         if seed % 4 < 2 {
             sleep(up_to(100));
@@ -139,9 +138,8 @@ fn no_key_has_its_old_value_once_another_has_shown_the_new_one() {
 
 #[test]
 fn a_record_is_not_used_again_while_an_intent_needs_it() {
-    simulate_seeds(2, |seed| {
-        let (cluster, one, other) =
-            with_two_keys(["--replicas 1", "--replicas 1 --on-split stop"][seed as usize % 2]);
+    simulate(2, || {
+        let (cluster, one, other) = with_two_keys("--replicas 1");
         let stream = begin_locking(&cluster, &one, &other, ms(25));
         cluster.spoil(&[1], &[3], Link::DelaysCalls("update_as_primary", FOREVER));
         cluster.spoil(&[3], &[1], Link::DelaysCalls("fetch_as_owner", FOREVER));
@@ -163,8 +161,8 @@ fn a_record_is_not_used_again_while_an_intent_needs_it() {
 
 #[test]
 fn a_record_is_removed_although_its_keys_take_long_to_read() {
-    simulate_seeds(2, |seed| {
-        let cluster = cluster_of(3, seed, "--replicas 2 --http 0.0.0.0:8800");
+    simulate(2, || {
+        let cluster = cluster_of(3, "--replicas 2 --http 0.0.0.0:8800");
         let keys = Vec::from_iter((0..4_100).map(|number| format!("k{number}")));
         assert_eq!(call(1, &format!("MSET {} v", keys.join(" v "))), "+OK");
         assert_eq!(metric(1, "store_transaction_entries"), "1");
@@ -176,8 +174,8 @@ fn a_record_is_removed_although_its_keys_take_long_to_read() {
 
 #[test]
 fn a_slow_round_that_a_reader_has_aborted_cannot_commit() {
-    simulate_seeds(2, |seed| {
-        let (_cluster, one, other) = with_two_keys(["", "--on-split stop"][seed as usize % 2]);
+    simulate(2, || {
+        let (_cluster, one, other) = with_two_keys("");
         // The coordinator stands still at one point of its round after another.
         for locks in (0..120).step_by(2) {
             let trap = Trap::set(1, "redis worker", "OwnRecord");
@@ -234,8 +232,8 @@ fn a_side_that_only_reads_does_not_tear_a_transaction() {
 
 #[test]
 fn nobody_starves_at_busy_keys() {
-    simulate_seeds(8, |seed| {
-        let cluster = cluster_of(3, seed, "");
+    simulate(8, || {
+        let cluster = cluster_of(3, "");
         cluster.spoil(&[3], &[1, 2], Link::Delays(ms(2)));
         let script = eval(
             "for _, key in ipairs(KEYS) do redis.call('INCR', key) end",
@@ -278,8 +276,8 @@ fn nobody_starves_at_busy_keys() {
 
 #[test]
 fn a_resent_transaction_takes_effect_once() {
-    simulate_seeds(amount(4, 8), |seed| {
-        let cluster = cluster_of(3, seed, "");
+    simulate(amount(4, 8), || {
+        let cluster = cluster_of(3, "");
         cluster.spoil(&[1, 2, 3], &[kernel::host()], Link::Breaks(3));
         let store = StoreClient::of(Dialer::default(), [1, 2, 3].map(location).into());
         for number in 0..20 {
@@ -299,8 +297,8 @@ fn a_resent_transaction_takes_effect_once() {
 
 #[test]
 fn a_client_does_not_stay_with_a_coordinator_that_refuses_it() {
-    simulate_seeds(2, |seed| {
-        let mut cluster = cluster_of(2, seed, "--replicas 2");
+    simulate(2, || {
+        let mut cluster = cluster_of(2, "--replicas 2");
         cluster.start_with(3, &format!("-h {} --max-value 1024", location(1)));
         cluster.settle();
         let mut transaction = Transaction::new();
@@ -315,7 +313,7 @@ fn a_client_does_not_stay_with_a_coordinator_that_refuses_it() {
 #[test]
 fn a_holder_that_has_lost_its_lock_writes_nothing() {
     simulate(2, || {
-        let _cluster = Cluster::of(3, "--on-split stop");
+        let _cluster = Cluster::of(3, "");
         let store = RingClient::connect(&location(1)).unwrap();
         let lock = store.lock(b"leader", ms(1_000)).unwrap();
         let mut write = Transaction::new();
@@ -337,8 +335,8 @@ fn a_holder_that_has_lost_its_lock_writes_nothing() {
 
 #[test]
 fn only_one_of_two_writes_creates_a_key_in_a_failover() {
-    simulate_seeds(amount(6, 12), |seed| {
-        let cluster = cluster_of(3, seed, "");
+    simulate(amount(6, 12), || {
+        let cluster = cluster_of(3, "");
         let [primary, next, last] = owners("k");
         // Only the last replica gets the conditional write, and it cannot pass it on.
         cluster.spoil(&[primary, last], &[next], NO_REPLICATION);
@@ -361,8 +359,8 @@ fn only_one_of_two_writes_creates_a_key_in_a_failover() {
 
 #[test]
 fn transactions_without_conditions_do_not_mix_their_writes() {
-    simulate_seeds(2, |seed| {
-        let _cluster = cluster_of(3, seed, "");
+    simulate(2, || {
+        let _cluster = cluster_of(3, "");
         together(6, |number| {
             let store = client(1 + number as Host % 3);
             for turn in 0..20 {
@@ -419,8 +417,8 @@ fn an_aborted_round_does_not_undo_the_commit_of_the_round_before_it() {
 
 #[test]
 fn a_round_that_has_outlasted_the_receipt_of_its_retry_does_not_commit() {
-    simulate_seeds(2, |seed| {
-        let _cluster = cluster_of(3, seed, "");
+    simulate(2, || {
+        let _cluster = cluster_of(3, "");
         let send = |host| {
             let write = |key: &[u8]| {
                 diststore::Write::new(
@@ -452,8 +450,8 @@ fn a_round_that_has_outlasted_the_receipt_of_its_retry_does_not_commit() {
 
 #[test]
 fn a_refused_transaction_fails_no_other_in_its_round() {
-    simulate_seeds(2, |seed| {
-        let _cluster = cluster_of(3, seed, "--max-memory 100000");
+    simulate(2, || {
+        let _cluster = cluster_of(3, "--max-memory 100000");
         together(8, |number| {
             let stream = connect(1);
             let length = if number == 0 { 200_000 } else { 1 };

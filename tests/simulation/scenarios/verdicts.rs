@@ -10,7 +10,7 @@ use crate::kernel::{self, Firewall, Host, Link, any, eventually, ms, now, sleep,
 use crate::run::{simulate, simulate_seeds};
 use crate::scene::{Scene, next_call};
 use crate::story::{has_logged, hosts_that_logged};
-use crate::trial::{MODES, RETURN, WITHDRAWAL, assert_nobody_was_removed, ring_at};
+use crate::trial::{RETURN, WITHDRAWAL, assert_nobody_was_removed, ring_at};
 
 const REJECTED_PORT: Defect = Defect::Network(ClosedPort(Firewall::Rejects));
 
@@ -28,8 +28,8 @@ fn send_verdict(host: Host) {
 
 #[test]
 fn a_node_that_started_before_its_peers_does_not_flap_after_one_partition() {
-    simulate_seeds(12, |seed| {
-        let mut cluster = Cluster::of(3, &format!("{} --data", MODES[seed as usize % 2]));
+    simulate(12, || {
+        let mut cluster = Cluster::of(3, "--data");
         (1..=3).for_each(|host| cluster.kill(host));
         cluster.start(3);
         sleep(ms(3_000));
@@ -58,9 +58,9 @@ fn a_node_that_started_before_its_peers_does_not_flap_after_one_partition() {
 
 #[test]
 fn a_brief_network_fault_and_a_hiccup_of_the_disk_do_not_add_up_to_a_verdict() {
-    simulate_seeds(4, |seed| {
+    simulate(4, || {
         kernel::end_random_delays();
-        let cluster = Cluster::of(3, &format!("{} --data", MODES[seed as usize % 2]));
+        let cluster = Cluster::of(3, "--data");
         sleep(ms(1_000));
         REJECTED_PORT.inflict(&cluster, 3);
         // The first two examinations find the closed port, and the third one finds the disk.
@@ -79,8 +79,8 @@ fn a_brief_network_fault_and_a_hiccup_of_the_disk_do_not_add_up_to_a_verdict() {
 #[test]
 fn the_ends_of_a_cut_link_stay_in_contact_with_their_helpers() {
     long_test!();
-    simulate_seeds(4, |seed| {
-        let cluster = Cluster::of(5, MODES[seed as usize % 2]);
+    simulate(4, || {
+        let cluster = Cluster::of(5, "");
         // At this distance, an indirect probe is often under way when a helper's own probe is due.
         cluster.spoil(&cluster.running(), &cluster.running(), Link::Delays(ms(20)));
         cluster.spoil(&[1], &[2], Link::Drops);
@@ -93,8 +93,8 @@ fn the_ends_of_a_cut_link_stay_in_contact_with_their_helpers() {
 #[test]
 fn an_idle_node_keeps_serving_when_the_member_that_answered_last_falls_silent() {
     long_test!();
-    simulate_seeds(4, |seed| {
-        let cluster = Cluster::of(3, MODES[seed as usize % 2]);
+    simulate(4, || {
+        let cluster = Cluster::of(3, "");
         // Only a few orders of probes go to the same member for two seconds.
         for _ in 0..30 {
             sleep(ms(3_000) + up_to(2_000));
@@ -113,8 +113,8 @@ fn an_idle_node_keeps_serving_when_the_member_that_answered_last_falls_silent() 
 #[test]
 fn a_node_that_becomes_as_distant_as_all_others_stays_in_service() {
     long_test!();
-    simulate_seeds(2, |seed| {
-        let (mut cluster, others) = (Cluster::new(MODES[seed as usize % 2]), [2, 3, 4, 5]);
+    simulate(2, || {
+        let (mut cluster, others) = (Cluster::new(""), [2, 3, 4, 5]);
         // Only the distance to the first node is measured while the network is fast.
         cluster.spoil(&others, &others, Link::Delays(ms(20)));
         cluster.start_with(1, "--bootstrap");
@@ -133,8 +133,8 @@ fn a_node_that_becomes_as_distant_as_all_others_stays_in_service() {
 #[test]
 fn a_node_behind_a_rejecting_firewall_serves_no_stale_read() {
     long_test!();
-    simulate_seeds(6, |seed| {
-        let (scene, [bad, writer, _]) = Scene::of::<3>(MODES[seed as usize % 2]);
+    simulate(6, || {
+        let (scene, [bad, writer, _]) = Scene::of::<3>("");
         sleep(ms(3_000) + up_to(500));
         // A client on the node's own host gets past the firewall, as a client of another port would.
         let (judge, key, end) = (scene.judge.clone(), scene.key.clone(), now() + ms(12_000));
@@ -156,9 +156,9 @@ fn a_node_behind_a_rejecting_firewall_serves_no_stale_read() {
 
 #[test]
 fn a_node_that_its_cluster_needs_ignores_a_verdict_that_says_otherwise() {
-    simulate_seeds(6, |seed| {
-        let (nodes, replicas) = [(1, 3), (2, 3), (3, 1)][seed as usize / 2 % 3];
-        let options = format!("{} --replicas {replicas}", MODES[seed as usize % 2]);
+    simulate_seeds(3, |seed| {
+        let (nodes, replicas) = [(1, 3), (2, 3), (3, 1)][seed as usize % 3];
+        let options = format!("--replicas {replicas}");
         let cluster = Cluster::of(nodes, &options);
         send_verdict(1);
         sleep(ms(1_000));
@@ -170,8 +170,8 @@ fn a_node_that_its_cluster_needs_ignores_a_verdict_that_says_otherwise() {
 
 #[test]
 fn a_verdict_is_not_late_because_the_probes_time_out() {
-    simulate_seeds(2, |seed| {
-        let (scene, [primary, bad, _]) = Scene::of(MODES[seed as usize % 2]);
+    simulate(2, || {
+        let (scene, [primary, bad, _]) = Scene::of("");
         sleep(ms(3_000));
         Defect::Network(PacketSize(1_400)).inflict(&scene, bad);
         scene.begin(&[primary], |_, client, key| {
@@ -198,10 +198,10 @@ fn a_probation_ends_if_nobody_examines_the_node() {
 
 #[test]
 fn a_node_that_is_stopped_as_its_probation_ends_exits_with_success() {
-    simulate_seeds(12, |seed| {
-        let (scene, [accused, ..]) = Scene::of::<3>(MODES[seed as usize % 2]);
+    simulate_seeds(6, |seed| {
+        let (scene, [accused, ..]) = Scene::of::<3>("");
         send_verdict(accused);
-        if seed / 2 % 2 == 0 {
+        if seed % 2 == 0 {
             // The second examination ends the probation, and takes 1.6 seconds.
             sleep(ms(3_000));
             next_call("health_examine");
@@ -239,7 +239,7 @@ fn a_node_that_cannot_call_its_examiners_stays_out_of_service() {
 fn nobody_goes_out_of_service_when_a_partition_heals() {
     long_test!();
     simulate_seeds(24, |seed| {
-        let (scene, [one, two, three, _, _]) = Scene::of(MODES[seed as usize % 2]);
+        let (scene, [one, two, three, _, _]) = Scene::of("");
         scene.split(&[one, two], Link::Drops);
         scene.begin(&[three], Judge::put);
         sleep(ms(8_000 + 250 * (seed % 24)));

@@ -36,7 +36,7 @@ fn no_write_waits_five_seconds_for_a_node_that_hangs() {
 #[test]
 fn a_node_that_leaves_right_after_its_join_ends_also_while_members_restart() {
     simulate(8, || {
-        let mut cluster = Cluster::of(3, any(&["", "--on-split stop"]));
+        let mut cluster = Cluster::of(3, "");
         client(1).put(b"key", b"value").unwrap();
         cluster.start(4);
         wait_for_call("exchange", ms(1_000));

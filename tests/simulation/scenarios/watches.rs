@@ -110,8 +110,7 @@ fn a_watcher_learns_of_an_expiry_at_once_although_its_clock_is_wrong() {
 #[test]
 fn a_watch_outlasts_its_node_and_a_restart_of_the_whole_cluster() {
     simulate_seeds(6, |seed| {
-        let (mut scene, [primary, next, _]) =
-            Scene::of(["--data", "--data --on-split stop"][seed as usize / 3 % 2]);
+        let (mut scene, [primary, next, _]) = Scene::of("--data");
         let watchers = watch_both(&scene, primary);
         let delay = match seed % 3 {
             0 => {

@@ -9,13 +9,13 @@ use super::redis_crowds::{cluster_of, together};
 use super::transactions::{call, key_of};
 use crate::cluster::Cluster;
 use crate::kernel::{Link, ms, sleep};
-use crate::run::{simulate, simulate_seeds};
+use crate::run::simulate;
 
 #[test]
 fn no_reader_sees_a_part_of_a_huge_mset_that_is_slow_to_commit() {
     long_test!();
-    simulate_seeds(2, |seed| {
-        let cluster = cluster_of(3, seed, "");
+    simulate(2, || {
+        let cluster = cluster_of(3, "");
         let (near, far) = (key_of("a", [1, 2, 3]), key_of("b", [3, 2, 1]));
         let keys = Vec::from_iter((0..8_192).map(|number| format!("k{number}")));
         for method in ["update_as_primary", "write_as_primary"] {
@@ -62,8 +62,8 @@ fn send_like_go_redis(pipeline: &[&str]) -> usize {
 
 #[test]
 fn a_client_that_resends_a_pipeline_after_an_error_runs_no_command_twice() {
-    simulate_seeds(2, |seed| {
-        let cluster = cluster_of(3, seed, "");
+    simulate(2, || {
+        let cluster = cluster_of(3, "");
         let count =
             "if ARGV[1] then redis.call('get', ARGV[1]) end return redis.call('incr', KEYS[1])";
         // The script uses a key that it has not named, and that the next command has already changed.

@@ -17,7 +17,6 @@ use crate::run::simulate;
 const NODES: [Host; 3] = [1, 2, 3];
 /// The hosts on which every task fails at once.
 const BROKEN: [Host; 2] = [108, 109];
-const MODES: [&str; 2] = ["--on-split stop", "--on-split continue"];
 const SLOTS: usize = 2;
 const SHORT_TTL: Duration = ms(3_000);
 const LONG_TTL: Duration = ms(30_000);
@@ -177,7 +176,7 @@ fn wait_for_exits(processes: &[ProcessId]) {
 #[test]
 fn each_name_runs_once_on_a_machine_that_has_listed_it() {
     simulate(2, || {
-        let _cluster = Cluster::of(3, any(&MODES));
+        let _cluster = Cluster::of(3, "");
         let workers = Workers::new(LONG_TTL, ms(300));
         let lists = [(101, 0..30), (102, 0..30), (103, 20..40), (104, 40..50)];
         wait_for_exits(&lists.clone().map(|(host, list)| workers.start(host, list)));
@@ -199,7 +198,7 @@ fn each_name_runs_once_on_a_machine_that_has_listed_it() {
 #[test]
 fn a_worker_leaves_the_shared_names_to_a_worker_that_has_no_others() {
     simulate(1, || {
-        let _cluster = Cluster::of(3, any(&MODES));
+        let _cluster = Cluster::of(3, "");
         let workers = Workers::new(LONG_TTL, ms(2_000));
         wait_for_exits(&[workers.start(101, 0..48), workers.start(102, 0..24)]);
         assert!(
@@ -212,7 +211,7 @@ fn a_worker_leaves_the_shared_names_to_a_worker_that_has_no_others() {
 #[test]
 fn only_the_running_tasks_of_a_dead_worker_run_again() {
     simulate(2, || {
-        let _cluster = Cluster::of(3, any(&MODES));
+        let _cluster = Cluster::of(3, "");
         let workers = Workers::new(ms(9_000), ms(500));
         let [victim, survivor] = [101, 102].map(|host| workers.start_busy(host, 0..40));
         sleep(up_to(2_000));
@@ -225,7 +224,7 @@ fn only_the_running_tasks_of_a_dead_worker_run_again() {
 #[test]
 fn a_worker_that_is_cut_off_stops_its_tasks_before_they_are_taken_over() {
     simulate(2, || {
-        let cluster = Cluster::of(3, any(&MODES));
+        let cluster = Cluster::of(3, "");
         let workers = Workers::new(SHORT_TTL, ms(10_000));
         let (isolated, other) = (workers.start_busy(101, 0..1), workers.start(102, 0..1));
         cluster.spoil(&[101], &NODES, any(&[Link::Drops, Link::Rejects]));
@@ -240,7 +239,7 @@ fn a_worker_that_is_cut_off_stops_its_tasks_before_they_are_taken_over() {
 #[test]
 fn no_task_runs_twice_because_a_node_fails() {
     simulate(3, || {
-        let cluster = Cluster::of(3, any(&MODES));
+        let cluster = Cluster::of(3, "");
         let workers = Workers::new(LONG_TTL, ms(200));
         let processes = [101, 102].map(|host| workers.start_busy(host, 0..60));
         kernel::wait_for_call("replicate", ms(5_000)).unwrap();
@@ -254,7 +253,7 @@ fn no_task_runs_twice_because_a_node_fails() {
 #[test]
 fn a_job_outlasts_a_power_cut_of_all_nodes() {
     simulate(2, || {
-        let mut cluster = Cluster::of(3, &format!("--data {}", any(&MODES)));
+        let mut cluster = Cluster::of(3, "--data");
         let workers = Workers::new(any(&[SHORT_TTL, LONG_TTL]), ms(500));
         let processes = [101, 102].map(|host| workers.start_busy(host, 0..40));
         sleep(up_to(2_000));
@@ -265,8 +264,8 @@ fn a_job_outlasts_a_power_cut_of_all_nodes() {
 }
 
 /// Cuts one node and one of two workers off from the rest for a while, and lets the job finish.
-fn work_through_partition(mode: &str) -> Workers {
-    let cluster = Cluster::of(3, mode);
+fn work_through_partition() -> Workers {
+    let cluster = Cluster::of(3, "");
     let workers = Workers::new(ms(9_000), ms(1_000));
     let processes = [101, 102].map(|host| workers.start_busy(host, 0..40));
     sleep(up_to(2_000));
@@ -288,19 +287,14 @@ fn work_through_partition(mode: &str) -> Workers {
 #[test]
 fn with_stop_a_partition_repeats_only_running_tasks() {
     simulate(2, || {
-        assert!(work_through_partition("--on-split stop").check_exclusion() <= 40 + 2 * SLOTS)
+        assert!(work_through_partition().check_exclusion() <= 40 + 2 * SLOTS)
     });
-}
-
-#[test]
-fn with_continue_every_task_is_done_after_a_partition() {
-    simulate(2, || _ = work_through_partition("--on-split continue"));
 }
 
 #[test]
 fn a_claim_that_gets_a_new_version_still_counts() {
     simulate(1, || {
-        let _cluster = Cluster::of(3, any(&MODES));
+        let _cluster = Cluster::of(3, "");
         let workers = Workers::new(LONG_TTL, ms(3_000));
         let process = workers.start_busy(101, 0..1);
         assert!(client(1).touch(FIRST_TASK, None).unwrap());
@@ -312,7 +306,7 @@ fn a_claim_that_gets_a_new_version_still_counts() {
 #[test]
 fn a_result_that_the_store_has_lost_does_not_block_the_job() {
     simulate(1, || {
-        let _cluster = Cluster::of(1, any(&MODES));
+        let _cluster = Cluster::of(1, "");
         let (store, workers) = (client(1), Workers::new(LONG_TTL, ms(3_000)));
         // The first worker stays, because it waits for this task.
         store.put(b"storework/job/worker/other", b"").unwrap();
@@ -330,7 +324,7 @@ fn a_result_that_the_store_has_lost_does_not_block_the_job() {
 #[test]
 fn broken_machines_leave_the_retries_to_a_healthy_one() {
     simulate(2, || {
-        let _cluster = Cluster::of(3, any(&MODES));
+        let _cluster = Cluster::of(3, "");
         let workers = Workers::new(LONG_TTL, ms(1_000));
         let healthy = workers.start_busy(101, 0..20);
         wait_for_exits(&BROKEN.map(|host| workers.start(host, 0..20)));
@@ -342,7 +336,7 @@ fn broken_machines_leave_the_retries_to_a_healthy_one() {
 #[test]
 fn a_bad_name_does_not_make_a_healthy_machine_leave_the_retries_to_a_broken_one() {
     simulate(2, || {
-        let _cluster = Cluster::of(3, any(&MODES));
+        let _cluster = Cluster::of(3, "");
         let workers = Workers {
             bad: 0..SLOTS,
             ..Workers::new(LONG_TTL, ms(1_000))
@@ -357,7 +351,7 @@ fn a_bad_name_does_not_make_a_healthy_machine_leave_the_retries_to_a_broken_one(
 #[test]
 fn a_late_worker_gets_the_retries_of_tasks_that_had_failed_or_were_running() {
     simulate(2, || {
-        let _cluster = Cluster::of(3, any(&MODES));
+        let _cluster = Cluster::of(3, "");
         let failing = Workers {
             bad: 0..12,
             ..Workers::new(LONG_TTL, ms(1_000))
@@ -372,7 +366,7 @@ fn a_late_worker_gets_the_retries_of_tasks_that_had_failed_or_were_running() {
 #[test]
 fn a_broken_machine_finds_the_worker_with_which_it_shares_a_single_name() {
     simulate(4, || {
-        let _cluster = Cluster::of(1, any(&MODES));
+        let _cluster = Cluster::of(1, "");
         let workers = Workers::new(LONG_TTL, ms(1_000));
         wait_for_exits(&[
             workers.start_busy(101, 0..5),
@@ -385,7 +379,7 @@ fn a_broken_machine_finds_the_worker_with_which_it_shares_a_single_name() {
 #[test]
 fn retries_do_not_wait_for_a_worker_that_has_not_listed_them() {
     simulate(1, || {
-        let _cluster = Cluster::of(3, any(&MODES));
+        let _cluster = Cluster::of(3, "");
         let workers = Workers {
             bad: 0..3,
             ..Workers::new(LONG_TTL, ms(1_000))
@@ -399,7 +393,7 @@ fn retries_do_not_wait_for_a_worker_that_has_not_listed_them() {
 #[test]
 fn tasks_that_fail_everywhere_get_all_their_attempts() {
     simulate(2, || {
-        let _cluster = Cluster::of(3, any(&MODES));
+        let _cluster = Cluster::of(3, "");
         let workers = Workers::new(LONG_TTL, ms(1_000));
         wait_for_exits(&BROKEN.map(|host| workers.start(host, 0..20)));
         assert_eq!(

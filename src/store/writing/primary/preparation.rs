@@ -281,7 +281,7 @@ impl Primary {
 
 /// Returns true if the tombstone that `request` leaves in a key without a value may rank just above the key's entry.
 /// This is how values expire and are evicted. No client has asked to remove a value, so the tombstone must not beat
-/// what a client has written on the other side of a network partition.
+/// a client's write that a lost member brings back.
 fn only_confirms_absence(request: &WriteRequest) -> bool {
     request.update == Some(Update::Touch) || (request.is_deletion() && request.condition.is_some())
 }

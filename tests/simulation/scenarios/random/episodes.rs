@@ -31,7 +31,7 @@ pub enum Fault {
     Restart,
     /// One link between nodes, which a third one bridges.
     Cut,
-    /// All links of a node, in one direction or both. Only where splits stop a store.
+    /// All links of a node, in one direction or both.
     Isolate,
     Slow,
     /// Connections end in the middle of messages.
@@ -115,14 +115,14 @@ impl Scenario {
     }
 
     /// Returns whether the store must tolerate this additional fault. Each key must keep a replica, every two
-    /// nodes must keep a path to each other, and with consensus a majority must remain.
+    /// nodes must keep a path to each other, and a majority must remain.
     fn bears(&self, fault: Fault) -> bool {
         let (lost, sound) = (self.hit_by(&LOSSES).len(), self.sound_but(&[]).len());
         let staying = self
             .members
             .len()
             .saturating_sub(self.hit_by(&[Leave]).len());
-        let keeps_quorum = |lost| !self.cluster.stops_on_split() || 2 * lost < staying;
+        let keeps_quorum = |lost| 2 * lost < staying;
         match fault {
             Blackout => !self.has_had(&[Cut, Isolate, Defective, FailDisk, LoseDisk]),
             Restart => true,
@@ -151,7 +151,7 @@ impl Scenario {
                 "write_as_primary",
                 "update_as_primary",
             ]),
-            false if self.cluster.stops_on_split() && one_in(3) => "report",
+            false if one_in(3) => "report",
             false => any(&["replicate", "pull", "rebalance_status"]),
         };
         let call = (0..=below(8))
@@ -350,11 +350,9 @@ impl Scenario {
             assert!(crashed.contains(&host) || self.cluster.wait_for_end(host) == 0);
         }
         self.cluster.settle();
-        if self.cluster.stops_on_split() || self.has_had(&[Defective]) {
-            // A vote or an examination that began before the repair may still remove a member.
-            sleep(ms(3_000));
-            self.cluster.settle();
-        }
+        // A vote or an examination that began before the repair may still remove a member.
+        sleep(ms(3_000));
+        self.cluster.settle();
         moved.inspect(|host| self.cluster.declare_gone(*host));
         while self.cluster.running().len() < 3 {
             self.cluster.start(self.cluster.new_host());
