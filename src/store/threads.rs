@@ -138,7 +138,6 @@ fn move_keys(store: &Store) {
             view.wait_for_change(changes, POLL_INTERVAL);
         } else {
             // After a restart, the directory offers imported keys only if its lineage mentions them.
-            // Mutation: `has_imported_keys` → `false` fails `a_directory_passes_on_the_keys`.
             if has_imported_keys && !view.save_lineage() {
                 return;
             }

@@ -168,7 +168,8 @@ impl Cluster {
     /// Kills nodes, and tells the others what a node on the same machine would prove: that they have exited.
     pub fn kill_with_proof(&self, hosts: &[Host]) {
         hosts.iter().for_each(|host| self.kill(*host));
-        let survivors = self.running();
+        let mut survivors = self.running();
+        survivors.retain(|host| !kernel::is_stopped(self.nodes[host]));
         let is_killed = |member: &&mut Member| {
             let is_at = |host: &Host| member.location == Some((&location(*host)).into());
             hosts.iter().any(is_at)
@@ -342,11 +343,41 @@ impl Cluster {
         kernel::heal_links();
     }
 
-    /// `storestatus --declare-gone`, at the first node that runs.
+    /// `storestatus --declare-gone`, at the first other node that runs.
     pub fn declare_gone(&self, host: Host) {
-        let at = location(self.running()[0]);
+        let running = self.running();
+        let at = location(*running.iter().find(|it| **it != host).unwrap_or(&host));
         let declared = StoreStatus::declare_gone(&Dialer::default(), &at, &location(host));
         info!("declares .{host} gone: {declared:?}");
+    }
+
+    /// Kills a node, declares it gone, and waits until the others have settled.
+    pub fn give_up(&self, host: Host) {
+        self.kill(host);
+        self.declare_gone(host);
+        self.settle();
+    }
+
+    /// Restarts all nodes without their votes, and keeps them from agreeing on a configuration until the links heal.
+    pub fn suspend_consensus(&mut self) {
+        let hosts = self.running();
+        for host in &hosts {
+            self.kill(*host);
+            self.forget_votes(*host);
+        }
+        self.spoil(&hosts, &hosts, Link::DelaysCalls("report", ms(3_600_000)));
+        hosts.iter().for_each(|host| self.start(*host));
+        sleep(ms(5_000));
+    }
+
+    /// Kills nodes while there is no consensus. The others then settle with a gap, which awaits these nodes. Under
+    /// consensus they would not settle before the nodes had returned.
+    pub fn leave_gap(&mut self, hosts: &[Host]) {
+        self.suspend_consensus();
+        self.kill_with_proof(hosts);
+        sleep(ms(9_000));
+        self.heal();
+        self.settle();
     }
 
     /// Waits until all nodes that run are settled in one network.

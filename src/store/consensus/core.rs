@@ -236,7 +236,10 @@ impl Core {
             self.reaches(now, member, CONTACT_MS)
                 && self.current_report_of(member).is_some_and(wants_no_change)
         };
-        !self.is_deciding() && self.configuration.members.iter().all(is_steady)
+        // A restart would wait for an absent member until the next decision has dropped it.
+        !self.is_deciding()
+            && self.configuration.absent.is_empty()
+            && self.configuration.members.iter().all(is_steady)
     }
 
     /// Returns true if this node wants a next configuration, or has accepted one.

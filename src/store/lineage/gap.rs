@@ -59,8 +59,6 @@ impl Gap {
     /// Returns true if an awaited member may hold the real entry of `key`, for which a lookup has found `entry`.
     pub(crate) fn hides(&self, key: Key<'_>, entry: Option<&Entry>, replicas: usize) -> bool {
         let is_leftover = |it: &Entry| written_at(it.version) < self.noticed_at - DETECTION_MS;
-        // Mutation: `entry.is_none_or(is_leftover)` → `{ let _ = is_leftover; entry.is_none() }`
-        // fails `former_replicas_copy`.
         !self.awaited.is_empty() && entry.is_none_or(is_leftover) && self.contains(key, replicas)
     }
 

@@ -330,7 +330,7 @@ impl Coordinator {
     /// Records new writes in the lineage before they commit. Returns false if that fails.
     fn record(&self, writes: &KeyWrites, routing: &Routing) -> bool {
         let version = writes.version();
-        // Mutation: `writes.are_from_clients() || routing.is_of_term(version)` → `false` fails `of_both_sides_survive`.
+        // Mutation: `writes.are_from_clients() || routing.is_of_term(version)` → `false` fails `it_took_alone`.
         let is_new = writes.are_from_clients() || routing.is_of_term(version);
         let is_tombstone = writes.writes().iter().all(|it| it.entry.is_tombstone());
         !is_new || routing.has_recorded(version, is_tombstone) || self.view.record_write(version)

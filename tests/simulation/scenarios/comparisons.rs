@@ -57,8 +57,7 @@ fn a_comparison_that_takes_several_pages_misses_no_key() {
         write(&keys[30..60], None);
         cluster.start(2);
         cluster.settle();
-        cluster.kill(1);
-        cluster.settle();
+        cluster.give_up(1);
         let ring = RingClient::connect(&location(2)).unwrap();
         for (number, value) in ring.get_many(&keys).unwrap().into_iter().enumerate() {
             let expected = match number {

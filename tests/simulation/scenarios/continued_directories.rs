@@ -12,7 +12,7 @@ use crate::kernel::{Host, any, ms, sleep};
 use crate::run::simulate;
 
 /// Leaves the directory of a stopped node as `--on-split continue` would.
-fn mark_as_continued(cluster: &Cluster, host: Host) {
+pub fn mark_as_continued(cluster: &Cluster, host: Host) {
     cluster.forget_votes(host);
     let path = format!("{host}/node.json");
     let mut state: Value = serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();

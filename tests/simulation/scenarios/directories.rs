@@ -5,6 +5,7 @@ use std::fs;
 use thrifty_p2p::rpc::dialer::Dialer;
 use thrifty_p2p::status::store::StoreStatus;
 
+use super::continued_directories::mark_as_continued;
 use super::tombstones::A_MINUTE;
 use crate::churn::{CACHE, forget_deletions};
 use crate::cluster::{Cluster, location};
@@ -17,7 +18,7 @@ use crate::story::has_logged;
 #[test]
 fn a_node_that_returns_keeps_a_moving_key_on_disk_until_it_has_moved() {
     simulate(2, || {
-        let (mut scene, hosts @ [joins, _, returns, third]) =
+        let (mut scene, hosts @ [joins, second, returns, third]) =
             Scene::before_join("--data --replicas 2");
         scene.spoil(&[joins], &hosts, NO_PULLS);
         scene.start(joins);
@@ -28,6 +29,9 @@ fn a_node_that_returns_keeps_a_moving_key_on_disk_until_it_has_moved() {
         hosts.into_iter().for_each(|host| scene.cut_power(host));
         scene.start(returns);
         scene.start(third);
+        sleep(ms(3_000));
+        scene.declare_gone(joins);
+        scene.declare_gone(second);
         scene.finish();
     });
 }
@@ -36,9 +40,7 @@ fn a_node_that_returns_keeps_a_moving_key_on_disk_until_it_has_moved() {
 fn a_directory_that_was_given_up_brings_its_keys_back_unless_deletions_were_forgotten() {
     simulate_seeds(3, |seed| {
         let (mut scene, [owner, other]) = Scene::of(&format!("--data --replicas 1 {CACHE}"));
-        scene.kill(owner);
-        scene.settle();
-        scene.declare_gone(owner);
+        scene.give_up(owner);
         if seed % 3 == 0 {
             scene.skip(ms(3_600_000));
             scene.start(owner);
@@ -89,8 +91,8 @@ fn a_directory_that_has_missed_an_upgrade_rejoins_without_the_deleted_keys() {
 fn a_directory_that_has_missed_an_upgrade_keeps_the_keys_that_had_no_other_replica() {
     simulate(1, || {
         let (mut scene, [owner, _]) = Scene::of("--data --replicas 1");
-        scene.kill(owner);
-        scene.settle();
+        scene.give_up(owner);
+        mark_as_continued(&scene, owner);
         upgrade(&mut scene);
         scene.start(owner);
         assert_eq!(scene.wait_for_end(owner), 4);

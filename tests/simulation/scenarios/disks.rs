@@ -11,7 +11,7 @@ use crate::kernel::Link::DelaysCalls;
 use crate::kernel::{Health, eventually, ms, set_name, sleep};
 use crate::run::{simulate, simulate_seeds};
 use crate::scene::Scene;
-use crate::story::has_logged;
+use crate::story::{allow_forks, has_logged};
 
 #[test]
 fn a_write_is_acknowledged_only_when_the_disk_of_every_owner_has_it() {
@@ -52,10 +52,7 @@ fn a_key_whose_owners_have_all_died_returns_with_their_disks() {
         let replicas = [1, 3][seed as usize % 2];
         let (mut scene, hosts) = Scene::of::<4>(&format!("--data --replicas {replicas}"));
         sleep(ms(3_000));
-        hosts[..replicas]
-            .iter()
-            .for_each(|owner| scene.kill(*owner));
-        scene.settle();
+        scene.leave_gap(&hosts[..replicas]);
         hosts[..replicas]
             .iter()
             .for_each(|owner| scene.start(*owner));
@@ -77,6 +74,8 @@ fn a_key_that_has_moved_is_on_the_disk_of_its_new_owner() {
 fn a_forced_start_after_an_orderly_stop_loses_nothing() {
     simulate(2, || {
         let (mut scene, [first, last]) = Scene::of("--data");
+        // The last node rightly serves alone until it meets the forced one.
+        allow_forks();
         sleep(ms(3_000));
         scene.leave(first);
         assert!(scene.put(last));
@@ -94,11 +93,11 @@ fn a_node_that_compares_its_disk_with_the_network_has_what_changed_and_what_did_
         let (mut scene, [returns, other]) = Scene::of("--data");
         let ballast = vec![0; 100_000];
         client(other).put(b"ballast", &ballast).unwrap();
-        scene.kill(returns);
+        scene.give_up(returns);
         assert!(scene.put(other));
         scene.start(returns);
         scene.settle();
-        scene.kill(other);
+        scene.give_up(other);
         assert!(client(returns).get(b"ballast").unwrap() == Some(ballast));
         scene.finish();
     });
@@ -145,13 +144,13 @@ fn a_pause_of_the_process_is_no_fault_of_its_disk() {
 #[test]
 fn a_key_returns_with_one_owner_when_the_other_has_come_back_empty() {
     simulate(1, || {
-        let (mut scene, [empty, returns, _]) = Scene::of("--data --replicas 2");
+        let (mut scene, [empty, returns, ..]) = Scene::of::<5>("--data --replicas 2");
         sleep(ms(3_000));
         scene.kill(empty);
         scene.kill(returns);
         scene.replace_disk(empty);
         for host in [empty, returns] {
-            scene.settle();
+            sleep(ms(9_000));
             scene.start(host);
         }
         scene.finish();
@@ -231,13 +230,13 @@ fn of_two_nodes_only_the_one_that_ended_last_serves_alone() {
     simulate_seeds(2, |seed| {
         let (mut scene, [first, last]) = Scene::of("--data");
         let end = [Cluster::kill, Cluster::leave][seed as usize % 2];
-        end(&scene, first);
+        [Cluster::give_up, Cluster::leave][seed as usize % 2](&scene, first);
         scene.settle();
         assert!(scene.put(last));
         end(&scene, last);
         scene.start_with(first, "");
         sleep(ms(5_000));
-        assert!(has_logged(first, "is waiting for more members") && scene.read(first).is_none());
+        assert!(has_logged(first, "cannot reach a majority") && scene.read(first).is_none());
         scene.kill(first);
         scene.start_with(last, "");
         scene.finish();
@@ -248,8 +247,7 @@ fn of_two_nodes_only_the_one_that_ended_last_serves_alone() {
 fn a_node_that_returns_keeps_calls_waiting_until_it_has_heard_the_others() {
     simulate(1, || {
         let (mut scene, [returns, slow]) = Scene::of("--data");
-        scene.kill(returns);
-        scene.settle();
+        scene.give_up(returns);
         scene.stop(slow);
         scene.start_with(returns, "");
         assert!(eventually(ms(5_000), || stats(returns).is_some()));

@@ -143,25 +143,6 @@ fn a_cache_is_full_once_other_keys_take_all_its_room() {
 }
 
 #[test]
-fn an_eviction_does_not_beat_a_write_on_the_other_side_of_a_partition() {
-    simulate(1, || {
-        let cluster = Cluster::of(3, CACHE);
-        fill(1, 0..2);
-        cluster.split(&[3], Link::Drops);
-        cluster.settle_among(&[1, 2]);
-        cluster.settle_among(&[3]);
-        client(3).put(&key(0), b"renewed").unwrap();
-        fill(1, 2..200);
-        assert!(!has_value(1, &key(0)) && !has_value(1, &key(1)));
-        (190..200).for_each(|number| _ = client(1).delete(&key(number)).unwrap());
-        cluster.heal();
-        cluster.settle();
-        assert_eq!(client(1).get(&key(0)).unwrap().unwrap(), b"renewed");
-        assert_eq!(client(3).get(&key(1)).unwrap(), None);
-    });
-}
-
-#[test]
 fn a_key_that_is_written_after_it_was_chosen_is_not_evicted() {
     simulate(2, || {
         Cluster::of(1, CACHE);

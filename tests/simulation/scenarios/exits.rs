@@ -1,10 +1,11 @@
 //! Tests how a node exits and what it reports: after one or two signals, as the last member, and when it cannot join.
 
+use super::outages::UNSIZED;
 use crate::cluster::{Cluster, client, location, stats};
 use crate::kernel::{Health, Host, Link, any, ms, now, sleep, up_to};
 use crate::run::{simulate, simulate_seeds};
 use crate::scene::{NO_PULLS, Scene};
-use crate::story::has_logged;
+use crate::story::{has_logged, hosts_that_logged};
 
 fn assert_ends(cluster: &Cluster, host: Host, status: i32, words: &str) {
     assert_eq!(cluster.wait_for_end(host), status);
@@ -68,7 +69,7 @@ fn the_last_node_says_how_many_keys_end_with_it() {
 fn a_leaving_node_whose_only_successor_has_died_lets_nobody_join() {
     simulate(1, || {
         let (mut scene, [leaves, dies]) = stalled_handoff();
-        scene.kill(dies);
+        scene.kill_with_proof(&[dies]);
         sleep(ms(1_500));
         scene.start(3);
         assert_ends(&scene, 3, 3, "is leaving its cluster");
@@ -85,7 +86,7 @@ fn a_leaving_node_whose_only_successor_has_died_lets_nobody_join() {
 #[test]
 fn nodes_that_cannot_reach_each_other_do_not_exit_with_success() {
     simulate_seeds(4, |seed| {
-        let data = ["", "--data"][seed as usize % 2];
+        let data = ["", UNSIZED][seed as usize % 2];
         let (scene, hosts) = Scene::of::<3>(data);
         scene.spoil(&hosts, &hosts, Link::Drops);
         // The first signal comes either before or after the nodes have declared each other down.
@@ -264,11 +265,8 @@ fn a_leaving_node_reports_as_many_keys_as_the_others_have_gained() {
 /// Returns a cluster whose consensus cannot start, and its hosts from the key's primary on.
 fn without_consensus() -> (Scene, [Host; 4]) {
     let (mut scene, hosts) = Scene::of("--data");
-    hosts.iter().for_each(|host| scene.kill(*host));
-    scene.spoil(&hosts, &hosts, Link::DelaysCalls("report", ms(60_000)));
-    hosts.iter().for_each(|host| scene.forget_votes(*host));
-    (1..=4).for_each(|host| scene.start(host));
-    sleep(ms(5_000));
+    scene.suspend_consensus();
+
     assert!(scene.put(hosts[0]));
     (scene, hosts)
 }
@@ -288,9 +286,10 @@ fn a_slow_handoff_completes_without_consensus() {
 fn a_node_that_is_cut_off_before_the_consensus_has_started_can_be_stopped() {
     simulate(4, || {
         let (scene, [primary, ..]) = without_consensus();
+        let decisions = hosts_that_logged("agreed on a configuration");
         scene.split(&[primary], Link::Drops);
         assert!(!scene.put(primary));
-        assert!(!has_logged(primary, "agreed on a configuration"));
+        assert_eq!(hosts_that_logged("agreed on a configuration"), decisions);
 
         scene.interrupt(primary);
         assert_ends(&scene, primary, 4, "the handoff of 2 keys is not complete");
@@ -347,9 +346,14 @@ fn a_node_that_leaves_does_not_wait_for_a_page() {
 #[test]
 fn a_handoff_is_not_called_complete_when_the_others_have_gone_on_without_it() {
     simulate(1, || {
-        let (scene, [leaves, _]) = stalled_handoff();
+        let (scene, [leaves, next, last]) = Scene::of("--replicas 1");
+        scene.spoil(&[next, last], &[leaves], NO_PULLS);
+        scene.interrupt(leaves);
+        sleep(ms(400));
         scene.stop(leaves);
         sleep(ms(15_000));
+        scene.declare_gone(leaves);
+        scene.settle_among(&[next, last]);
         scene.resume(leaves);
         assert_ends(&scene, leaves, 4, "the handoff of 2 keys is not complete");
     });

@@ -572,9 +572,9 @@ fn a_node_that_has_hung_once_returns_without_a_probation() {
 }
 
 #[test]
-fn a_node_whose_peers_all_hang_goes_on_without_them_in_the_end() {
+fn a_node_whose_peers_all_hang_declares_them_down_in_the_end_but_does_not_serve() {
     long_test!();
-    simulate_seeds(2, |_| {
+    simulate(2, || {
         let cluster = Cluster::of(3, "");
         cluster.stop(2);
         cluster.stop(3);
@@ -582,7 +582,7 @@ fn a_node_whose_peers_all_hang_goes_on_without_them_in_the_end() {
         sleep(ms(15_000));
         assert_eq!(ring_at(1), locations(&[1, 2, 3]));
         assert!(eventually(ms(15_000), || ring_at(1) == locations(&[1])));
-        client(1).put(b"key", b"value").unwrap();
+        assert!(client(1).put(b"key", b"value").is_err());
     });
 }
 

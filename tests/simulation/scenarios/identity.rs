@@ -7,7 +7,7 @@ use crate::kernel::Link::Drops;
 use crate::kernel::{Host, address_of, eventually, ms, sleep};
 use crate::run::{simulate, simulate_seeds};
 use crate::scene::Scene;
-use crate::story::{has_logged, hosts_that_logged};
+use crate::story::{allow_forks, has_logged, hosts_that_logged};
 
 const IS_RUNNING: &str = "belongs to a node that is already running at";
 const IS_COPY: &str = "is a copy of a node's directory";
@@ -127,6 +127,8 @@ fn a_whole_cluster_moves_to_other_hosts_by_copies() {
 #[test]
 fn the_copy_of_a_single_node_does_not_look_for_its_original() {
     simulate(1, || {
+        // Each of the two goes on from the same epoch.
+        allow_forks();
         let mut cluster = Cluster::of(1, "--data");
         cluster.leave(1);
         cluster.copy_disk(1, 9);

@@ -1,4 +1,4 @@
-//! Tests merges that end early, because the network splits again or a node loses power.
+//! Tests members whose return ends early, because they lose power or leave again.
 
 use thrifty_p2p::diststore::Phase;
 
@@ -10,7 +10,7 @@ use crate::kernel::{Health, Host, Link, Trap, ms, sleep};
 use crate::run::{simulate, simulate_seeds};
 use crate::scene::{Scene, next_call};
 
-pub const NO_STATUS: Link = Link::DelaysCalls("rebalance_status", HOUR);
+const NO_STATUS: Link = Link::DelaysCalls("rebalance_status", HOUR);
 
 /// Lets the merge run until only the `late` nodes have yet to hear that all are synced. Then cuts `lone` off again.
 fn merge_almost(scene: &Scene, lone: Host, late: &[Host]) {
@@ -33,10 +33,12 @@ fn a_node_passes_on_the_keys_with_which_a_directory_without_a_base_has_filled_a_
         for host in [joins, first, second] {
             scene.cut_power(host);
         }
-        scene.settle();
+        sleep(DETECTION);
         scene.start(joins);
         merge_almost(&scene, joins, &[late]);
         scene.cut_power(joins);
+        scene.start(first);
+        scene.start(second);
         scene.finish();
     });
 }
@@ -46,7 +48,7 @@ fn a_directory_that_gives_way_revives_no_key_if_the_power_fails_during_its_switc
     simulate_seeds(4, |seed| {
         let (mut scene, [joins, stays, former]) =
             Scene::before_join(&format!("--replicas 2 --data {CACHE}"));
-        scene.cut_power(former);
+        scene.give_up(former);
         scene.delete(stays);
         scene.start(joins);
         forget_deletions(&scene, &[&[joins, stays]], HOUR);
@@ -79,29 +81,6 @@ fn a_node_that_dies_while_it_rejoins_is_the_same_member_at_a_new_address() {
         scene.start(4);
         scene.settle();
         assert_safe(4);
-        scene.finish();
-    });
-}
-
-#[test]
-fn an_earlier_move_does_not_keep_a_node_from_replacing_its_own_unrecorded_process() {
-    simulate(4, || {
-        let (mut scene, _) = Scene::of::<2>("--data --replicas 1");
-        scene.cut_power(2);
-        scene.move_disk(2, 3);
-        scene.start(3);
-        scene.settle();
-        scene.split(&[3], Link::Drops);
-        sleep(DETECTION);
-        // Both nodes rejoin as new processes, and start a placement list.
-        scene.set_disk(3, Health::Slow(ms(500)));
-        scene.heal();
-        next_call("pull");
-        scene.cut_power(3);
-        scene.set_disk(3, Health::Good);
-        scene.start(3);
-        scene.settle();
-        assert_safe(3);
         scene.finish();
     });
 }

@@ -45,14 +45,14 @@ fn no_member_reads_from_a_leaving_node_that_another_member_has_given_up() {
 }
 
 #[test]
-fn writes_soon_go_on_without_a_node_that_is_killed_while_it_leaves() {
-    simulate_seeds(4, |_| {
+fn writes_soon_go_on_without_a_node_that_is_proven_dead_while_it_leaves() {
+    simulate(4, || {
         let (scene, hosts @ [leaver, next, _, last]) = Scene::of("");
         scene.spoil(&[last], &hosts, NO_PULLS);
         scene.interrupt(leaver);
         next_call("pull");
         let began = now();
-        scene.kill(leaver);
+        scene.kill_with_proof(&[leaver]);
         assert!(scene.put(next));
         assert!(now() - began < ms(500), "{:?}", now() - began);
         scene.finish();
@@ -61,7 +61,7 @@ fn writes_soon_go_on_without_a_node_that_is_killed_while_it_leaves() {
 
 #[test]
 fn a_leaving_node_is_not_given_up_because_the_helpers_are_slow_to_reply() {
-    simulate_seeds(4, |_| {
+    simulate(4, || {
         let (scene, [leaver, next, helper]) = Scene::of("--replicas 1");
         scene.spoil(&[next], &[helper], DelaysCalls("ping_req", ms(5_000)));
         scene.spoil(&[next], &[leaver], Rejects);

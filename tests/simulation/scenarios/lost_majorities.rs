@@ -36,6 +36,7 @@ fn a_node_that_slept_through_the_last_writes_waits_for_an_operator() {
         assert_stops(3);
         cluster.declare_gone(1);
         cluster.declare_gone(2);
+        cluster.settle();
         count(3, 1);
     });
 }

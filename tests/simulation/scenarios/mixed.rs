@@ -246,7 +246,7 @@ fn every_key_is_read_through_every_node_whatever_happens() {
 }
 
 #[test]
-fn the_last_node_hands_over_a_key_whose_write_cannot_end() {
+fn the_last_node_hands_over_a_key_whose_write_waits_for_a_dead_replica() {
     simulate_seeds(4, |seed| {
         let (cluster, key) = (Cluster::of(2, ""), format!("key{seed}"));
         let [primary, other] = owners(&key);
@@ -262,7 +262,9 @@ fn the_last_node_hands_over_a_key_whose_write_cannot_end() {
             _ = client(primary).put(written.as_bytes(), b"new")
         });
         sleep(ms(500));
-        cluster.leave(primary);
+        cluster.interrupt(primary);
+        cluster.kill_with_proof(&[other]);
+        assert_eq!(cluster.wait_for_end(primary), 0);
 
         let found = call(original.host, |node| node.get(key.clone().into())).unwrap();
         assert!(found == b"old" || found == b"new", "{found:?}");

@@ -6,7 +6,7 @@ use thrifty_p2p::diststore::Phase;
 use crate::cluster::{Cluster, client, location, stats};
 use crate::judge::Judge;
 use crate::kernel::Link::{DelaysCalls, Drops, Rejects};
-use crate::kernel::{Link, any, eventually, ms, now, sleep, up_to};
+use crate::kernel::{Link, any, below, eventually, ms, now, sleep, up_to};
 use crate::run::{simulate, simulate_seeds};
 use crate::scene::{NO_PULLS, Scene, next_call, owners};
 use crate::workload::Workload;
@@ -101,7 +101,7 @@ fn the_keys_of_a_leaving_node_that_dies_come_from_the_next_owner() {
         sleep(ms(1_500));
         scene.kill(leaves);
         scene.settle();
-        scene.kill(next);
+        scene.kill_with_proof(&[next]);
         scene.finish();
     });
 }
@@ -113,7 +113,7 @@ fn a_leaving_node_waits_for_another_one_when_its_successor_has_died() {
         scene.spoil(&[dies], &[leaves], NO_PULLS);
         scene.interrupt(leaves);
         sleep(ms(500));
-        scene.kill(dies);
+        scene.kill_with_proof(&[dies]);
         assert!(scene.wait_for_end(leaves) == 0 && scene.read(last).is_some());
         scene.finish();
     });
@@ -125,7 +125,7 @@ fn what_the_first_node_of_a_network_wrote_outlives_it() {
         let (mut scene, [first]) = Scene::of("");
         scene.start(2);
         scene.settle();
-        scene.kill(first);
+        scene.kill_with_proof(&[first]);
         scene.finish();
     });
 }
@@ -147,13 +147,14 @@ fn a_key_on_the_other_side_of_a_split_is_not_missing_even_at_a_node_that_joins()
 }
 
 #[test]
-fn what_one_side_of_a_split_has_written_or_deleted_stays_however_often_it_comes() {
+fn what_the_majority_of_a_split_has_written_or_deleted_stays_however_often_it_comes() {
     simulate(3, || {
         let (scene, hosts) = Scene::of::<3>("");
         for is_deleted in [false, true] {
-            scene.split(&[any(&hosts)], Rejects);
+            let mut majority = hosts.to_vec();
+            scene.split(&[majority.remove(below(3))], Rejects);
             sleep(ms(8_000));
-            let host = any(&hosts);
+            let host = any(&majority);
             match is_deleted {
                 true => scene.delete(host),
                 false => assert!(scene.put(host)),
@@ -164,21 +165,6 @@ fn what_one_side_of_a_split_has_written_or_deleted_stays_however_often_it_comes(
             scene.settle();
             assert!(scene.read(any(&hosts)).is_some());
         }
-        scene.finish();
-    });
-}
-
-#[test]
-fn what_is_written_far_from_its_owner_in_a_split_comes_to_it_afterwards() {
-    simulate(4, || {
-        let (scene, [owner, second, _, far]) = Scene::of("--replicas 2");
-        scene.split(&[far], Rejects);
-        sleep(ms(8_000));
-        assert!(scene.put(far));
-        scene.heal();
-        sleep(ms(8_000));
-        scene.settle();
-        scene.kill(any(&[owner, second]));
         scene.finish();
     });
 }
@@ -306,9 +292,7 @@ fn a_key_that_has_returned_with_a_disk_is_deleted_before_it_has_moved() {
     simulate(1, || {
         let (mut scene, [owner, other]) = Scene::of("--data --replicas 1");
         sleep(ms(3_000));
-        scene.kill(owner);
-        scene.settle();
-        scene.declare_gone(owner);
+        scene.give_up(owner);
         scene.spoil(&[owner], &[other], NO_PULLS);
         scene.start(owner);
         sleep(ms(3_000));
@@ -335,7 +319,7 @@ fn a_whole_zone_that_dies_loses_no_acknowledged_write() {
         for zone in [[1, 3], [2, 4]] {
             workload.rush();
             next_call("replicate");
-            zone.into_iter().for_each(|host| cluster.kill(host));
+            cluster.kill_with_proof(&zone);
             cluster.settle();
             zone.into_iter()
                 .for_each(|host| cluster.start_with(host, &line(host)));

@@ -164,7 +164,7 @@ fn the_original_gets_the_keys_of_a_dead_node_although_the_placement_changes_late
         sleep(ms(10_000));
         let original = join_original(&scene);
         let traps = ["events", "status"].map(|thread| Trap::set(2, thread, "Rebalance"));
-        scene.kill(1);
+        scene.kill_with_proof(&[1]);
         sleep(ms(6_000));
         drop(traps);
         assert!(eventually(ms(2_000), || original.value_of(&key)

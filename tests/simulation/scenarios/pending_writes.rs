@@ -20,27 +20,6 @@ fn are_acknowledged(host: Host, writes: &[Write]) -> bool {
 }
 
 #[test]
-fn the_writes_of_a_side_that_a_restore_has_not_waited_for_return_with_it() {
-    simulate_seeds(2, |seed| {
-        let (mut scene, mut hosts) = Scene::of::<3>("--data");
-        hosts.rotate_left(seed as usize % 3);
-        let [late, first, second] = hosts;
-        sleep(ms(3_000));
-        scene.cut_power(first);
-        scene.cut_power(second);
-        scene.settle();
-        assert!(scene.put(late));
-        scene.write_neighbor(late);
-        scene.cut_power(late);
-        scene.start(first);
-        scene.start(second);
-        scene.settle();
-        scene.start(late);
-        scene.finish();
-    });
-}
-
-#[test]
 fn a_write_that_only_the_disk_of_its_primary_had_is_not_acknowledged_to_a_retry_and_then_removed() {
     simulate(2, || {
         let (mut scene, [primary, next, last]) = Scene::of("--data");

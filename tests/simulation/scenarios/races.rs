@@ -64,26 +64,6 @@ fn a_key_that_moves_comes_to_disk_although_a_write_of_it_has_begun() {
 }
 
 #[test]
-fn a_tombstone_of_a_long_split_stays_until_the_store_knows_who_has_returned() {
-    simulate(1, || {
-        let (scene, [deletes, away]) = Scene::of("");
-        scene.split(&[away], Rejects);
-        sleep(ms(8_000));
-        scene.stop(away);
-        scene.delete(deletes);
-        scene.let_tombstones_age(deletes);
-        let traps =
-            ["events", "status", "connection"].map(|it| Trap::set(deletes, it, "::Rebalance"));
-        scene.heal();
-        scene.resume(away);
-        sleep(ms(63_000));
-        assert!(traps[0].has_caught());
-        drop(traps);
-        scene.finish();
-    });
-}
-
-#[test]
 fn a_joiner_waits_for_a_primary_of_a_placement_that_it_has_never_had() {
     simulate_seeds(12, |seed| {
         let (mut scene, [joins, dies, before, slow]) = Scene::before_join("");

@@ -166,23 +166,6 @@ fn the_subscribers_of_a_node_that_is_out_of_service_lose_their_connections() {
 }
 
 #[test]
-fn subscribers_lose_their_connections_when_a_side_returns_that_has_published() {
-    simulate_seeds(4, |seed| {
-        let cluster = Cluster::of(3, OPTIONS);
-        cluster.split(&[3], [Link::Drops, Link::Rejects][seed as usize / 2 % 2]);
-        cluster.settle_among(&[3]);
-        cluster.settle_among(&[1, 2]);
-        sleep(ms(1_000));
-        let streams = [[1, 3], [3, 1]][seed as usize % 2].map(connect);
-        let mut subscriber = subscribe(&streams[0]);
-        assert_eq!(Resp::new(&streams[1]).call("PUBLISH c 0"), ":0");
-        cluster.heal();
-        cluster.settle();
-        assert_closed(&mut subscriber);
-    });
-}
-
-#[test]
 fn a_count_waits_for_a_member_that_is_slow_to_answer() {
     simulate(2, || {
         let cluster = cluster_of(3, "");

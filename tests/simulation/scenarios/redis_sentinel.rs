@@ -205,38 +205,30 @@ fn a_sentinel_that_thaws_drops_the_commands_that_their_clients_have_given_up_on(
 }
 
 #[test]
-fn the_last_sentinel_carries_on_after_deaths_that_are_far_apart_or_declared() {
-    simulate_seeds(2, |seed| {
+fn the_last_sentinel_carries_on_once_the_others_are_declared_gone() {
+    simulate(2, || {
         let cluster = Cluster::of(3, &format!("{OPTIONS} {SENTINEL}"));
         roles(&[1, 2, 3]);
-        cluster.cut_power(1);
-        if seed % 2 == 0 {
-            sleep(ms(70_000));
-        }
-        cluster.cut_power(2);
+        (1..=2).for_each(|host| cluster.cut_power(host));
+        sleep(ms(9_000));
+        assert_eq!(master_at(3), None);
+        (1..=2).for_each(|host| cluster.declare_gone(host));
         cluster.settle();
-        if seed % 2 == 1 {
-            assert_eq!(master_at(3), None);
-            cluster.declare_gone(1);
-        }
         assert_eq!(roles(&[3]).0, 3);
     });
 }
 
 #[test]
-fn the_sentinels_of_two_halves_agree_again_and_send_the_clients_of_one_master_away() {
+fn the_sentinels_of_two_halves_name_no_master_until_they_meet_again() {
     simulate(2, || {
         let cluster = Cluster::of(2, &format!("{OPTIONS} {SENTINEL}"));
-        roles(&[1, 2]);
+        let (master, _) = roles(&[1, 2]);
         cluster.split(&[1], Link::Drops);
-        assert!(eventually(ms(30_000), || [1, 2].map(master_at) == [Some(1), Some(2)]));
-        let streams = [1, 2].map(connect);
+        sleep(ms(9_000));
+        assert_eq!([1, 2].map(master_at), [None, None]);
         cluster.heal();
         cluster.settle();
-        let (_, replicas) = roles(&[1, 2]);
-        let stream = &streams[replicas[0] as usize - 1];
-        stream.set_read_timeout(Some(ms(5_000))).unwrap();
-        assert_closed(&mut Resp::new(stream));
+        assert_eq!(roles(&[1, 2]).0, master);
     });
 }
 

@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use super::outages::peers;
 use super::recalls::{OUT, assert_current, with_outdated_node};
 use super::sides::HOUR;
 use super::tombstones::A_MINUTE;
@@ -97,7 +98,7 @@ fn the_last_intact_disk_merges_with_two_empty_ones_only_by_force() {
         let mut scene = after_power_cut();
         for host in [1, 2] {
             scene.replace_disk(host);
-            scene.start_with(host, &all_peers());
+            scene.start_with(host, &peers(2));
         }
         scene.settle();
         // The new store forgets a deletion, which must not make the old key look deleted.
@@ -181,6 +182,8 @@ fn a_volume_that_returns_long_after_its_replacement_brings_the_only_copies() {
         scene.kill(owner);
         scene.move_disk(owner, 9);
         scene.start(owner);
+        sleep(ms(3_000));
+        scene.declare_gone(owner);
         scene.settle();
         fold_terms(&mut scene);
         scene.start(9);

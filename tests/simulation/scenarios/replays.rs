@@ -18,28 +18,28 @@ use crate::scene::{NO_PULLS, NO_REPLICATION, Scene, next_call};
 
 /// The first host dies with a write that only the third one has got, and cannot replay to the second. Returns
 /// the client, which stands still, and what the key had before.
-fn orphan(scene: &Scene, [dies, next, _, last]: [Host; 4]) -> (ProcessId, Versioned) {
+fn orphan(scene: &Scene, [dies, next, _, last, _]: [Host; 5]) -> (ProcessId, Versioned) {
     let before = scene.judge.read(&client(dies), &scene.key).unwrap();
     scene.spoil(&scene.running(), &[next], NO_REPLICATION);
     let writer = scene.begin(&[dies, last], |judge, at, key| judge.put(at, key).unwrap());
     next_call("replicate");
     sleep(ms(100));
     kernel::stop(writer);
-    scene.kill(dies);
+    scene.kill_with_proof(&[dies]);
     (writer, before)
 }
 
 #[test]
 fn a_write_that_the_next_primary_has_skipped_is_made_by_its_retry() {
     simulate_seeds(3, |seed| {
-        let (scene, hosts @ [_, next, has_it, _]) = Scene::of("");
+        let (scene, hosts @ [_, next, has_it, _, _]) = Scene::of("");
         let (writer, before) = orphan(&scene, hosts);
         sleep(ms(500));
         let swapped = scene.judge.swap(&client(next), &scene.key, Some(&before));
         assert!(matches!(swapped, Ok(Conditional::Written(_))));
         // Each of the three may be the primary of the retry.
         for host in &[next, has_it][..seed as usize % 3] {
-            scene.kill(*host);
+            scene.kill_with_proof(&[*host]);
         }
         scene.heal();
         scene.settle();
@@ -51,7 +51,7 @@ fn a_write_that_the_next_primary_has_skipped_is_made_by_its_retry() {
 #[test]
 fn a_replay_skips_the_writes_that_its_primary_has_skipped() {
     simulate(12, || {
-        let (scene, hosts @ [_, next, has_it, last]) = Scene::of("");
+        let (scene, hosts @ [_, next, has_it, last, _]) = Scene::of("");
         let (writer, before) = orphan(&scene, hosts);
         scene.spoil(&[next], &[has_it], NO_REPLICATION);
         scene.spoil(&[has_it], &[last], NO_REPLICATION);
@@ -60,7 +60,7 @@ fn a_replay_skips_the_writes_that_its_primary_has_skipped() {
             judge.swap(at, key, Some(&before)).unwrap()
         });
         sleep(ms(600));
-        scene.kill(next);
+        scene.kill_with_proof(&[next]);
         sleep(ms(500));
         scene.heal();
         scene.settle();
@@ -72,7 +72,7 @@ fn a_replay_skips_the_writes_that_its_primary_has_skipped() {
 #[test]
 fn an_owner_that_has_hung_does_not_vouch_for_a_write_that_was_skipped() {
     simulate_seeds(4, |seed| {
-        let (scene, hosts @ [_, next, has_it, _]) = Scene::of("");
+        let (scene, hosts @ [_, next, has_it, _, _]) = Scene::of("");
         let (writer, before) = orphan(&scene, hosts);
         scene.stop(has_it);
         scene.spoil(&[next], &[has_it], NO_REPLICATION);
@@ -182,7 +182,7 @@ fn a_plain_put_skips_a_write_even_if_it_is_rolled_back() {
 #[test]
 fn a_write_is_made_by_its_retry_if_only_the_node_that_replays_it_has_seen_it_skipped() {
     simulate(6, || {
-        let (scene, hosts @ [_, next, has_it, last]) = Scene::of("");
+        let (scene, hosts @ [_, next, has_it, last, _]) = Scene::of("");
         let (writer, before) = orphan(&scene, hosts);
         sleep(ms(2_000));
         scene.spoil(&[next, has_it], &[last], NO_REPLICATION);
@@ -202,13 +202,17 @@ fn a_write_is_made_by_its_retry_if_only_the_node_that_replays_it_has_seen_it_ski
 #[test]
 fn an_owner_that_has_hung_remembers_a_write_that_its_source_has_confirmed() {
     simulate(8, || {
-        let (scene, [dies, next, hangs, last]) = Scene::of("");
+        let (scene, [dies, next, hangs, last, spare]) = Scene::of("");
         let first = write(1, &scene.key, Some(b"99"), None);
         let (result, is_retry) = (attempt(dies, [first.clone()]), Some(true));
         scene.stop(hangs);
         // The replay of that write arrives after its outcome.
-        scene.spoil(&[next, last], &[hangs], DelaysCalls("replicate", ms(4_000)));
-        scene.kill(dies);
+        scene.spoil(
+            &[next, last, spare],
+            &[hangs],
+            DelaysCalls("replicate", ms(4_000)),
+        );
+        scene.kill_with_proof(&[dies]);
         scene.write_neighbor(next);
         scene.heal();
         // Another replicated write arrives between the pages of its two sources.
@@ -219,8 +223,7 @@ fn an_owner_that_has_hung_remembers_a_write_that_its_source_has_confirmed() {
         assert!(scene.put(next));
         drop(replay);
         scene.settle();
-        scene.kill(next);
-        scene.kill(last);
+        scene.kill_with_proof(&[next, last]);
         scene.settle();
         assert_eq!(attempt(hangs, [Write { is_retry, ..first }]), result);
     });
@@ -229,7 +232,7 @@ fn an_owner_that_has_hung_remembers_a_write_that_its_source_has_confirmed() {
 #[test]
 fn a_replay_that_meets_a_conditional_write_is_not_read_before_it() {
     simulate_seeds(8, |seed| {
-        let (scene, hosts @ [_, next, has_it, last]) = Scene::of("");
+        let (scene, hosts @ [_, next, has_it, last, _]) = Scene::of("");
         let (writer, before) = orphan(&scene, hosts);
         sleep(ms(500));
         // It has read the key, and has no version yet or has not replicated the write.

@@ -21,10 +21,10 @@ fn a_write_that_one_replica_has_is_not_read_before_all_have_it() {
         let (scene, [dies, next, last]) = Scene::of("");
         scene.spoil(&[next], &[last], NO_REPLICATION);
         write_without(&scene, &[dies], last);
-        scene.kill(dies);
+        scene.kill_with_proof(&[dies]);
         scene.begin(&[next], Judge::read);
         sleep(ms(3_000));
-        scene.kill(next);
+        scene.kill_with_proof(&[next]);
         scene.finish();
     });
 }
@@ -36,9 +36,9 @@ fn the_write_of_a_dead_primary_takes_effect_for_good_or_not_at_all() {
         // The next replicated write tells the replicas that this write is committed.
         assert!(scene.put(dies));
         write_without(&scene, &[dies], any(&[next, last]));
-        scene.kill(dies);
+        scene.kill_with_proof(&[dies]);
         assert!(scene.read(next).is_some());
-        scene.kill(next);
+        scene.kill_with_proof(&[next]);
         scene.finish();
     });
 }
@@ -49,8 +49,7 @@ fn an_acknowledged_write_is_at_every_owner() {
         let (scene, [dies, next, last]) = Scene::of("");
         write_without(&scene, &[dies], last);
         sleep(ms(3_000));
-        scene.kill(dies);
-        scene.kill(next);
+        scene.kill_with_proof(&[dies, next]);
         scene.finish();
     });
 }
@@ -185,7 +184,7 @@ fn a_replicated_write_that_arrives_after_a_newer_one_does_not_replace_it() {
         assert!(scene.put(primary));
         scene.write_neighbor(primary);
         sleep(ms(5_000));
-        scene.kill(primary);
+        scene.kill_with_proof(&[primary]);
         scene.finish();
     });
 }

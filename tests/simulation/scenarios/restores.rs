@@ -19,8 +19,8 @@ use crate::run::{simulate, simulate_seeds};
 use crate::scene::{NO_PULLS, NO_REPLICATION, Scene, next_call};
 use crate::story::{has_logged, hosts_that_logged};
 
-/// Longer than a restore waits for a member that it can do without.
-const PAST_BOOT_TIME: Duration = ms(15_000);
+/// A restore that has not begun after this time is waiting for somebody.
+const RESTORE_TIME: Duration = ms(15_000);
 
 fn has_state(host: Host) -> bool {
     fs::exists(format!("{host}/node.json")).unwrap()
@@ -33,7 +33,7 @@ fn most_members_do_not_serve_while_the_others_are_all_replicas_of_a_key() {
         let (mut scene, hosts) = Scene::of::<5>("--data --replicas 2");
         hosts.iter().for_each(|host| scene.cut_power(*host));
         hosts[2..].iter().for_each(|host| scene.start(*host));
-        sleep(PAST_BOOT_TIME);
+        sleep(RESTORE_TIME);
         assert_eq!(scene.read(hosts[2]), None);
         assert_eq!(stats(hosts[2]).unwrap().missing.unwrap().len(), 2);
         scene.start(hosts[0]);
@@ -127,7 +127,7 @@ fn a_restart_with_more_replicas_waits_for_the_only_replica_on_disk() {
         hosts.iter().for_each(|host| scene.kill(*host));
         scene.set_options("--data --replicas 3");
         hosts[1..].iter().for_each(|host| scene.start(*host));
-        sleep(PAST_BOOT_TIME);
+        sleep(RESTORE_TIME);
         assert_eq!(scene.read(hosts[1]), None);
         scene.start(hosts[0]);
         scene.finish();
@@ -172,8 +172,7 @@ fn a_node_that_has_gone_on_alone_knows_that_after_a_power_cut() {
     // The seed decides what the power cut does to the bytes and the renames that were not synced.
     simulate(16, || {
         let (mut scene, [first, last]) = Scene::of("--data");
-        scene.kill(first);
-        scene.settle();
+        scene.give_up(first);
         scene.cut_power(last);
         scene.start_with(last, "");
         scene.finish();
@@ -224,6 +223,7 @@ fn nodes_that_ended_in_their_first_join_serve_only_by_force_and_then_what_they_h
         assert!(eventually(ms(10_000), || has_state(2) && has_state(3)));
         sleep(ms(100));
         (1..=3).for_each(|host| scene.cut_power(host));
+        (2..=3).for_each(|host| scene.forget_votes(host));
         scene.heal();
         (2..=3).for_each(|host| scene.start_with(host, &format!("-h {}", location(5 - host))));
         sleep(ms(4_000));
@@ -263,13 +263,15 @@ fn a_write_that_one_disk_has_and_the_others_have_replaced_is_not_acknowledged() 
 fn old_directories_wait_for_the_members_of_the_newest_one_among_them() {
     simulate(1, || {
         let (mut scene, hosts) = Scene::of::<3>("--data");
-        for host in hosts {
-            scene.settle();
-            assert!(scene.put(host));
-            scene.kill(host);
+        for host in &hosts[..2] {
+            assert!(scene.put(*host));
+            scene.give_up(*host);
         }
+        assert!(scene.put(hosts[2]));
+        scene.kill(hosts[2]);
+        hosts.iter().for_each(|host| scene.forget_votes(*host));
         hosts[..2].iter().for_each(|host| scene.start(*host));
-        sleep(PAST_BOOT_TIME);
+        sleep(RESTORE_TIME);
         assert_eq!(scene.read(hosts[0]), None);
         scene.start(hosts[2]);
         scene.finish();

@@ -300,9 +300,9 @@ fn a_retry_is_not_acknowledged_while_only_the_next_primary_has_the_write() {
         scene.spoil(&[dies, next], &[last], NO_REPLICATION);
         scene.begin(&[last], Judge::put);
         sleep(ms(100));
-        scene.kill(dies);
+        scene.kill_with_proof(&[dies]);
         sleep(ms(2_000));
-        scene.kill(next);
+        scene.kill_with_proof(&[next]);
         scene.finish();
     });
 }

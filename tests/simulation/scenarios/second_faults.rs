@@ -147,7 +147,7 @@ fn a_node_that_is_out_of_service_breaks_the_tie_when_one_of_the_others_crashes()
 #[test]
 fn the_last_member_waits_for_the_keys_of_a_leaving_member_that_is_cut_off() {
     long_test!();
-    simulate_seeds(amount(2, 4), |_| {
+    simulate(amount(2, 4), || {
         let mut trial = Trial::start(3, "--replicas 2 --data");
         let [leaves, stays] = trial.healthy[..].try_into().unwrap();
         let keys = || (0..30).map(|number| [number]);
@@ -170,7 +170,7 @@ fn the_last_member_waits_for_the_keys_of_a_leaving_member_that_is_cut_off() {
 #[test]
 fn one_side_serves_if_the_tie_breaker_cannot_bridge_the_cut_link() {
     long_test!();
-    simulate_seeds(amount(2, 8), |_| {
+    simulate(amount(2, 8), || {
         let trial = with_node_out_of_service(3, "", CLOSED_PORT);
         cut_link(&trial.cluster, trial.healthy[0], trial.healthy[1]);
         sleep(RECOVERY_TIME);
@@ -183,7 +183,7 @@ fn one_side_serves_if_the_tie_breaker_cannot_bridge_the_cut_link() {
 #[test]
 fn nodes_that_are_out_of_service_are_no_side_of_a_partition() {
     long_test!();
-    simulate_seeds(2, |_| {
+    simulate(2, || {
         let mut trial = with_node_out_of_service(5, "", CLOSED_PORT);
         trial.bad = trial.healthy.pop().unwrap();
         trial.take_out(CLOSED_PORT);
@@ -389,7 +389,7 @@ fn a_leaving_node_that_has_closed_its_port_does_not_remove_the_member_that_stays
 #[test]
 fn a_leaving_node_whose_last_peer_is_dead_hands_its_keys_to_the_tie_breaker() {
     long_test!();
-    simulate_seeds(4, |_| {
+    simulate(4, || {
         let trial = with_node_out_of_service(3, "", CLOSED_PORT);
         let [leaver, dead] = trial.healthy[..].try_into().unwrap();
         client(leaver).put(b"key", b"value").unwrap();
@@ -402,29 +402,26 @@ fn a_leaving_node_whose_last_peer_is_dead_hands_its_keys_to_the_tie_breaker() {
 }
 
 #[test]
-fn a_leaving_node_that_cannot_call_out_declares_no_member_down() {
-    simulate(4, || {
-        let (scene, [leaves, second, third]) = Scene::of("");
-        Defect::Network(NoOutgoing(Firewall::Drops)).inflict(&scene, leaves);
-        // This write cannot be replicated, so it holds up the handoff.
-        scene.begin(&[leaves], |judge, client, key| judge.put(client, key));
-        sleep(ms(100));
-        scene.interrupt(leaves);
-        assert!(eventually(ms(5_000), || hosts_that_logged("it left").len() == 2));
-        // Members do not probe a node that has left, but they may still gossip with it by chance.
-        let no_gossip = Link::DelaysCalls("exchange", ms(1_000_000));
-        scene.spoil(&[second, third], &[leaves], no_gossip);
-        scene.wait_for_end(leaves);
-        assert!(!has_logged(leaves, "it is down"));
-        scene.heal();
-        scene.finish();
+fn a_leaving_node_that_cannot_call_out_exits_although_no_verdict_is_possible() {
+    long_test!();
+    simulate(amount(2, 12), || {
+        let trial = Trial::start(2, "");
+        Defect::Network(NoOutgoing(Firewall::Drops)).inflict(&trial.cluster, trial.bad);
+        sleep(up_to(2_000));
+        trial.cluster.interrupt(trial.bad);
+        assert!(eventually(RECOVERY_TIME, || trial
+            .cluster
+            .end(trial.bad)
+            .is_some()));
+        trial.cluster.declare_gone(trial.bad);
+        trial.finish();
     });
 }
 
 #[test]
 fn a_leaving_node_that_cannot_call_out_exits_although_no_verdict_is_possible() {
     long_test!();
-    simulate_seeds(amount(2, 12), |_| {
+    simulate(amount(2, 12), || {
         let mut trial = Trial::start(2, "");
         trial.assert_recovery_from(|cluster, bad| {
             Defect::Network(NoOutgoing(Firewall::Drops)).inflict(cluster, bad);

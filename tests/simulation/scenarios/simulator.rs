@@ -4,7 +4,10 @@ use std::time::Duration;
 
 use thrifty_p2p::locator::TBaseSyncClient;
 
-use crate::cluster::{Cluster, DATABASE, call, client};
+use thrifty_p2p::rpc::dialer::Dialer;
+use thrifty_p2p::status::store::StoreStatus;
+
+use crate::cluster::{Cluster, DATABASE, call, client, location};
 use crate::kernel::NetworkFault::{Bandwidth, ClosedPort, LostAddress, NoOutgoing, PacketSize};
 use crate::kernel::{self, Firewall, Health, Host, Link, ProcessorFault, ms, now, sleep};
 use crate::run::{runs, simulate};
@@ -63,6 +66,12 @@ fn the_judge_finds_the_old_values_of_a_split_in_which_both_sides_go_on() {
         let cluster = Cluster::of(4, "");
         let workload = Workload::start(&cluster, Duration::ZERO);
         cluster.split(&[1, 2], Link::Rejects);
+        sleep(ms(9_000));
+        // Each side is told that the other one is gone.
+        for (host, gone) in [(1, 3), (1, 4), (3, 1), (3, 2)] {
+            StoreStatus::declare_gone(&Dialer::default(), &location(host), &location(gone))
+                .unwrap();
+        }
         for _ in 0..8 {
             sleep(ms(1_000));
             workload.rush();

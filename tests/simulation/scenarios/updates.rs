@@ -9,6 +9,7 @@ use thrifty_p2p::testing::parallel_map;
 use thrifty_p2p::testing::protocol::{next_version, written_at};
 
 use super::original::Original;
+use super::outages::UNSIZED;
 use crate::attempts::write;
 use crate::cluster::{Cluster, call, client, location};
 use crate::kernel::Link::DelaysCalls;
@@ -157,7 +158,7 @@ fn every_update_of_a_mixed_batch_is_answered_without_a_retry() {
 #[test]
 fn the_retry_of_an_increment_gets_the_same_number_wherever_its_key_has_gone() {
     simulate_seeds(4, |seed| {
-        let (mut scene, [joins, first, second]) = Scene::before_join("--data");
+        let (mut scene, [joins, first, second]) = Scene::before_join(UNSIZED);
         let retry = increment(1, &scene.key, 10);
         let told = send(first, retry.clone());
         assert_eq!(told.number, Some(11));
@@ -167,7 +168,7 @@ fn the_retry_of_an_increment_gets_the_same_number_wherever_its_key_has_gone() {
             scene.write_neighbor(first);
         }
         match seed % 4 {
-            0 => scene.kill(first),
+            0 => scene.give_up(first),
             1 => {
                 scene.start(joins);
                 scene.settle();
@@ -263,7 +264,7 @@ fn an_increment_that_found_no_number_stays_refused_when_its_primary_dies() {
         client(dies).put(scene.key.as_bytes(), b"text").unwrap();
         let refused = send(dies, increment(1, &scene.key, 10));
         assert_eq!(refused.refusal_kind, Some(wire::RefusalKind::NOT_A_NUMBER));
-        scene.kill(dies);
+        scene.kill_with_proof(&[dies]);
         client(next).put(scene.key.as_bytes(), b"5").unwrap();
         assert_eq!(send(next, increment(1, &scene.key, 10)), refused);
         assert_eq!(number(next, &scene.key), 5);

@@ -271,11 +271,11 @@ fn a_link_that_is_briefly_slow_after_a_partition_does_not_confirm_a_verdict() {
 }
 
 #[test]
-fn a_crashed_node_is_not_given_the_time_of_a_node_behind_a_firewall() {
+fn a_node_that_is_proven_dead_is_not_given_the_time_of_a_node_behind_a_firewall() {
     simulate(6, || {
         let (scene, [primary, next, _]) = Scene::of("");
         sleep(ms(3_000) + up_to(500));
-        scene.kill(primary);
+        scene.kill_with_proof(&[primary]);
         let killed_at = now();
         assert!(scene.put(next));
         assert!(now() - killed_at < ms(500));
