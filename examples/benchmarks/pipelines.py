@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Measures pipelines on random keys, with both values of --redis-pipelines and beside Valkey.
+"""Measures pipelines on random keys, beside Valkey.
 
 Build the commands with `cargo build --release --bins` first. The script starts its own servers on 127.0.0.1.
 """
@@ -49,23 +49,19 @@ def main() -> None:
     choices.add_argument("--connections", type=int, default=50, help="connections to one node (default: 50)")
     choices.add_argument("--beside", type=Path, help="compare with the storeserver in this directory instead")
     options = choices.parse_args()
-    print(f"| Pipeline | {options.beside or 'Valkey'}, per second | `by-kind` | `ordered` |")
-    print("|---" * 4 + "|")
+    print(f"| Pipeline | {options.beside or 'Valkey'}, per second | Ratio |")
+    print("|---" * 3 + "|")
     with ExitStack() as stack:
-        clusters = [start_store(stack, options.beside, 3) if options.beside else start_redis(stack, 3)]
-        clusters += [
-            start_store(stack, options.commands, 3, "--redis-pipelines", m) for m in ("by-kind", "ordered")
-        ]
+        base = start_store(stack, options.beside, 3) if options.beside else start_redis(stack, 3)
+        clusters = [base, start_store(stack, options.commands, 3)]
         for name, workload in WORKLOADS.items():
             pipelines = [pipeline(workload) for _ in range(500)]
             rounds = [
                 [rate(servers[0].port, pipelines, options.connections) for servers in clusters]
                 for _ in range(options.rounds)
             ]
-            ratios = [f"{median(rates[mode] / rates[0] for rates in rounds):.3f}" for mode in (1, 2)]
-            print(
-                f"| {name} | {median(rates[0] for rates in rounds):,.0f} | {' | '.join(ratios)} |", flush=True
-            )
+            ratio = median(ours / theirs for theirs, ours in rounds)
+            print(f"| {name} | {median(theirs for theirs, _ in rounds):,.0f} | {ratio:.3f} |", flush=True)
 
 
 if __name__ == "__main__":

@@ -40,18 +40,17 @@ def run(load: Load) -> tuple[float, float]:
     return send([draw(load.request) for _ in range(2_000)], ports, SECONDS)
 
 
-def rows(atomic: list[Server], per_key: list[Server]) -> dict[str, tuple[Load, Load]]:
+def rows(servers: list[Server]) -> dict[str, tuple[Load, Load]]:
     """Returns each workload with the one that it is divided by."""
-    one, put = atomic[:1], f"SET {{}} {VALUE}\n"
-    batch, pair = f"MULTI\n{put * 100}EXEC", f"MULTI\n{put * 2}EXEC"
+    one, put = servers[:1], f"SET {{}} {VALUE}\n"
+    pair = f"MULTI\n{put * 2}EXEC"
     script = f"EVALSHA {Connection(one[0].port).call(f'SCRIPT LOAD {SCRIPT!r}')} 14 a b c d e" + " n:{}" * 9
     return {
         "`MGET` of ten keys | ten `GET`s": (Load(one, "MGET" + " {}" * 10), Load(one, "GET {}\n" * 10)),
-        "`MULTI` of 100 `SET`s | `per-key`": (Load(one, batch), Load(per_key[:1], batch)),
         "`MULTI` of two `SET`s, one connection | `SET`": (Load(one, pair, 1), Load(one, put, 1)),
         "`MULTI` of two `SET`s | `SET`": (Load(one, pair), Load(one, put)),
         "A script on 14 keys, five of them shared | `SET`": (Load(one, script), Load(one, put)),
-        "The same at all nodes | `SET`": (Load(atomic, script), Load(atomic, put)),
+        "The same at all nodes | `SET`": (Load(servers, script), Load(servers, put)),
     }
 
 
@@ -65,13 +64,9 @@ def main() -> None:
     print("| Workload | Divided by | Per second | Ratio | Longest wait |")
     print("|---" * 5 + "|")
     with ExitStack() as stack:
-        atomic, per_key = (
-            start_store(stack, options.commands, 3, "--redis-transactions", mode, *more)
-            for mode in ("atomic", "per-key")
-        )
-        for servers in atomic, per_key:
-            Connection(servers[0].port).pipeline([f"SET key{number} {VALUE}" for number in range(KEYS)])
-        for name, (load, base) in rows(atomic, per_key).items():
+        servers = start_store(stack, options.commands, 3, *more)
+        Connection(servers[0].port).pipeline([f"SET key{number} {VALUE}" for number in range(KEYS)])
+        for name, (load, base) in rows(servers).items():
             if not re.search(options.only, name):
                 continue
             rounds = [(*run(load), run(base)[0]) for _ in range(options.rounds)]

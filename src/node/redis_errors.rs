@@ -27,9 +27,6 @@ const PROBES: &str = "acl client|capa client|getredir client|help client|maint_n
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Refusal {
     Unsupported,
-    SeveralKeys,
-    /// A transaction on several keys, which an option would allow.
-    Transaction,
     OverLimit,
     OutOfSpace,
     LegacyNodes,
@@ -41,14 +38,6 @@ impl Refusal {
     pub fn texts(self) -> (&'static str, &'static str) {
         match self {
             Refusal::Unsupported => ("unsupported", "it is not supported"),
-            Refusal::SeveralKeys => (
-                "several_keys",
-                "it needs several keys at one instant (CROSSSLOT)",
-            ),
-            Refusal::Transaction => (
-                "transaction",
-                "it touches several keys (CROSSSLOT, see --redis-transactions)",
-            ),
             Refusal::OverLimit => ("over_limit", "it exceeds a limit on size or time"),
             Refusal::OutOfSpace => ("out_of_space", "a node's memory or disk is full (OOM)"),
             Refusal::LegacyNodes => ("older_nodes", "a legacy node is a member"),
@@ -98,12 +87,6 @@ impl RedisErrors {
 
     /// Counts and logs a refusal. It gets no arguments, because they may be secret.
     pub fn refuse(&self, refusal: Refusal, command: &str, client: impl Display) {
-        // The command that has brought in a second key is not to blame.
-        let command = if refusal == Refusal::Transaction {
-            "multi"
-        } else {
-            command
-        };
         let command = plain(command).to_ascii_lowercase();
         // An outage is reported by itself, and is not the fault of a command.
         if refusal == Refusal::Unavailable

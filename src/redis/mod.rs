@@ -52,7 +52,7 @@ use crate::store::thrift_port::StoreHandler;
 use crate::sys::{memory_limit, processors, thread};
 
 pub(crate) use self::state::password::Password;
-pub(crate) use self::state::service::{Pipelines, Settings, Transactions};
+pub(crate) use self::state::service::Settings;
 
 /// The most event loops of a port.
 const MAX_LOOPS: usize = 8;

@@ -451,8 +451,9 @@ fn each_help_has_one_line_for_each_option_and_an_example_on_a_small_terminal() {
         );
         assert!(!help.contains("\n        "), "a line is wrapped: {help}");
         let options = Vec::from_iter(help.lines().filter(is_option));
+        // Only the full help lists the options that remain for old command lines.
         assert_eq!(
-            options.len(),
+            options.len() + all.matches("  Has no effect\n").count(),
             all.lines().filter(is_option).count(),
             "{name}"
         );

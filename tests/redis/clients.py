@@ -42,18 +42,12 @@ def batches(*ports):
     assert other.pipeline().mget("a", "b").delete("a", "b").execute() == [[b"2", b"x"], 2]
 
 
-def refused_batch(*ports):
-    one, other = connect(ports)
-    error = error_of(one.pipeline().incr("a").incr("b").execute)
-    assert "--redis-transactions single-key" in str(error), error
-    assert other.exists("a", "b") == 0
-
-
 def refused_watch(*ports):
     store, _ = connect(ports)
     connection = store.client_id()
     with store.pipeline() as transaction:
-        error_of(transaction.watch, "a", "b")
+        # The store reserves this prefix.
+        error_of(transaction.watch, "a", "@db-k7q2x9vw4m/1/b")
     # The connection has returned to the pool without an UNWATCH.
     assert store.pipeline().incr("visits").expire("visits", 600).execute() == [1, True]
     assert store.client_id() == connection

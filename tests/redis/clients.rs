@@ -12,12 +12,11 @@ use crate::common::http::{metric, send};
 use crate::common::network::free_port;
 use crate::common::stores::Stores;
 use crate::common::{NodeProcess, SOON, command_path, console, eventually, pipe, skip};
-use crate::{REDIS, SINGLE_KEY, connect, is_installed, port_of, start};
+use crate::{REDIS, connect, is_installed, port_of, start};
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
 const DEFAULT: &[&str] = &[];
-const PER_KEY: &[&str] = &["--redis-transactions", "per-key"];
 const STOP: &[&str] = &["--on-split", "stop"];
 
 #[track_caller]
@@ -230,14 +229,11 @@ fn redis_py_works() {
 #[test]
 fn redis_py_sends_transactions_on_several_keys() {
     run("clients.py", "redis", "batches", DEFAULT);
-    run("clients.py", "redis", "batches", PER_KEY);
-    run("clients.py", "redis", "refused_batch", &SINGLE_KEY);
 }
 
 #[test]
 fn a_refused_watch_does_not_break_the_next_user_of_a_pool() {
-    run("clients.py", "redis", "refused_watch", &SINGLE_KEY);
-    run("clients.py", "redis", "refused_watch", PER_KEY);
+    run("clients.py", "redis", "refused_watch", DEFAULT);
 }
 
 #[test]

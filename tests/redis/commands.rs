@@ -6,7 +6,10 @@ use std::thread;
 use crate::common::http::{HTTP, get, http_of, metric};
 use crate::common::stores::Stores;
 use crate::common::{SOON, eventually, run};
-use crate::{REDIS, SINGLE_KEY, connect, start};
+use crate::{REDIS, connect, start};
+
+/// The store reserves the prefix of the second key.
+const REFUSED_WATCH: &str = "WATCH a @db-k7q2x9vw4m/1/b";
 
 #[test]
 fn every_node_answers_for_every_key_with_its_exact_expiry() {
@@ -60,9 +63,9 @@ fn a_watched_key_that_was_created_and_deleted_again_has_changed() {
 
 #[test]
 fn a_transaction_after_a_refused_watch_is_not_executed() {
-    let node = start(&SINGLE_KEY);
+    let node = start(&[]);
     let mut client = connect(&node);
-    let replies = client.pipeline(&["WATCH a b", "MULTI", "SET a 1", "EXEC", "GET a"]);
+    let replies = client.pipeline(&[REFUSED_WATCH, "MULTI", "SET a 1", "EXEC", "GET a"]);
     assert!(replies[3].starts_with("-EXECABORT"), "{replies:?}");
     assert_eq!(replies[4], "$-1");
     assert_eq!(client.pipeline(&["MULTI", "SET a 1", "EXEC"])[2], "[+OK]");
@@ -70,26 +73,28 @@ fn a_transaction_after_a_refused_watch_is_not_executed() {
 
 #[test]
 fn a_refused_watch_that_the_client_has_seen_leaves_the_connection_usable() {
-    let node = start(&SINGLE_KEY);
+    let node = start(&[]);
     let mut client = connect(&node);
-    assert!(client.call("WATCH a b").starts_with("-CROSSSLOT"));
+    assert!(client.call(REFUSED_WATCH).starts_with("-ERR"));
     assert_eq!(client.pipeline(&["MULTI", "SET a 1", "EXEC"])[2], "[+OK]");
 }
 
 #[test]
-fn a_transaction_on_several_keys_reports_the_key_that_has_failed_and_publishes_nothing() {
-    let node = start(&["--redis-transactions", "per-key", "--max-key", "3"]);
-    let mut client = connect(&node);
-    let reply = &client.pipeline(&["MULTI", "INCR a", "INCR long", "PUBLISH c m", "EXEC"])[4];
-    assert!(
-        reply.starts_with("[:1, -ERR the key has 4") && reply.contains("not published"),
-        "{reply}"
-    );
-    let replies = client.pipeline(&["WATCH a", "MULTI", "INCR a", "INCR b", "EXEC", "GET a"]);
-    assert!(
-        replies[4].starts_with("-EXECABORT") && replies[5] == "\"1",
-        "{replies:?}"
-    );
+fn a_transaction_is_atomic_with_every_value_of_the_options_that_have_no_effect() {
+    for option in [
+        "--redis-transactions=atomic",
+        "--redis-transactions=per-key",
+        "--redis-transactions=single-key",
+        "--redis-pipelines=by-kind",
+        "--redis-pipelines=ordered",
+    ] {
+        let node = start(&[option, "--max-key", "3"]);
+        let mut client = connect(&node);
+        let reply = &client.pipeline(&["MULTI", "INCR a", "INCR long", "EXEC"])[3];
+        assert!(reply.starts_with("-ERR the key has 4"), "{option}: {reply}");
+        let replies = client.pipeline(&["WATCH a b", "MULTI", "INCR a", "INCR b", "EXEC"]);
+        assert_eq!(replies[4], "[:1, :1]", "{option}");
+    }
 }
 
 #[test]
@@ -116,15 +121,8 @@ fn a_command_with_a_small_reply_may_read_any_amount_of_data() {
 
 #[test]
 fn what_the_store_cannot_do_is_refused_by_name() {
-    let node = start(&["--max-value=10", "--redis-transactions=single-key"]);
+    let node = start(&["--max-value=10"]);
     let mut client = connect(&node);
-    for (first, second) in [("PING", "SET b 1"), ("WATCH b", "PING"), ("PING", "DBSIZE")] {
-        let replies = client.pipeline(&[first, "MULTI", "SET a 1", second, "EXEC"]);
-        assert!(replies.concat().contains("--redis-transactions"));
-        assert!(replies.concat().contains("pipeline(transaction=False)"));
-        assert!(replies[4].starts_with("-EXECABORT"), "{replies:?}");
-    }
-    assert_eq!(client.call("EXISTS a b"), ":0");
     for (command, expected) in [
         ("HTTL h FIELDS 1 f", "fields that expire are not supported"),
         ("FCALL f 0", "functions are not supported"),

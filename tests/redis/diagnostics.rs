@@ -252,10 +252,9 @@ fn a_monitor_that_does_not_read_is_disconnected_and_holds_up_nobody() {
 fn memory_usage_is_the_same_at_every_node_and_adds_up_to_the_used_memory() {
     let stores = Stores::start(2, &[&REDIS[..], &["--replicas=1"]].concat());
     let mut clients = [0, 1].map(|index| connect(&stores.nodes[index]));
-    clients[0].pipeline(&[
-        "SET small 1",
-        &format!("HSET large f {}", "x".repeat(5_000)),
-    ]);
+    // A pipeline would run as a transaction, whose record takes memory too.
+    clients[0].call("SET small 1");
+    clients[0].call(&format!("HSET large f {}", "x".repeat(5_000)));
     let (mut used, mut sums) = (0, Vec::new());
     for client in &mut clients {
         let sizes = client.pipeline(&["MEMORY USAGE small", "memory usage large samples 0"]);

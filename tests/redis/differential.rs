@@ -311,7 +311,7 @@ fn compare_single_keys(start: impl FnOnce(&[&str]) -> Stores) {
         let main = format!("{main},del K,").repeat(40);
         format!("{main}{on_one_key},{}", COLLECTIONS.join(","))
     });
-    let stores = start(&[&REDIS[..], &["--redis-transactions", "per-key"]].concat());
+    let stores = start(&REDIS);
     let _crowds = [crowd(&stores.nodes[0]), crowd(&stores.nodes[1])];
     for (seed, node) in stores.nodes.iter().enumerate() {
         let (mut ours, mut theirs) = (connect(node), connect_to(port).unwrap());

@@ -182,7 +182,7 @@ fn another_database_is_linearizable_while_nodes_are_killed() {
 }
 
 fn check_while_nodes_are_killed(on_split: &str, database: u8) {
-    let options = ["--redis-transactions", "per-key", "--on-split", on_split];
+    let options = ["--on-split", on_split];
     let mut stores = Stores::start(4, &[&REDIS[..], &options].concat());
     let _crowds = [crowd(&stores.nodes[0]), crowd(&stores.nodes[2])];
     let ports: Vec<u16> = stores.nodes.iter().map(port_of).collect();

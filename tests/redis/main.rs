@@ -47,8 +47,6 @@ use resp::Resp;
 /// The options of a node whose Redis port the system chooses.
 const REDIS: [&str; 2] = ["--redis", "0"];
 
-const SINGLE_KEY: [&str; 2] = ["--redis-transactions", "single-key"];
-
 /// Starts a cluster of one node with a Redis port.
 fn start(options: &[&str]) -> NodeProcess {
     NodeProcess::start("storeserver", &[&REDIS, options, &["--bootstrap"]].concat())

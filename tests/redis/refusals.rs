@@ -3,11 +3,11 @@
 use crate::common::http::{HTTP, get, http_of, metric};
 use crate::common::run;
 use crate::resp::eval;
-use crate::{SINGLE_KEY, connect, start};
+use crate::{connect, start};
 
 #[test]
 fn each_kind_of_refusal_reaches_the_log_the_metrics_and_the_status() {
-    let node = start(&[&HTTP[..], &SINGLE_KEY, &["--max-value=100"]].concat());
+    let node = start(&[&HTTP[..], &["--max-value=100"]].concat());
     let mut client = connect(&node);
     let status = || String::from_utf8(run("storestatus", &["-h", node.at()]).stdout).unwrap();
     // Redis has these errors too.
@@ -32,20 +32,11 @@ fn each_kind_of_refusal_reaches_the_log_the_metrics_and_the_status() {
     client.pipeline(&[
         "JSON.GET secret",
         "CONFIG SET requirepass secret",
-        "WATCH a b",
         &eval("redis.pcall('httl', 'a')", "0"),
     ]);
-    client.pipeline(&[
-        "MULTI",
-        "GET a",
-        "GET b",
-        "EXEC",
-        "MULTI",
-        &format!("SADD s {}", "secret".repeat(20)),
-        "EXEC",
-    ]);
+    client.pipeline(&["MULTI", &format!("SADD s {}", "secret".repeat(20)), "EXEC"]);
     let status = status();
-    for command in ["JSON.GET", "CONFIG SET", "WATCH", "HTTL", "MULTI", "EXEC"] {
+    for command in ["JSON.GET", "CONFIG SET", "HTTL", "EXEC"] {
         let words = format!("refused {command} 1 time ");
         node.wait_for(&words);
         assert!(
@@ -63,12 +54,11 @@ fn each_kind_of_refusal_reaches_the_log_the_metrics_and_the_status() {
             &get(&http_of(&node), "/metrics").body,
             "thrifty_redis_refused_commands_total"
         ),
-        106.0
+        104.0
     );
     let info = client.call("INFO errorstats");
     for line in [
         "errorstat_ERR:count=111",
-        "errorstat_CROSSSLOT:count=2",
         "refused_unsupported_fcall:count=100",
     ] {
         assert!(info.lines().any(|other| other == line), "{info}");

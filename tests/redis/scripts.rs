@@ -59,11 +59,9 @@ fn a_script_that_unexpectedly_uses_another_key_overwrites_no_later_write() {
     let mut client = connect(&node);
     let set = |arguments: &str| eval("return redis.call('set', ARGV[1], ARGV[2])", arguments);
     client.call(&set("1 a a first"));
-    for first_reply in ["-UNAVAILABLE", "+OK"] {
-        let replies = client.pipeline(&[set("1 a b earlier"), set("1 b b later")]);
-        assert!(replies[0].starts_with(first_reply), "{replies:?}");
-        assert_eq!(client.call("GET b"), "\"later");
-    }
+    let replies = client.pipeline(&[set("1 a b earlier"), set("1 b b later")]);
+    assert_eq!(replies, ["+OK"; 2]);
+    assert_eq!(client.call("GET b"), "\"later");
 }
 
 #[test]

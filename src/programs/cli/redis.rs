@@ -15,7 +15,7 @@ use crate::auth::Users;
 use crate::base::error::Error;
 use crate::base::location::Location;
 use crate::node::endpoint::BindOptions;
-use crate::redis::{Password, Pipelines, RedisServer, Settings, Transactions, port_limits};
+use crate::redis::{Password, RedisServer, Settings, port_limits};
 use crate::rpc::tls::identity::ClientCertificates;
 
 /// The variables that hold passwords. They are not options, because every user can see a command line.
@@ -90,30 +90,29 @@ pub(crate) struct RedisOptions {
     #[arg(long, requires = "redis")]
     redis_unprotected: bool,
 
-    /// Scope of MULTI
+    /// Has no effect
     ///
-    /// Many caches use MULTI only to send their writes together, and are faster with per-key. Use the same value on all
-    /// nodes.
+    /// Transactions are always atomic. The option is accepted so that existing command lines keep working.
     #[arg(
-        long,
+        long = "redis-transactions",
         value_name = "MODE",
-        default_value = "atomic",
-        requires = "redis"
+        value_parser = ["atomic", "per-key", "single-key"],
+        requires = "redis",
+        hide_short_help = true
     )]
-    redis_transactions: Transactions,
+    _redis_transactions: Option<String>,
 
-    /// Pipeline order
+    /// Has no effect
     ///
-    /// The kinds of command are reads, writes, deletions, additions to a collection other than a hash, and each script.
-    /// The commands of one key always keep their order. Use `ordered` if a write must not overtake an earlier write of
-    /// another key.
+    /// Pipelines always keep their order. The option is accepted so that existing command lines keep working.
     #[arg(
-        long,
+        long = "redis-pipelines",
         value_name = "MODE",
-        default_value = "by-kind",
-        requires = "redis"
+        value_parser = ["ordered", "by-kind"],
+        requires = "redis",
+        hide_short_help = true
     )]
-    redis_pipelines: Pipelines,
+    _redis_pipelines: Option<String>,
 }
 
 fn master_name(text: &str) -> Result<String, &'static str> {
@@ -153,8 +152,6 @@ impl RedisOptions {
         );
         let settings = Settings {
             password,
-            transactions: self.redis_transactions,
-            pipelines: self.redis_pipelines,
             sentinel_name: self.redis_sentinel.clone(),
             sentinel_port: self.redis_sentinel_port,
             sentinel_password: read_password(

@@ -37,8 +37,7 @@ pub(crate) enum Operation {
     Deletion(Arc<dyn Change>),
     /// May create a collection, or add about this many bytes to it.
     Addition(Kind, usize, Arc<dyn Edit>),
-    /// Takes items out of a collection, or delivers the entries of a stream. It is ordered as a deletion, because it
-    /// may release a semaphore.
+    /// Takes items out of a collection, or delivers the entries of a stream.
     Removal(Kind, Arc<dyn Edit>),
     /// Uses other keys too, so only a `Workspace` can apply it.
     Across(Arc<Procedure>),
@@ -120,13 +119,6 @@ impl OnExpiry {
     }
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Effect {
-    Read,
-    Write,
-    Deletion,
-}
-
 impl Operation {
     pub fn read(read: impl Fn(&KeyState) -> Outcome + Send + Sync + 'static) -> Parsed {
         Operation::metered_read(move |state, _| read(state))
@@ -161,23 +153,11 @@ impl Operation {
         Ok(Operation::Deletion(Arc::new(change)))
     }
 
-    pub fn effect(&self) -> Effect {
-        match self {
-            Self::Get | Self::GetOrNil | Self::Version | Self::Read(_) | Self::Query(..) => {
-                Effect::Read
-            }
-            Self::Delete | Self::Deletion(_) | Self::Removal(..) => Effect::Deletion,
-            Self::Put(_)
-            | Self::Increment(_)
-            | Self::Touch(_)
-            | Self::Update(..)
-            | Self::Addition(..)
-            | Self::Across(_) => Effect::Write,
-        }
-    }
-
     pub fn only_reads(&self) -> bool {
-        self.effect() == Effect::Read
+        matches!(
+            self,
+            Self::Get | Self::GetOrNil | Self::Version | Self::Read(_) | Self::Query(..)
+        )
     }
 
     pub fn edits_collection(&self) -> bool {

@@ -206,9 +206,9 @@ impl EventLoop {
                         Err(call) => Message::Unanswered(served, Need::Store(call)),
                     });
                 }),
-                Need::Update(of_connection) => {
+                Need::Update(job) => {
                     updating.push((served, mailbox));
-                    jobs.push(of_connection);
+                    jobs.push(job);
                 }
                 Need::Memory | Need::Login => self.end_slice(served),
                 Need::Worker => self.hand_to_worker(Work::Meet(served, need)),
@@ -218,8 +218,11 @@ impl EventLoop {
         if !jobs.is_empty() {
             for ((served, mailbox), progress) in updating.into_iter().zip(self.updater.submit(jobs))
             {
-                progress.then(move |progress| {
-                    mailbox.post(Message::Answered(served, Answer::Updated(progress)))
+                progress.then(move |mut progress| {
+                    mailbox.post(Message::Answered(
+                        served,
+                        Answer::Updated(progress.swap_remove(0)),
+                    ))
                 });
             }
         }

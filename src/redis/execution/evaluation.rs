@@ -8,10 +8,9 @@ use super::memory::{INCLUDED, JobMemory};
 use super::operator::{Allowance, Operator};
 use super::script_host::{Receivers, ScriptHost, Trace};
 use super::task::{Interrupt, KeyTask, Scope, Task};
-use super::workspace::{Reach, Workspace};
+use super::workspace::Workspace;
 use crate::diststore::BusTopic;
 use crate::node::redis_errors::Refusal;
-use crate::protocol::placement::KeyBytes;
 use crate::redis::commands::operation::Operation;
 use crate::redis::pubsub::broadcast;
 use crate::redis::scripts::interpreters::{BRIEF_RUN, LONG_RUN};
@@ -78,24 +77,9 @@ impl<'a> Evaluation<'a> {
             effort,
             receivers: Receivers::new(),
             script_time: Duration::ZERO,
-            may_publish: false,
+            may_publish: true,
             failure: None,
         }
-    }
-
-    /// Says whether the task with the first key `key`, which comes next, is [in line](super::task::Job::in_line), and
-    /// what has [overtaken](super::task::Job::overtaken) it.
-    pub fn set_in_line(
-        &mut self,
-        key: &KeyBytes,
-        is_in_line: bool,
-        overtaken: Option<&[KeyBytes]>,
-    ) {
-        self.may_publish = is_in_line;
-        self.workspace.reach = match overtaken {
-            Some(keys) if is_in_line => Reach::AllBut(keys.into()),
-            _ => Reach::Only(key.clone()),
-        };
     }
 
     /// Applies a task, and gives its scripts a brief run.
@@ -208,8 +192,8 @@ impl<'a> Evaluation<'a> {
                 };
                 Operator::new(self.service, &mut self.workspace, allowance).run(key, operation)
             }
-            Task::Script(invocation) => self.run_script(key, invocation, run),
-            Task::Publish(_) if !self.may_publish => Err(Interrupt::TooEarly),
+            Task::Script(invocation) => self.run_script(invocation, run),
+            Task::Publish(_) if !self.may_publish => Err(Interrupt::OtherPublisher),
             Task::Publish(_) if self.effort == Effort::Brief => Err(Interrupt::Slow),
             Task::Publish(_) => Ok(Reply::Nil),
             Task::Transaction(tasks, scope) => {
@@ -220,7 +204,6 @@ impl<'a> Evaluation<'a> {
                         return Ok(Reply::NilArray);
                     }
                 }
-                self.may_publish |= matches!(scope, Scope::Part);
                 self.workspace.save();
                 let mut reply_bytes = 0;
                 let result = self.transact(tasks, scope, run, &mut reply_bytes);
@@ -268,7 +251,6 @@ impl<'a> Evaluation<'a> {
     /// Runs a script after a savepoint, which the caller must end. Returns its result and what else it has done.
     fn try_script(
         &mut self,
-        key: &[u8],
         invocation: &Invocation,
         Run { memory, limits, .. }: &mut Run<'_>,
     ) -> (Result<Reply, Stopped>, Trace) {
@@ -287,7 +269,7 @@ impl<'a> Evaluation<'a> {
         self.workspace.save();
         let mut host = ScriptHost::new(
             self.service,
-            (key, invocation),
+            invocation,
             &mut self.workspace,
             allowance,
             receivers,
@@ -355,14 +337,13 @@ impl<'a> Evaluation<'a> {
 
     fn run_script(
         &mut self,
-        key: &[u8],
         invocation: &Invocation,
         run: &mut Run<'_>,
     ) -> Result<Reply, Interrupt> {
         *invocation.effects.lock() = Effects::default();
-        let (cached, limits) = (&invocation.cached, run.limits);
+        let limits = run.limits;
         let computed_bytes = self.workspace.tally.computed_bytes;
-        let (mut result, mut trace) = self.try_script(key, invocation, run);
+        let (mut result, mut trace) = self.try_script(invocation, run);
         for _ in 0..MAX_RECOUNTS {
             if result.is_err()
                 || !self
@@ -373,7 +354,7 @@ impl<'a> Evaluation<'a> {
             }
             self.workspace.undo();
             run.limits = limits;
-            (result, trace) = self.try_script(key, invocation, run);
+            (result, trace) = self.try_script(invocation, run);
         }
         // As in Redis, a script that ends with an error keeps what it has done until then.
         self.workspace.keep_if(result.is_ok());
@@ -382,7 +363,6 @@ impl<'a> Evaluation<'a> {
         self.report_refusals(invocation, &trace.refused, has_failed);
         match (result, trace.interrupt) {
             (Ok(reply), _) => {
-                cached.has_run.store(true, Relaxed);
                 // The script's intermediate values have been freed, but its reply and its messages remain.
                 self.workspace.tally.computed_bytes =
                     computed_bytes + reply.stored_bytes() + trace.effects.bytes;

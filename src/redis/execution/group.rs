@@ -235,11 +235,7 @@ impl Group {
         if let Some(key) = publisher
             && workspace.tally.has_writer
         {
-            match Announcement::open(
-                &service.store,
-                Some(&key),
-                &self.outbox(&mut progress).messages,
-            ) {
+            match Announcement::open(&service.store, &key, &self.outbox(&mut progress).messages) {
                 Ok(opened) => announcement = Some(opened),
                 Err(error) => {
                     self.fail(&error);
@@ -412,13 +408,12 @@ impl Group {
             if !is_first && (is_full || (may_pause && evaluation.script_time > ROUND_TIME)) {
                 break;
             }
-            evaluation.set_in_line(key, replies.len() < job.in_line, job.overtaken.as_deref());
             // An announcement puts the messages of only one key in order. A task on several keys is promised no order.
             let has_other_publisher = round
                 .publisher
                 .as_ref()
                 .is_some_and(|other| other != key && !own.names_other_keys(key));
-            evaluation.may_publish &= !has_other_publisher;
+            evaluation.may_publish = !has_other_publisher;
             // A long run comes first in its round, so that a runaway script holds up no task that is complete.
             let result = if is_first {
                 evaluation.apply_patiently(task, &job.memory)
@@ -427,7 +422,6 @@ impl Group {
             };
             match result {
                 Ok(reply) => replies.push(reply),
-                Err(Interrupt::TooEarly) if has_other_publisher => break,
                 // Each attempt reads the values again, so the task asks for all of them and their replies at once.
                 Err(Interrupt::NeedsMemory(Shortfall(mut needed))) => {
                     let values = evaluation.workspace.length_of_values(task);

@@ -5,13 +5,11 @@
 //! that amount and tries again, so a wait for memory holds up neither a thread nor a key.
 
 use std::cell::Cell;
-use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
-use std::task::{Poll, ready};
+use std::task::Poll;
 
 use crate::base::budget::{Reservation, Shortage, UNIT, Use};
-use crate::redis::wire::reply::MAX_WORKING_BYTES;
 use crate::sys::Mutex;
 
 /// The memory that was reserved for a command includes this many bytes for its value.
@@ -33,16 +31,12 @@ pub(super) fn max_ahead(claim: usize) -> usize {
 /// The memory of one batch. It knows the batch's tasks by their positions.
 pub(super) struct BatchMemory {
     pub step: Arc<StepMemory>,
-    /// The tasks of the first command whose reply has not been handed out.
-    pub next_command: Range<usize>,
     /// The bytes that each reply keeps, up to the last reply that keeps any.
     replies: Vec<usize>,
     /// The bytes of the replies that have not been handed out.
     reply_bytes: usize,
-    /// What the unanswered tasks have lacked.
-    shortfalls: BTreeMap<usize, (usize, Use)>,
-    /// The most tasks that ask for memory together.
-    max_askers: usize,
+    /// What the next task has lacked.
+    shortfall: Option<(usize, Use)>,
     /// The most memory that the connection may have without a loan.
     claim: usize,
 }
@@ -57,16 +51,14 @@ impl BatchMemory {
                 taken: 0,
                 ceiling: 0,
             }))),
-            next_command: 0..0,
             replies: Vec::new(),
             reply_bytes: 0,
-            shortfalls: BTreeMap::new(),
-            max_askers: usize::MAX,
+            shortfall: None,
         }
     }
 
     pub fn add_reply(&mut self, task: usize, bytes: usize) {
-        self.shortfalls.remove(&task);
+        self.shortfall = None;
         if bytes > INCLUDED {
             self.replies.resize(self.replies.len().max(task + 1), 0);
             self.replies[task] = bytes;
@@ -74,8 +66,8 @@ impl BatchMemory {
         }
     }
 
-    pub fn forget_shortfall(&mut self, task: usize) {
-        self.shortfalls.remove(&task);
+    pub fn forget_shortfall(&mut self) {
+        self.shortfall = None;
     }
 
     pub fn remove_replies(&mut self, tasks: &Range<usize>) {
@@ -87,10 +79,6 @@ impl BatchMemory {
         self.reply_bytes > max_ahead(self.claim) / 2
     }
 
-    pub fn is_next_reply_too_large(&self) -> bool {
-        self.bytes_of(&self.next_command) > MAX_WORKING_BYTES
-    }
-
     /// Begins a step. It may take what has been reserved for it, and some more if there is room at once.
     pub fn begin_step(&self) {
         let mut usage = self.step.0.lock();
@@ -98,7 +86,8 @@ impl BatchMemory {
         usage.ceiling = usage
             .reservation
             .bytes()
-            .max(self.reply_bytes + self.spare());
+            .max(self.reply_bytes)
+            .max(max_ahead(self.claim));
     }
 
     /// Gives back all memory that the replies do not keep.
@@ -106,8 +95,8 @@ impl BatchMemory {
         self.step.0.lock().reservation.set(self.reply_bytes);
     }
 
-    pub fn add_shortfall(&mut self, task: usize, Shortfall(bytes): Shortfall, purpose: Use) {
-        let (wanted, _) = self.shortfalls.entry(task).or_insert((0, purpose));
+    pub fn add_shortfall(&mut self, Shortfall(bytes): Shortfall, purpose: Use) {
+        let (wanted, _) = self.shortfall.get_or_insert((0, purpose));
         if bytes > *wanted {
             // A task that keeps growing would otherwise start again for every few bytes. So would the tasks of a job,
             // each of which makes the value a little longer.
@@ -118,46 +107,20 @@ impl BatchMemory {
         }
     }
 
-    /// Waits for the memory that the first of these tasks have lacked, and returns how many have got it.
-    pub fn poll(
-        &mut self,
-        tasks: impl Iterator<Item = usize> + Clone,
-    ) -> Poll<Result<usize, Shortage>> {
-        let (mut count, mut bytes, mut purpose, spare) = (0, 0, Use::Step, self.spare());
-        for task in tasks.clone().take(self.max_askers) {
-            let (wanted, wanted_for) = self.shortfalls[&task];
-            if count > 0 && bytes + wanted > spare {
-                break;
-            }
-            (count, bytes) = (count + 1, bytes + wanted);
-            if wanted_for == Use::Buffer {
-                purpose = Use::Buffer;
-            }
-        }
-        let total = self.reply_bytes + bytes;
-        let covered = self.step.0.lock().reservation.poll_cover(total, purpose);
-        // Only the first task is worth a wait or a failure.
-        if count > 1 && covered != Poll::Ready(Ok(())) {
-            self.max_askers = count / 2;
-            return self.poll(tasks);
-        }
+    /// Waits for the memory that the next task has lacked.
+    pub fn poll(&self) -> Poll<Result<(), Shortage>> {
+        let (bytes, purpose) = self.shortfall.expect("a task has lacked memory");
+        let (total, reservation) = (
+            self.reply_bytes + bytes,
+            &mut self.step.0.lock().reservation,
+        );
+        let covered = reservation.poll_cover(total, purpose);
         // A small command never waits. Its own pipeline may have taken the last of the memory.
-        if self.bytes_of(&self.next_command) + bytes < UNIT {
-            self.step.0.lock().reservation.set(total);
-        } else {
-            ready!(covered)?;
+        if bytes < UNIT {
+            reservation.set(total);
+            return Poll::Ready(Ok(()));
         }
-        self.max_askers = usize::MAX;
-        Poll::Ready(Ok(count))
-    }
-
-    /// Returns the memory that a step may take without waiting for it.
-    fn spare(&self) -> usize {
-        let next = self.bytes_of(&self.next_command);
-        if next > MAX_WORKING_BYTES {
-            return 0;
-        }
-        max_ahead(self.claim).saturating_sub(self.reply_bytes - next)
+        covered
     }
 
     /// Returns the bytes of these replies, which are the next to be handed out.
@@ -273,8 +236,8 @@ mod tests {
         let budget = Budget::new(16 << 20);
         budget.lend(40 << 20);
         let mut memory = BatchMemory::new(budget.open(Duration::ZERO));
-        memory.add_shortfall(0, Shortfall(20 << 20), Use::Step);
-        assert_eq!(memory.poll(0..1), Poll::Ready(Ok(1)));
+        memory.add_shortfall(Shortfall(20 << 20), Use::Step);
+        assert_eq!(memory.poll(), Poll::Ready(Ok(())));
         memory.begin_step();
         assert!(memory.step.take(21 << 20, Use::Step).is_ok());
     }

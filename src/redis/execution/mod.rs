@@ -9,7 +9,6 @@
 //! | `pipeline`, `transaction` | Collect consecutive commands, and the commands between `MULTI` and `EXEC`. |
 //! | `batch`, `exec` | Run a connection's tasks in order, and turn a transaction into a task. |
 //! | `updater` | Runs the tasks of all connections that must read a key before they write it. |
-//! | `lanes` | Divides a batch's tasks by their keys. |
 //! | `order`, `contention` | Decide which tasks may run together, and when to take turns with other nodes. |
 //! | `arrivals`, `group` | Combine the tasks that wait for the same keys into one round. |
 //! | `evaluation`, `outbox` | Apply a task, and send its messages after its writes. |
@@ -25,7 +24,6 @@ pub(super) mod contention;
 pub(super) mod evaluation;
 pub(super) mod exec;
 pub(super) mod group;
-pub(super) mod lanes;
 pub(super) mod memory;
 pub(super) mod need;
 pub(super) mod operator;

@@ -28,7 +28,7 @@ pub(crate) const SLICE_BYTES: usize = 128 * 1024;
 /// What a connection needs before it can continue.
 pub(crate) enum Need {
     Store(StoreCall),
-    Update(Vec<Job>),
+    Update(Job),
     Worker,
     /// Memory that others are using. The connection is woken once it has the memory.
     Memory,
@@ -52,8 +52,8 @@ pub(crate) enum StoreCall {
 pub(crate) enum Answer {
     Read(Result<Vec<Found>, StoreError>),
     Written(Vec<Result<Executed, StoreError>>),
-    /// A job has no progress if its group has panicked.
-    Updated(Vec<Option<Progress>>),
+    /// The job has no progress if its group has panicked.
+    Updated(Option<Progress>),
     Published(Result<Answers, StoreError>),
 }
 

@@ -2,7 +2,7 @@
 
 use super::memory::JobMemory;
 use super::task::Interrupt;
-use super::workspace::{Reach, Workspace};
+use super::workspace::Workspace;
 use crate::protocol::databases::Database;
 use crate::protocol::placement::KeyBytes;
 use crate::redis::commands::key_state::KeyState;
@@ -217,9 +217,6 @@ impl Keys for Operator<'_, '_> {
     }
 
     fn survey(&mut self, database: Database, run: &dyn Fn(&mut Survey<'_>) -> Outcome) -> Outcome {
-        if matches!(self.workspace.reach, Reach::Only(_)) {
-            return self.pass_on(Err(Interrupt::TooEarly));
-        }
         if self.allowance.effort == Effort::Brief {
             return self.pass_on(Err(Interrupt::Slow));
         }

@@ -25,7 +25,7 @@ impl<'a> Outbox<'a> {
     pub fn add(&mut self, task: &'a Task, reply: &'a mut Reply) {
         let first = self.messages.len();
         match task {
-            Task::Plain(_) | Task::Transaction(_, Scope::Part | Scope::Command) => return,
+            Task::Plain(_) | Task::Transaction(_, Scope::Command) => return,
             Task::Transaction(tasks, _) => {
                 if let Reply::Array(replies) = reply {
                     for ((_, task), reply) in tasks.iter().zip(replies) {

@@ -13,7 +13,6 @@ use crate::auth::Principal;
 use crate::node::redis_errors::Refusal;
 use crate::protocol::databases::Database;
 use crate::redis::commands::definition::{Caller, Command, Context, Handler};
-use crate::redis::commands::operation::Operation;
 use crate::redis::commands::pubsub::{self, MESSAGE_OVERHEAD};
 use crate::redis::commands::table;
 use crate::redis::pubsub::names::Kind;
@@ -62,8 +61,6 @@ pub(super) struct Trace {
 pub(super) struct ScriptHost<'w, 'a> {
     pub trace: Trace,
     service: &'w Service,
-    /// The stored key that the script is expected to use.
-    key: &'w [u8],
     invocation: &'w Invocation,
     workspace: &'w mut Workspace<'a>,
     allowance: Allowance<'w>,
@@ -71,7 +68,7 @@ pub(super) struct ScriptHost<'w, 'a> {
     /// What `TIME` returns during this run. It is not the time of the round, because sliding windows use it as a
     /// member that must be unique.
     micros: Option<i64>,
-    /// None if the script may not publish yet.
+    /// None if the script may not publish in this round.
     receivers: Option<&'w Receivers>,
     /// How long the last command has waited for other nodes.
     waited: Duration,
@@ -131,7 +128,7 @@ impl Host for ScriptHost<'_, '_> {
 impl<'w, 'a> ScriptHost<'w, 'a> {
     pub fn new(
         service: &'w Service,
-        (key, invocation): (&'w [u8], &'w Invocation),
+        invocation: &'w Invocation,
         workspace: &'w mut Workspace<'a>,
         allowance: Allowance<'w>,
         receivers: Option<&'w Receivers>,
@@ -139,7 +136,6 @@ impl<'w, 'a> ScriptHost<'w, 'a> {
         ScriptHost {
             trace: Trace::default(),
             service,
-            key,
             invocation,
             workspace,
             allowance,
@@ -219,12 +215,6 @@ impl<'w, 'a> ScriptHost<'w, 'a> {
             self.workspace.now,
             |key, operation| operations.push((key, operation)),
         )?;
-        let has_strayed = operations.iter().any(|(key, operation)| {
-            **key != *self.key || matches!(operation, Operation::Across(_))
-        });
-        if has_strayed {
-            self.invocation.cached.has_strayed.store(true, Relaxed);
-        }
         if count > 1 {
             self.workspace
                 .expect(operations.iter().map(|(key, _)| key.clone()));
@@ -240,7 +230,7 @@ impl<'w, 'a> ScriptHost<'w, 'a> {
     /// Holds a message back, and returns the number of receivers of its channel, or 0 if that is not known yet.
     fn publish(&mut self, kind: Kind, arguments: &[&[u8]]) -> Result<Reply, Failure> {
         self.invocation.cached.has_published.store(true, Relaxed);
-        let receivers = self.receivers.ok_or(Interrupt::TooEarly)?;
+        let receivers = self.receivers.ok_or(Interrupt::OtherPublisher)?;
         self.require_worker()?;
         let message = pubsub::publication(self.service, kind, arguments)?;
         self.trace.effects.bytes += message.name.len() + message.body.len() + MESSAGE_OVERHEAD;

@@ -5,7 +5,6 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use super::memory::{JobMemory, Shortfall};
 use crate::diststore::BusMessage;
-use crate::node::redis_errors::Refusal;
 use crate::protocol::placement::KeyBytes;
 use crate::redis::commands::operation::Operation;
 use crate::redis::scripts::invocation::{Invocation, NO_KEY};
@@ -25,8 +24,6 @@ pub(crate) enum Task {
 pub(crate) enum Scope {
     /// A whole transaction. It runs only if the watched keys still have these versions.
     Whole(Arc<[(KeyBytes, i64)]>),
-    /// One key's part of a `per-key` transaction. Its messages wait for the other parts.
-    Part,
     /// The operations of one command, such as `MSET`. If one of them fails, so do all.
     Command,
 }
@@ -56,21 +53,6 @@ impl Task {
     /// Returns true if the task is a script that has published in any of its calls.
     pub fn has_published(&self) -> bool {
         matches!(self, Task::Script(invocation) if invocation.cached.has_published.load(Relaxed))
-    }
-
-    /// Returns true unless the task can be expected to use only its first key, which is `key`.
-    pub fn may_use_other_keys(&self, key: &[u8]) -> bool {
-        match self {
-            Task::Plain(operation) => matches!(operation, Operation::Across(_)),
-            Task::Publish(_) => false,
-            Task::Script(invocation) => {
-                !invocation.other_keys.is_empty() || !invocation.cached.is_predictable()
-            }
-            Task::Transaction(tasks, _) => {
-                self.names_other_keys(key)
-                    || tasks.iter().any(|(own, task)| task.may_use_other_keys(own))
-            }
-        }
     }
 
     pub fn names_other_keys(&self, key: &[u8]) -> bool {
@@ -112,21 +94,11 @@ pub(crate) struct Job {
     pub tasks: Vec<KeyTask>,
     /// The keys that the tasks name in addition to the key of the first task.
     pub other_keys: Vec<KeyBytes>,
-    /// How many of the first tasks have no earlier task of the connection still to run. Only those may publish.
-    pub in_line: usize,
-    /// The keys of the connection's later tasks that have already run, or None while such tasks may be running. Only if
-    /// they are known may a task that is in line use more than its first key.
-    pub overtaken: Option<Vec<KeyBytes>>,
     pub memory: JobMemory,
 }
 
 impl Job {
-    pub fn new(
-        tasks: Vec<KeyTask>,
-        in_line: usize,
-        overtaken: Option<Vec<KeyBytes>>,
-        memory: JobMemory,
-    ) -> Job {
+    pub fn new(tasks: Vec<KeyTask>, memory: JobMemory) -> Job {
         let (first, mut other_keys) = (&tasks[0].0, Vec::new());
         for (key, task) in &tasks {
             task.visit_keys(key, &mut |key| {
@@ -138,8 +110,6 @@ impl Job {
         Job {
             tasks,
             other_keys,
-            in_line,
-            overtaken,
             memory,
         }
     }
@@ -157,12 +127,6 @@ impl Job {
     }
 }
 
-/// A script that has done this once never runs beside other tasks again.
-const OUT_OF_ORDER: Reply = Reply::refusal(
-    Refusal::SeveralKeys,
-    "UNAVAILABLE the script was not run, because it uses a key outside KEYS that this pipeline uses later",
-);
-
 /// Why a task has no reply yet. It has left the keys as they were.
 pub(crate) enum Interrupt {
     /// It needs a worker or a further attempt.
@@ -172,10 +136,8 @@ pub(crate) enum Interrupt {
     /// It needs a round on several keys.
     OtherKey,
     NeedsMemory(Shortfall),
-    /// It must wait for the earlier tasks of its connection.
-    TooEarly,
-    /// It wants a key that it has not named, and that a later task of its connection has already used.
-    TooLate,
+    /// It publishes, and its round already has the messages of another key.
+    OtherPublisher,
     /// The cluster is unavailable.
     Failed(Reply),
 }
@@ -184,12 +146,9 @@ impl Interrupt {
     /// Returns the progress of a job whose first task was interrupted, or None if the task just needs another round.
     pub fn progress(self) -> Option<Progress> {
         match self {
-            Interrupt::Slow | Interrupt::OtherKey => None,
+            Interrupt::Slow | Interrupt::OtherKey | Interrupt::OtherPublisher => None,
             Interrupt::Moved(key) => Some(Progress::Moved(key)),
             Interrupt::NeedsMemory(shortfall) => Some(Progress::NeedsMemory(shortfall)),
-            Interrupt::TooEarly => Some(Progress::TooEarly),
-            // Mutation: `OUT_OF_ORDER` → `Reply::error("TRYAGAIN later")` fails `resends_a_pipeline`.
-            Interrupt::TooLate => Some(Progress::Answered(vec![OUT_OF_ORDER])),
             Interrupt::Failed(error) => Some(Progress::Failed(1, error)),
         }
     }
@@ -209,8 +168,6 @@ pub(crate) enum Progress {
     Failed(usize, Reply),
     /// Its first task has named no key, and wants this one.
     Moved(KeyBytes),
-    /// Its first task must wait for the earlier tasks of its connection.
-    TooEarly,
     /// Its first task lacks memory.
     NeedsMemory(Shortfall),
     /// The store has refused to write its tasks together, but may accept them one by one.

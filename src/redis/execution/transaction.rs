@@ -1,7 +1,4 @@
 //! `Transaction`: the watched keys and the queued commands of a connection.
-//!
-//! By default a transaction may touch any keys. The other values of `--redis-transactions` confine it to one key,
-//! always or if it uses `WATCH`.
 
 use std::collections::BTreeMap;
 
@@ -13,28 +10,10 @@ use crate::protocol::databases::Database;
 use crate::protocol::placement::KeyBytes;
 use crate::redis::commands::definition::{Command, Handler};
 use crate::redis::state::client::Client;
-use crate::redis::state::service::Transactions;
 use crate::redis::wire::arguments::stored_key;
 use crate::redis::wire::output::BUFFER;
 use crate::redis::wire::reply::{OK, Outcome, Reply};
 use crate::redis::workers::Effort;
-
-const SEVERAL_KEYS: Reply = Reply::refusal(
-    Refusal::Transaction,
-    "CROSSSLOT a transaction can touch only one key with --redis-transactions single-key; start the nodes without \
-     that option, or send the commands without MULTI, as pipeline(transaction=False) does in redis-py",
-);
-const UNWATCHED_KEY: Reply = Reply::refusal(
-    Refusal::SeveralKeys,
-    "CROSSSLOT a transaction with WATCH can watch and touch only one key with this value of --redis-transactions; \
-     start the nodes without that option, or send the other commands without MULTI, as pipeline(transaction=False) \
-     does in redis-py",
-);
-const ALL_KEYS: Reply = Reply::refusal(
-    Refusal::SeveralKeys,
-    "CROSSSLOT a transaction cannot include a command on all keys with this value of --redis-transactions; start \
-     the nodes without that option, or send it without MULTI, as pipeline(transaction=False) does in redis-py",
-);
 
 const NOT_QUEUED: &str = "EXECABORT Transaction discarded because of previous errors.";
 const STALLED: &str = "EXECABORT Transaction discarded because it was idle while other clients waited for its memory.";
@@ -45,8 +24,6 @@ const OVERHEAD: usize = 64;
 /// The state of a connection's transaction. The default is the state without one.
 #[derive(Default)]
 pub(crate) struct Transaction {
-    /// The stored key of a transaction that is confined to one key.
-    key: Option<KeyBytes>,
     /// The version that each stored key had when it was watched.
     watched: BTreeMap<KeyBytes, i64>,
     watched_bytes: usize,
@@ -149,9 +126,6 @@ impl Transaction {
         names: &[&[u8]],
         max_bytes: usize,
     ) -> Result<Vec<KeyBytes>, Reply> {
-        if client.service.settings.transactions != Transactions::Atomic {
-            self.key = self.only_key(client.database, names, UNWATCHED_KEY)?;
-        }
         let keys = names.iter().map(|name| stored_key(client.database, name));
         let mut keys: Vec<KeyBytes> = keys.collect::<Result<_, _>>()?;
         keys.retain(|key| !self.watched.contains_key(key));
@@ -190,9 +164,7 @@ impl Transaction {
         max_bytes: usize,
     ) -> Outcome {
         let (service, database) = (&client.service, self.database);
-        let mode = service.settings.transactions;
         let is_slow = match command.handler {
-            Handler::AllKeys(..) if mode != Transactions::Atomic => return Err(ALL_KEYS),
             // A queued `AUTH` could hand the subscription to a user who lacks the right to it.
             _ if command.name == "monitor" => {
                 return Err(Reply::error(
@@ -203,11 +175,6 @@ impl Transaction {
             Handler::Script(eval) => eval.may_publish(service, arguments),
             _ => command.is_slow(),
         };
-        if mode != Transactions::Atomic && !self.watched.is_empty() {
-            self.only_key(database, &command.keys(arguments), UNWATCHED_KEY)?;
-        } else if mode == Transactions::SingleKey {
-            self.key = self.only_key(database, &command.keys(arguments), SEVERAL_KEYS)?;
-        }
         if let Handler::Select(select) = command.handler {
             self.database = match select(service, arguments) {
                 Err(error) if error.aborts_request() => return Err(error),
@@ -236,12 +203,12 @@ impl Transaction {
         Ok(Reply::status("QUEUED"))
     }
 
-    /// Begins `EXEC`, and returns the transaction's tasks.
+    /// Begins `EXEC`, and returns the transaction's task, if it has one.
     pub fn begin_exec(
         self,
         client: &Client,
         effort: Effort,
-    ) -> Result<(Exec, Vec<KeyTask>), Reply> {
+    ) -> Result<(Exec, Option<KeyTask>), Reply> {
         let queue = match self.stage {
             Stage::Open(queue) => queue,
             Stage::Failed(error) => return Err(Reply::error(error)),
@@ -258,23 +225,5 @@ impl Transaction {
             self.watched.into_iter().collect(),
             effort,
         )
-    }
-
-    /// Returns the transaction's stored key once it includes `keys`. Fails with `refusal` if there would be several.
-    fn only_key(
-        &self,
-        database: Database,
-        keys: &[&[u8]],
-        refusal: Reply,
-    ) -> Result<Option<KeyBytes>, Reply> {
-        let mut only = self.key.clone();
-        for key in keys {
-            let key = stored_key(database, key)?;
-            if only.as_ref().is_some_and(|only| *only != key) {
-                return Err(refusal);
-            }
-            only = Some(key);
-        }
-        Ok(only)
     }
 }

@@ -87,15 +87,12 @@ impl Updater {
             && self.queues.lock().arrivals.is_claimed(key)
     }
 
-    /// Starts the jobs of several connections, and returns a collector for each connection. Never blocks.
-    pub fn submit(self: &Arc<Self>, connections: Vec<Vec<Job>>) -> Vec<Collector<Progress>> {
+    /// Starts the jobs of several connections, and returns a collector for each job. Never blocks.
+    pub fn submit(self: &Arc<Self>, jobs: Vec<Job>) -> Vec<Collector<Progress>> {
         let (mut queues, mut collectors, mut groups) = (self.queues.lock(), Vec::new(), Vec::new());
-        for jobs in connections {
-            let collector = Collector::with_capacity(jobs.len());
-            groups.extend(
-                jobs.into_iter()
-                    .filter_map(|job| queues.arrivals.add(job, &collector)),
-            );
+        for job in jobs {
+            let collector = Collector::with_capacity(1);
+            groups.extend(queues.arrivals.add(job, &collector));
             collectors.push(collector);
         }
         drop(queues);
@@ -103,21 +100,14 @@ impl Updater {
         collectors
     }
 
-    /// Runs the jobs of one connection. A single job for an idle key runs on this thread, which saves two hand-overs.
-    pub fn run_jobs(self: &Arc<Self>, mut jobs: Vec<Job>) -> Vec<Option<Progress>> {
-        if jobs.len() != 1 {
-            return self.submit(vec![jobs]).swap_remove(0).wait();
-        }
+    /// Runs a job. If its keys are idle, it runs on this thread, which saves two hand-overs.
+    pub fn run_job(self: &Arc<Self>, job: Job) -> Option<Progress> {
         let collector = Collector::with_capacity(1);
-        let group = self
-            .queues
-            .lock()
-            .arrivals
-            .add(jobs.swap_remove(0), &collector);
+        let group = self.queues.lock().arrivals.add(job, &collector);
         if let Some(group) = group {
             self.run_round(group, Step::Begin, None);
         }
-        collector.wait()
+        collector.wait().swap_remove(0)
     }
 
     /// Passes groups to the updater's thread. A group whose round has ended begins the next if it has jobs left.

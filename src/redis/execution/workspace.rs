@@ -73,12 +73,6 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// The keys that the next task may use.
-pub(super) enum Reach {
-    Only(KeyBytes),
-    AllBut(Vec<KeyBytes>),
-}
-
 struct Slot {
     key: KeyBytes,
     state: KeyState,
@@ -126,7 +120,6 @@ pub(super) struct Workspace<'a> {
     pub tally: Tally,
     /// How long the tasks have waited for other nodes.
     pub waiting_time: Duration,
-    pub reach: Reach,
     /// The position of the key that was used last.
     last_used: Option<usize>,
     source: Source<'a>,
@@ -147,7 +140,6 @@ impl<'a> Workspace<'a> {
             now: store.date(),
             tally: Tally::default(),
             waiting_time: Duration::ZERO,
-            reach: Reach::AllBut(Vec::new()),
             last_used: None,
             source,
             slots: SmallVec::new(),
@@ -224,13 +216,6 @@ impl<'a> Workspace<'a> {
 
     /// Returns the position of a key's slot. It may read the key first.
     pub fn open(&mut self, key: &[u8]) -> Result<usize, Interrupt> {
-        match &self.reach {
-            Reach::Only(own) if **own != *key => return Err(Interrupt::TooEarly),
-            Reach::AllBut(keys) if keys.iter().any(|other| **other == *key) => {
-                return Err(Interrupt::TooLate);
-            }
-            _ => (),
-        }
         let position = match (self.position_of(key), &self.source) {
             (_, Source::Nowhere) => return Err(Interrupt::Moved(key.into())),
             (Some(position), _) => position,

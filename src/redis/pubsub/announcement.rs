@@ -42,23 +42,23 @@ pub(crate) struct Announcement {
 }
 
 impl Announcement {
-    /// Announces messages to all members. Without a key, they wait for no other messages. An empty list stands for any
-    /// channel. Blocks.
+    /// Announces to all members the messages that go with a write of `key`. Blocks.
     pub fn open(
         store: &StoreHandler,
-        key: Option<&[u8]>,
+        key: &[u8],
         messages: &[Arc<BusMessage>],
     ) -> Result<Announcement, Reply> {
         let mut name = [store.bus.generation(), random_bits() as i64]
             .map(i64::to_be_bytes)
             .concat();
-        name.extend(key.into_iter().flat_map(Md5::digest));
+        name.extend(Md5::digest(key).as_slice());
         let mut channels = Vec::new();
         let distinct = BTreeSet::from_iter(messages.iter().map(|message| &message.name));
         if !distinct
             .iter()
             .all(|channel| pack(channel, &mut channels, MAX_CHANNELS))
         {
+            // An empty list stands for any channel.
             channels.clear();
         }
         let mut announcement = Announcement {

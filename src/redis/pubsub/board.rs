@@ -14,9 +14,9 @@ pub(super) const MAX_CHANNELS: usize = 4096;
 /// The most open announcements. A further announcement counts as abandoned.
 const MAX_OPEN: usize = 16 * 1024;
 
-/// The bytes of a name that precede the digest of its key, and the bytes of the longest name.
+/// The bytes of a name that precede the digest of its key, and the bytes of the whole name.
 const ID: usize = 16;
-const MAX_NAME: usize = 32;
+const NAME: usize = 32;
 
 pub(crate) struct Board {
     hub: Arc<Hub>,
@@ -35,7 +35,7 @@ struct Open {
 /// Counts the announcements for the same key that precede the one at `position`.
 fn count_before(open: &[Open], position: usize) -> usize {
     let key = &open[position].name[ID..];
-    let has_same_key = |other: &&Open| !key.is_empty() && other.name[ID..] == *key;
+    let has_same_key = |other: &&Open| other.name[ID..] == *key;
     open[..position].iter().filter(has_same_key).count()
 }
 
@@ -50,10 +50,7 @@ impl Board {
     /// Adds an announcement, and [checks](Board::check) it.
     pub fn add(&self, name: &[u8], channels: &[u8]) -> usize {
         let mut open = self.open.lock();
-        if open.len() < MAX_OPEN
-            && (ID..=MAX_NAME).contains(&name.len())
-            && channels.len() <= MAX_CHANNELS
-        {
+        if open.len() < MAX_OPEN && name.len() == NAME && channels.len() <= MAX_CHANNELS {
             open.push(Open {
                 name: name.into(),
                 channels: channels.into(),

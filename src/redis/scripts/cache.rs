@@ -2,7 +2,7 @@
 
 use std::mem;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::AtomicBool;
 
 use super::lua::{Script, Sha, sha_of};
 use crate::redis::recent::Recent;
@@ -19,20 +19,10 @@ pub(crate) enum Origin {
     Eval,
 }
 
-/// A script, and what its runs have shown.
 pub(crate) struct Cached {
     pub script: Script,
-    pub has_run: AtomicBool,
-    /// True once it has touched a key that was not its first declared key.
-    pub has_strayed: AtomicBool,
+    /// True once one of its runs has published.
     pub has_published: AtomicBool,
-}
-
-impl Cached {
-    /// Returns true if the script can be expected to touch only its first declared key.
-    pub fn is_predictable(&self) -> bool {
-        self.has_run.load(Relaxed) && !self.has_strayed.load(Relaxed)
-    }
 }
 
 /// The lock is held only to add or find a script.
@@ -82,8 +72,6 @@ impl ScriptCache {
             Some(known) => known,
             None => Arc::new(Cached {
                 script: Script::new(source)?,
-                has_run: AtomicBool::new(false),
-                has_strayed: AtomicBool::new(false),
                 has_published: AtomicBool::new(false),
             }),
         };

@@ -32,31 +32,9 @@ use crate::sys::{Instant, random_bits};
 /// able to take memory from the Redis port.
 const SENTINEL_MEMORY: usize = 4 << 20;
 
-/// Which transactions the port accepts.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-pub(crate) enum Transactions {
-    /// Run a transaction on any keys as a whole, as Redis does
-    Atomic,
-    /// Refuse a transaction that touches more than one key
-    SingleKey,
-    /// Accept it unless it uses WATCH. It is atomic for each key, but not as a whole
-    PerKey,
-}
-
-/// Which commands of a connection may take effect out of order.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-pub(crate) enum Pipelines {
-    /// Run consecutive commands of one kind at the same time if their keys differ
-    ByKind,
-    /// Keep the order of all commands, as Redis does. A pipeline of writes then costs as much as a transaction
-    Ordered,
-}
-
 /// What the operator has chosen.
 pub(crate) struct Settings {
     pub password: Option<Password>,
-    pub transactions: Transactions,
-    pub pipelines: Pipelines,
     pub client_certificates: ClientCertificates,
     pub sentinel_name: Option<String>,
     pub sentinel_port: Option<u16>,

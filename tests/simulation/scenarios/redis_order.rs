@@ -18,14 +18,14 @@ const COUNT: &str = "redis.call('publish', 'c', redis.call('incr', KEYS[1]) - 1)
 #[test]
 fn the_release_of_a_lock_does_not_overtake_the_write_before_it() {
     simulate_seeds(2, |seed| {
-        let mode = ["by-kind", "ordered"][seed as usize % 2];
-        let options = format!("--replicas 1 --redis-transactions per-key --redis-pipelines {mode}");
-        let cluster = cluster_of(3, &options);
+        let cluster = cluster_of(3, seed, "--replicas 1");
         let (data, lock) = (key_at([2, 3]), key_at([3, 2]));
         let (write, release) = (format!("SET {data} new"), format!("DEL {lock}"));
         let script = |code: &str, key: &str| eval(code, &format!("1 {key}"));
         let by_script = script("redis.call('del', KEYS[1])", &lock);
-        let mut pipelines = vec![
+        let pipelines = [
+            format!("{write};SET {lock} free"),
+            format!("MULTI;{write};SET {lock} free;EXEC"),
             format!("{write};{release}"),
             format!("{write};DELIFEQ {lock} mine"),
             format!("{write};EXPIRE {lock} 0"),
@@ -38,14 +38,9 @@ fn the_release_of_a_lock_does_not_overtake_the_write_before_it() {
             format!("MULTI;{write};{release};EVAL return 0;EXEC"),
             format!("MULTI;EXPIRE {lock} 60;{write};{release};EXPIRE {data} 60;EXEC"),
         ];
-        if mode == "ordered" {
-            pipelines.push(format!("{write};SET {lock} free"));
-            pipelines.push(format!("MULTI;{write};SET {lock} free;EXEC"));
-        }
         cluster.spoil(&[1], &[2], Link::Delays(ms(60)));
         let [holder, next] = [1, 3].map(connect);
-        // A script runs alone the first time.
-        for pipeline in pipelines.iter().chain(&pipelines) {
+        for pipeline in pipelines {
             Resp::new(&next).call(&format!("MSET {data} old {lock} mine"));
             together(2, |number| {
                 if number == 0 {
@@ -62,9 +57,30 @@ fn the_release_of_a_lock_does_not_overtake_the_write_before_it() {
 }
 
 #[test]
+fn a_pipeline_that_reads_a_flag_and_then_its_data_finds_the_data_of_that_flag() {
+    simulate_seeds(2, |seed| {
+        let cluster = cluster_of(3, seed, "--replicas 1");
+        let (flag, data) = (key_at([2, 3]), key_at([3, 2]));
+        // If both reads began at once, the writes would fall between them.
+        cluster.spoil(&[1], &[2], Link::Delays(ms(200)));
+        let [reader, writer] = [1, 3].map(connect);
+        together(2, |number| {
+            if number == 0 {
+                let reads = [&flag, &data].map(|key| format!("GET {key}"));
+                return assert_eq!(Resp::new(&reader).pipeline(&reads), ["\"new"; 2]);
+            }
+            sleep(ms(50));
+            for key in [&data, &flag] {
+                assert_eq!(Resp::new(&writer).call(&format!("SET {key} new")), "+OK");
+            }
+        });
+    });
+}
+
+#[test]
 fn a_lock_is_not_released_after_a_write_whose_outcome_is_unknown() {
-    simulate(2, || {
-        let cluster = cluster_of(3, "--replicas 1 --redis-transactions per-key");
+    simulate_seeds(2, |seed| {
+        let cluster = cluster_of(3, seed, "--replicas 1");
         let (data, lock, stream) = (key_at([2, 3]), key_at([3, 2]), connect(1));
         let (mut redis, release) = (Resp::new(&stream), format!("DEL {lock}"));
         redis.call(&format!("MSET {data} old {lock} mine"));
@@ -72,7 +88,7 @@ fn a_lock_is_not_released_after_a_write_whose_outcome_is_unknown() {
         let reply = redis
             .pipeline(&["MULTI", &format!("INCR {data}"), &release, "EXEC"])
             .remove(3);
-        assert!(reply.ends_with("an earlier command has failed]"), "{reply}");
+        assert!(reply.starts_with("-UNAVAILABLE"), "{reply}");
         let replies = redis.pipeline(&[format!("INCR {data}"), format!("GET {lock}")]);
         assert!(
             replies[1].ends_with("an earlier command has failed"),
@@ -177,7 +193,7 @@ fn the_scripts_of_a_pipeline_publish_in_its_order() {
             key => eval(script, &format!("1 k{key} {number}")),
         });
         let calls = Vec::from_iter(calls);
-        // The calls of a script run one after another until the node has seen which keys it uses.
+        // The calls run together until the node has seen that the script publishes.
         for _ in 0..2 {
             Resp::new(&streams[0]).pipeline(&calls);
             assert_receives(&mut subscriber, 30);
@@ -187,8 +203,8 @@ fn the_scripts_of_a_pipeline_publish_in_its_order() {
 
 #[test]
 fn a_node_that_fails_between_a_write_and_its_message_costs_the_subscriber_its_connection() {
-    simulate_seeds(3, |seed| {
-        let cluster = cluster_of(3, "--redis-transactions per-key");
+    simulate_seeds(6, |seed| {
+        let cluster = cluster_of(3, seed, "");
         let [mut writer, reader, stream, bystander] = [1, 2, 3, 3].map(|host| Owned(connect(host)));
         let (mut subscriber, mut reader, mut bystander) = (
             subscribe(&stream.0),

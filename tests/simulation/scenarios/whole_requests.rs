@@ -66,7 +66,7 @@ fn a_client_that_resends_a_pipeline_after_an_error_runs_no_command_twice() {
         let cluster = cluster_of(3, "");
         let count =
             "if ARGV[1] then redis.call('get', ARGV[1]) end return redis.call('incr', KEYS[1])";
-        // The script uses a key that it has not named, and that the next command has already changed.
+        // The script uses a key that it has not named, and that the next command changes.
         call(1, &eval(count, "1 earlier"));
         send_like_go_redis(&[&eval(count, "1 other hits"), &eval(count, "1 hits")]);
         assert_eq!(call(2, "GET hits"), "\"1");

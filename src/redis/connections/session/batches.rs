@@ -43,9 +43,7 @@ impl Session {
             match batch.poll_memory() {
                 Poll::Ready(Ok(())) => (),
                 // The replies that are waiting may be all that is in the way.
-                Poll::Ready(Err(shortage)) if self.output.is_empty() => {
-                    batch.refuse(&self.client.service, shortage)
-                }
+                Poll::Ready(Err(shortage)) if self.output.is_empty() => batch.refuse(shortage),
                 _ => break,
             }
             need = batch.advance(&self.updater, effort, count);
@@ -79,8 +77,8 @@ impl Session {
                 let reply = self.transaction.end_watch(keys, replies());
                 self.answer("watch", &reply);
             }
-            Purpose::Exec(mut exec, _) => {
-                let reply = exec.end(replies(), &mut self.client);
+            Purpose::Exec(exec, _) => {
+                let reply = exec.end(replies().pop(), &mut self.client);
                 let time = self.take_time();
                 exec.record_time(&self.client, time);
                 self.answer("exec", &reply);

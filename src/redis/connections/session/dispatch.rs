@@ -309,8 +309,9 @@ impl Session {
                 Err(Reply::failure(format!("{name} without MULTI")))
             }
             Handler::Control(Verb::Exec) => {
-                let (exec, tasks) =
+                let (exec, task) =
                     mem::take(&mut self.transaction).begin_exec(&self.client, effort)?;
+                let tasks = Vec::from_iter(task);
                 let purpose = Purpose::Exec(exec, tasks.len());
                 self.start(tasks, purpose);
                 return Ok(None);

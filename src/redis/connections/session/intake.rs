@@ -55,8 +55,8 @@ impl Session {
                     return self.accept(call.wait(self.store()), effort);
                 }
                 Need::Store(call) => self.accept(call.wait(self.store()), effort),
-                Need::Update(jobs) => {
-                    self.accept(Answer::Updated(self.updater.run_jobs(jobs)), effort)
+                Need::Update(job) => {
+                    self.accept(Answer::Updated(self.updater.run_job(job)), effort)
                 }
                 Need::Worker => (),
                 Need::Memory | Need::Login => return,
