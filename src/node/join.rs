@@ -394,7 +394,10 @@ impl Node {
             return Err(wrong_network(peer, &found, service_type));
         }
         let gossip = match self.state_of(peer) {
-            Err(e) if e.is_unknown_method() => return Ok(None),
+            Err(e) if e.is_unknown_method() => {
+                self.check_legacy_peer(peer)?;
+                return Ok(None);
+            }
             gossip => gossip?,
         };
         let network = self.network();
@@ -402,27 +405,58 @@ impl Node {
             return Err(wrong_network(peer, &gossip.network, &network));
         }
         self.check_address_is_free(&gossip)?;
-        self.check_loopback(peer, &gossip)?;
-        if gossip.sender != *peer {
-            self.check_route_to_members(peer, &gossip)?;
-        }
-        Ok(Some(gossip))
-    }
-
-    /// Checks that the join would not put a loopback address into a cluster of several hosts. The other hosts could not
-    /// reach that member, so writes to its keys would fail.
-    fn check_loopback(&self, peer: &Location, gossip: &Gossip) -> Result<(), Error> {
-        let is_remote =
-            |node: &Location| !is_loopback(node) && !ip(node).is_some_and(is_own_address);
         let live = gossip
             .members
             .iter()
             .filter(|member| member.status.is_live());
-        let mut members = iter::once(&gossip.sender).chain(live.map(|member| &member.location));
+        let members = Vec::from_iter(live.map(|member| member.location.clone()));
+        self.check_addresses(peer, &gossip.sender, &members)?;
+        Ok(Some(gossip))
+    }
+
+    /// Checks the addresses in the member list of a legacy node.
+    fn check_legacy_peer(&self, peer: &Location) -> Result<(), Error> {
+        let listed = self.call(CHECK_TIMEOUT, peer, |peer| peer.get_all())?;
+        let members = listed.iter().filter_map(|member| member.try_into().ok());
+        let members: Vec<Location> = members.filter(|member| member != self.location()).collect();
+        // The list does not say which member has sent it, so take the one that resembles `peer` most.
+        let name = members.iter().min_by_key(|member| {
+            (
+                *member != peer,
+                member.port() != peer.port(),
+                is_remote(member) != is_remote(peer),
+            )
+        });
+        self.check_addresses(peer, name.unwrap_or(peer), &members)
+    }
+
+    /// Checks that this node and the `members` can call each other. The node at `peer` advertises `name`.
+    fn check_addresses(
+        &self,
+        peer: &Location,
+        name: &Location,
+        members: &[Location],
+    ) -> Result<(), Error> {
+        self.check_loopback(peer, name, members)?;
+        if name != peer {
+            self.check_route_to_members(peer, name, members)?;
+        }
+        Ok(())
+    }
+
+    /// Checks that the join would not put a loopback address into a cluster of several hosts. The other hosts could not
+    /// reach that member, so writes to its keys would fail.
+    fn check_loopback(
+        &self,
+        peer: &Location,
+        name: &Location,
+        members: &[Location],
+    ) -> Result<(), Error> {
+        let mut members = iter::once(name).chain(members);
         if let Some(named) = members.clone().find(|member| is_loopback(member))
             && is_remote(peer)
         {
-            let who = if *named == gossip.sender {
+            let who = if named == name {
                 "the node"
             } else {
                 "a member of the cluster"
@@ -435,7 +469,7 @@ impl Node {
             )));
         }
         // The peer is on this host, even if it advertises the address of a NAT.
-        let address = gossip.sender.address();
+        let address = name.address();
         if self.endpoint().is_local_by_default
             && let Some(remote) =
                 members.find(|member| member.address() != address && is_remote(member))
@@ -449,21 +483,22 @@ impl Node {
         Ok(())
     }
 
-    /// Checks that `peer` or another member in its `gossip` replies at the address that it advertises. A host that has
-    /// only IPv4 may reach a peer whose cluster uses IPv6, and would stall the writes of that cluster if it joined.
-    fn check_route_to_members(&self, peer: &Location, gossip: &Gossip) -> Result<(), Error> {
+    /// Checks that `peer` replies at its `name`, or another member at its own. A host that has only IPv4 may reach a
+    /// peer whose cluster uses IPv6, and would stall the writes of that cluster if it joined.
+    fn check_route_to_members(
+        &self,
+        peer: &Location,
+        name: &Location,
+        members: &[Location],
+    ) -> Result<(), Error> {
         let ping = |member| self.call(CHECK_TIMEOUT, member, |client| client.ping());
-        let Err(failure) = ping(&gossip.sender) else {
+        let Err(failure) = ping(name) else {
             return Ok(());
         };
         // One member is enough, because it can relay calls to the others.
-        let live = gossip
-            .members
+        let mut others = members
             .iter()
-            .filter(|member| member.status.is_live());
-        let mut others = live
-            .map(|member| &member.location)
-            .filter(|other| **other != gossip.sender && *other != self.location())
+            .filter(|other| *other != name && *other != self.location())
             .take(PING_REQ_FANOUT);
         if others.any(|other| ping(other).is_ok()) {
             return Ok(());
@@ -473,10 +508,7 @@ impl Node {
             return Err(failure);
         };
         let cause = format!("{cause}; the node at {peer} advertises that address");
-        Err(Error::Unreachable(
-            gossip.sender.clone(),
-            io::Error::other(cause),
-        ))
+        Err(Error::Unreachable(name.clone(), io::Error::other(cause)))
     }
 
     /// Waits until another member is on the ring.
@@ -519,6 +551,10 @@ fn ip(location: &Location) -> Option<IpAddr> {
 
 fn is_loopback(location: &Location) -> bool {
     ip(location).is_some_and(|ip| ip.is_loopback())
+}
+
+fn is_remote(location: &Location) -> bool {
+    !is_loopback(location) && !ip(location).is_some_and(is_own_address)
 }
 
 fn not_joined(peer: &Location, state: &State) -> Error {

@@ -9,12 +9,13 @@ use std::time::Instant;
 use thrifty_p2p::location::Location;
 use thrifty_p2p::testing::sys::simulated::net::Socket;
 
-use super::legacy_handler::{Handler, STORE};
+use super::legacy_handler::Handler;
+pub use super::legacy_handler::STORE;
 use super::network::{free_port, print_time, ring_of};
 use super::{NodeProcess, SOON, eventually};
 
 /// The service types of a locator of the original.
-const LOCATOR: &[&str] = &["locator.Base", "locator.Locator"];
+pub const LOCATOR: &[&str] = &["locator.Base", "locator.Locator"];
 
 /// A legacy node: it behaves as a node of the original does. It is killed when dropped.
 pub struct LegacyNode {
@@ -36,6 +37,27 @@ impl LegacyNode {
     fn start_as(service_chain: &'static [&'static str], peer: Option<&Location>) -> LegacyNode {
         let listener = TcpListener::bind(("127.0.0.1", free_port())).unwrap();
         let location = Location::from(listener.local_addr().unwrap());
+        LegacyNode::serve(service_chain, location, listener, peer)
+    }
+
+    /// Starts a node that listens on all addresses, as the original does, and calls itself `name`. The calling thread
+    /// must be in a network namespace of the test.
+    pub fn start_named(
+        service_chain: &'static [&'static str],
+        name: &str,
+        peer: Option<&Location>,
+    ) -> LegacyNode {
+        let location: Location = name.parse().unwrap();
+        let listener = TcpListener::bind(("0.0.0.0", location.port())).unwrap();
+        LegacyNode::serve(service_chain, location, listener, peer)
+    }
+
+    fn serve(
+        service_chain: &'static [&'static str],
+        location: Location,
+        listener: TcpListener,
+        peer: Option<&Location>,
+    ) -> LegacyNode {
         let handler = Handler::new(service_chain, location.clone(), peer);
         let server = handler.clone();
         thread::spawn(move || server.serve(&Socket::Real(listener)));

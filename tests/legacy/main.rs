@@ -7,6 +7,7 @@ mod long;
 #[path = "../common/mod.rs"]
 mod common;
 
+mod aliases;
 mod hash_ring;
 mod networks;
 mod stores;

@@ -70,7 +70,7 @@ impl Membership {
                         self.on_ping_req_reply(target, &call.peer, Some(reached));
                     }
                 }
-                Ok(Reply::All(locations)) => self.on_legacy_reply(&call.peer, &locations),
+                Ok(Reply::All(locations)) => self.on_legacy_reply(&call, &locations),
                 Ok(Reply::Done) => {}
                 Err(Failure::UnknownMethod) => self.on_unknown_method(&call),
                 Err(failure) => self.on_failure(&call, failure),

@@ -8,6 +8,10 @@
 //! with `add` and `remove`. These calls list all members as authorities, so that the legacy node does
 //! not forward them.
 //!
+//! A legacy node answers at every address of its host, but its reply does not say who has sent it. A location therefore
+//! becomes a member only if the list contains it. Any other location is an alias, such as `localhost`, and would put
+//! the node on the ring a second time.
+//!
 //! A legacy node cannot write its own record, so each node that reaches it marks it ALIVE. This is the
 //! only exception to the rule that only a member marks itself ALIVE. The record has generation 0, by
 //! which all members recognize a legacy node. When a legacy node may have restarted, its incarnation is
@@ -66,7 +70,11 @@ impl Membership {
     }
 
     /// Handles the member list of a legacy node, and sends the node corrections.
-    pub(super) fn on_legacy_reply(&mut self, peer: &Location, listed: &[Location]) {
+    pub(super) fn on_legacy_reply(&mut self, call: &Call, listed: &[Location]) {
+        let peer = &call.peer;
+        if !listed.contains(peer) {
+            return self.on_legacy_alias(call, listed);
+        }
         self.candidates.remove(peer);
         self.local_health
             .on_timely_reply(self.now.monotonic, self.ring.len());
@@ -86,6 +94,21 @@ impl Membership {
                 }
                 None => self.add_candidate(location),
                 _ => {}
+            }
+        }
+    }
+
+    /// Handles a member list that has come from an alias of a legacy node. The node's name is among the `listed`
+    /// locations, so it becomes a member when it replies there.
+    fn on_legacy_alias(&mut self, call: &Call, listed: &[Location]) {
+        // Another host may use the same port. That mistake only changes when the alias is called again as a seed.
+        let has_same_port =
+            |other: &&Location| other.port() == call.peer.port() && **other != self.me;
+        let name = listed.iter().find(has_same_port).unwrap_or(&call.peer);
+        self.on_other_sender(call, name.clone());
+        for location in listed {
+            if !self.status_of(location).is_some_and(Status::is_live) {
+                self.add_candidate(location);
             }
         }
     }

@@ -99,7 +99,7 @@ impl Membership {
 
     /// Handles a reply whose sender differs from the location that was called. Either `call.peer` is an
     /// alias, or another node has taken over the address.
-    fn on_other_sender(&mut self, call: &Call, sender: Location) {
+    pub(super) fn on_other_sender(&mut self, call: &Call, sender: Location) {
         if let Some(advertised) = self.seeds.get_mut(&call.peer) {
             *advertised = Some(sender);
         }
