@@ -5,10 +5,12 @@ use std::net::Shutdown;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
+use thrifty_p2p::diststore;
 use thrifty_p2p::testing::parallel_map;
 
 use super::redis::resp::{Resp, encode};
 use super::redis::{OPTIONS, connect};
+use crate::attempts::{attempt, write};
 use crate::cluster::{Cluster, client};
 use crate::kernel::{Host, Link, ms, now, sleep, up_to};
 use crate::run::{simulate, simulate_seeds};
@@ -59,6 +61,22 @@ fn beside_a_crowd(
             sleep(up_to(200));
         }
     });
+}
+
+/// Writes two keys in one batch. A pipeline would not do, because it runs as a transaction, in which each key waits for
+/// the other.
+fn write_in_one_batch(host: Host, keys: [&str; 2]) {
+    // With an id, the primary would first ask all members about an earlier attempt.
+    let writes = keys.map(|key| diststore::Write {
+        id: None,
+        ..write(0, key, Some(b"v"), None)
+    });
+    for result in attempt(host, writes) {
+        assert!(
+            result.refused.is_none() && result.version > Some(0),
+            "{result:?}"
+        );
+    }
 }
 
 /// Returns the keys whose first two replicas among three nodes are these.
@@ -151,8 +169,7 @@ fn a_silent_replica_does_not_hold_up_the_other_keys_of_a_batch() {
             }
             together(stuck.len(), |number| {
                 sleep(ms(300) * number as u32);
-                let commands = [&free[number], &stuck[number]].map(|key| format!("SET {key} v"));
-                assert_eq!(Resp::new(&connect(asked)).pipeline(&commands), ["+OK"; 2]);
+                write_in_one_batch(asked, [&free[number], &stuck[number]]);
             });
         });
         for key in stuck {
@@ -193,16 +210,13 @@ fn a_silent_replica_does_not_hold_up_another_that_pauses_briefly() {
         });
         cluster.stop(4);
         together(2, |number| {
-            let stream = connect(1);
-            let write =
-                |key| Resp::new(&stream).pipeline(&[&free, key].map(|key| format!("SET {key} v")));
             if number == 0 {
-                return assert_eq!(write(&stuck), ["+OK"; 2]);
+                return write_in_one_batch(1, [&free, &stuck]);
             }
             sleep(ms(400));
             cluster.spoil(&[1], &[3], Link::DelaysCalls("replicate", ms(150)));
             let began = now();
-            assert_eq!(write(&paused), ["+OK"; 2]);
+            write_in_one_batch(1, [&free, &paused]);
             assert!(now() - began < UNDISTURBED);
         });
     });
