@@ -11,6 +11,7 @@
 //!
 //! If a step lacks memory, the batch is *parked*. It hands out the replies that it has, and then waits for the memory.
 
+mod outcomes;
 mod steps;
 mod updates;
 
@@ -24,7 +25,6 @@ use super::updater::Updater;
 use super::writes::Direct;
 use crate::base::budget::{Shortage, Use};
 use crate::redis::commands::key_state::KeyState;
-use crate::redis::commands::operation::Operation;
 use crate::redis::scripts::interpreters::BRIEF_RUN;
 use crate::redis::scripts::invocation::NO_KEY;
 use crate::redis::state::client::Client;
@@ -34,9 +34,6 @@ use crate::redis::workers::Effort;
 use crate::store::access::Found;
 use crate::sys::Instant;
 
-const NOT_EXECUTED: Reply = Reply::unavailable(
-    "UNAVAILABLE the command was not executed, because an earlier command has failed",
-);
 const PANICKED: Reply =
     Reply::error("OUTCOMEUNKNOWN a command for this key has panicked; see the node's log");
 
@@ -220,60 +217,7 @@ impl Batch {
         Some(self.replies[tasks].iter_mut().filter_map(Option::take))
     }
 
-    /// Gives back all memory that the replies do not keep.
-    pub fn release(&self) {
-        self.memory.release();
-    }
-
     fn has_replies(&self, count: usize) -> bool {
         self.taken + count <= self.replies.len()
-    }
-
-    /// Returns the position of the first task that has no reply.
-    fn next(&self) -> usize {
-        self.replies.len()
-    }
-
-    /// Returns the tasks of the current stage that have no reply.
-    fn waiting(&self) -> &[KeyTask] {
-        &self.commands.tasks[self.next()..self.stage.end]
-    }
-
-    fn reads_next(&self) -> bool {
-        let operation = self.waiting()[0].1.operation();
-        !self.stage.is_together && operation.is_some_and(Operation::only_reads)
-    }
-
-    /// Answers the next task.
-    fn answer(&mut self, reply: Reply) {
-        let bytes = reply.stored_bytes() + self.waiting()[0].1.published_bytes();
-        self.memory.add_reply(self.next(), bytes);
-        if !matches!(reply, Reply::Stored(..)) {
-            self.work = self.work.saturating_add(bytes);
-        }
-        self.replies.push(Some(reply));
-    }
-
-    fn park(&mut self, shortfall: Shortfall) {
-        let purpose = if self.reads_next() {
-            Use::Buffer
-        } else {
-            Use::Step
-        };
-        self.memory.add_shortfall(shortfall, purpose);
-        self.is_parked = true;
-    }
-
-    /// Answers up to `count` tasks of the current stage with an error, and gives up the rest of the batch. A later task
-    /// could be overtaken by a write that has timed out, and would probably time out as well.
-    fn fail(&mut self, count: usize, error: &Reply) {
-        for _ in 0..count.min(self.waiting().len()) {
-            self.answer(error.clone());
-        }
-        self.later_stages.clear();
-        self.stage.end = self.commands.tasks.len();
-        while !self.waiting().is_empty() {
-            self.answer(NOT_EXECUTED);
-        }
     }
 }
