@@ -314,6 +314,11 @@ struct KeyRange {
      * such a value. In a snapshot, pass the link to `read_piece`. Outside one, call `fetch_link`.
      */
     5: optional bool accepts_links,
+    /**
+     * Only for `scan`: read all keys that the called node holds, in any placement and even while it refuses reads.
+     * They may be stale. `snapshot` is ignored, and a link can be passed to `read_piece` at the same node.
+     */
+    6: optional bool is_local,
 }
 
 /** The steps of `take_snapshot`, in order. */
@@ -600,6 +605,12 @@ struct NodeStats {
     54: optional list<string> queue_warnings,
     /** False if the node is so far above its memory limit that it refuses even to deliver the entries of streams. */
     55: optional bool has_reserve,
+    /** The number of voters, of which a majority must be in reach. It is absent before the first vote. */
+    56: optional i32 voters,
+    /** The voters that this node cannot reach, which includes those that have been stopped. */
+    57: optional list<locator.Location> unreached_voters,
+    /** True if all voters run on this node's host without a data directory. The node then needs no majority. */
+    58: optional bool survives_alone,
 }
 
 /** What one node holds for a key. */

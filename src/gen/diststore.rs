@@ -2206,16 +2206,20 @@ pub struct KeyRange {
   /// True if a value of more than 16 MiB may be returned as a link. Otherwise a scan with values fails at
   /// such a value. In a snapshot, pass the link to `read_piece`. Outside one, call `fetch_link`.
   pub accepts_links: Option<bool>,
+  /// Only for `scan`: read all keys that the called node holds, in any placement and even while it refuses reads.
+  /// They may be stale. `snapshot` is ignored, and a link can be passed to `read_piece` at the same node.
+  pub is_local: Option<bool>,
 }
 
 impl KeyRange {
-  pub fn new<F1, F2, F3, F4, F5>(prefix: F1, first: F2, limit: F3, snapshot: F4, accepts_links: F5) -> KeyRange where F1: Into<Option<Vec<u8>>>, F2: Into<Option<Vec<u8>>>, F3: Into<Option<Vec<u8>>>, F4: Into<Option<i64>>, F5: Into<Option<bool>> {
+  pub fn new<F1, F2, F3, F4, F5, F6>(prefix: F1, first: F2, limit: F3, snapshot: F4, accepts_links: F5, is_local: F6) -> KeyRange where F1: Into<Option<Vec<u8>>>, F2: Into<Option<Vec<u8>>>, F3: Into<Option<Vec<u8>>>, F4: Into<Option<i64>>, F5: Into<Option<bool>>, F6: Into<Option<bool>> {
     KeyRange {
       prefix: prefix.into(),
       first: first.into(),
       limit: limit.into(),
       snapshot: snapshot.into(),
       accepts_links: accepts_links.into(),
+      is_local: is_local.into(),
     }
   }
 }
@@ -2228,6 +2232,7 @@ impl TSerializable for KeyRange {
     let mut f_3: Option<Vec<u8>> = None;
     let mut f_4: Option<i64> = None;
     let mut f_5: Option<bool> = None;
+    let mut f_6: Option<bool> = None;
     loop {
       let field_ident = i_prot.read_field_begin()?;
       if field_ident.field_type == TType::Stop {
@@ -2255,6 +2260,10 @@ impl TSerializable for KeyRange {
           let val = i_prot.read_bool()?;
           f_5 = Some(val);
         },
+        6 => {
+          let val = i_prot.read_bool()?;
+          f_6 = Some(val);
+        },
         _ => {
           i_prot.skip(field_ident.field_type)?;
         },
@@ -2268,6 +2277,7 @@ impl TSerializable for KeyRange {
       limit: f_3,
       snapshot: f_4,
       accepts_links: f_5,
+      is_local: f_6,
     };
     Ok(ret)
   }
@@ -2296,6 +2306,11 @@ impl TSerializable for KeyRange {
     }
     if let Some(fld_var) = self.accepts_links {
       o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 5))?;
+      o_prot.write_bool(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.is_local {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 6))?;
       o_prot.write_bool(fld_var)?;
       o_prot.write_field_end()?
     }
@@ -3508,10 +3523,16 @@ pub struct NodeStats {
   pub queue_warnings: Option<Vec<String>>,
   /// False if the node is so far above its memory limit that it refuses even to deliver the entries of streams.
   pub has_reserve: Option<bool>,
+  /// The number of voters, of which a majority must be in reach. It is absent before the first vote.
+  pub voters: Option<i32>,
+  /// The voters that this node cannot reach, which includes those that have been stopped.
+  pub unreached_voters: Option<Vec<locator::Location>>,
+  /// True if all voters run on this node's host without a data directory. The node then needs no majority.
+  pub survives_alone: Option<bool>,
 }
 
 impl NodeStats {
-  pub fn new<F1, F2, F3, F4, F5, F6, F7, F8, F9, F10, F11, F12, F13, F14, F15, F16, F17, F30, F31, F32, F33, F34, F35, F36, F37, F38, F39, F40, F41, F42, F43, F44, F45, F46, F47, F48, F49, F50, F51, F52, F53, F54, F55>(keys: F1, primary_keys: F2, bytes: F3, replicas: F4, phase: F5, serving: F6, keys_received: F7, placement_id: F8, server: F9, silent: F10, silent_for: F11, superseded: F12, cut_links: F13, is_stopped: F14, stops_on_split: F15, program: F16, missing: F17, full_disk: F30, out_of_service: F31, fault: F32, stalled_by: F33, certificate_expires_at: F34, tls_warnings: F35, full_memory: F36, node_id: F37, node_age: F38, outdated: F39, side_keys: F40, lacks_keys: F41, evicted_keys: F42, is_making_room: F43, keeps_tombstones_for: F44, users_digest: F45, access_warnings: F46, redis_refusals: F47, redis: F48, history: F49, waiting: F50, cluster_size: F51, denials: F52, size_warnings: F53, queue_warnings: F54, has_reserve: F55) -> NodeStats where F1: Into<Option<i64>>, F2: Into<Option<i64>>, F3: Into<Option<i64>>, F4: Into<Option<i32>>, F5: Into<Option<Phase>>, F6: Into<Option<bool>>, F7: Into<Option<i64>>, F8: Into<Option<i64>>, F9: Into<Option<ServerStats>>, F10: Into<Option<Vec<locator::Location>>>, F11: Into<Option<i64>>, F12: Into<Option<i64>>, F13: Into<Option<Vec<locator::Location>>>, F14: Into<Option<bool>>, F15: Into<Option<bool>>, F16: Into<Option<String>>, F17: Into<Option<Vec<locator::Location>>>, F30: Into<Option<String>>, F31: Into<Option<BTreeMap<String, String>>>, F32: Into<Option<String>>, F33: Into<Option<Vec<locator::Location>>>, F34: Into<Option<i64>>, F35: Into<Option<Vec<String>>>, F36: Into<Option<String>>, F37: Into<Option<i64>>, F38: Into<Option<i64>>, F39: Into<Option<String>>, F40: Into<Option<i64>>, F41: Into<Option<bool>>, F42: Into<Option<i64>>, F43: Into<Option<bool>>, F44: Into<Option<i64>>, F45: Into<Option<String>>, F46: Into<Option<Vec<String>>>, F47: Into<Option<Vec<String>>>, F48: Into<Option<RedisStats>>, F49: Into<Option<TrafficHistory>>, F50: Into<Option<String>>, F51: Into<Option<i32>>, F52: Into<Option<Vec<String>>>, F53: Into<Option<Vec<String>>>, F54: Into<Option<Vec<String>>>, F55: Into<Option<bool>> {
+  pub fn new<F1, F2, F3, F4, F5, F6, F7, F8, F9, F10, F11, F12, F13, F14, F15, F16, F17, F30, F31, F32, F33, F34, F35, F36, F37, F38, F39, F40, F41, F42, F43, F44, F45, F46, F47, F48, F49, F50, F51, F52, F53, F54, F55, F56, F57, F58>(keys: F1, primary_keys: F2, bytes: F3, replicas: F4, phase: F5, serving: F6, keys_received: F7, placement_id: F8, server: F9, silent: F10, silent_for: F11, superseded: F12, cut_links: F13, is_stopped: F14, stops_on_split: F15, program: F16, missing: F17, full_disk: F30, out_of_service: F31, fault: F32, stalled_by: F33, certificate_expires_at: F34, tls_warnings: F35, full_memory: F36, node_id: F37, node_age: F38, outdated: F39, side_keys: F40, lacks_keys: F41, evicted_keys: F42, is_making_room: F43, keeps_tombstones_for: F44, users_digest: F45, access_warnings: F46, redis_refusals: F47, redis: F48, history: F49, waiting: F50, cluster_size: F51, denials: F52, size_warnings: F53, queue_warnings: F54, has_reserve: F55, voters: F56, unreached_voters: F57, survives_alone: F58) -> NodeStats where F1: Into<Option<i64>>, F2: Into<Option<i64>>, F3: Into<Option<i64>>, F4: Into<Option<i32>>, F5: Into<Option<Phase>>, F6: Into<Option<bool>>, F7: Into<Option<i64>>, F8: Into<Option<i64>>, F9: Into<Option<ServerStats>>, F10: Into<Option<Vec<locator::Location>>>, F11: Into<Option<i64>>, F12: Into<Option<i64>>, F13: Into<Option<Vec<locator::Location>>>, F14: Into<Option<bool>>, F15: Into<Option<bool>>, F16: Into<Option<String>>, F17: Into<Option<Vec<locator::Location>>>, F30: Into<Option<String>>, F31: Into<Option<BTreeMap<String, String>>>, F32: Into<Option<String>>, F33: Into<Option<Vec<locator::Location>>>, F34: Into<Option<i64>>, F35: Into<Option<Vec<String>>>, F36: Into<Option<String>>, F37: Into<Option<i64>>, F38: Into<Option<i64>>, F39: Into<Option<String>>, F40: Into<Option<i64>>, F41: Into<Option<bool>>, F42: Into<Option<i64>>, F43: Into<Option<bool>>, F44: Into<Option<i64>>, F45: Into<Option<String>>, F46: Into<Option<Vec<String>>>, F47: Into<Option<Vec<String>>>, F48: Into<Option<RedisStats>>, F49: Into<Option<TrafficHistory>>, F50: Into<Option<String>>, F51: Into<Option<i32>>, F52: Into<Option<Vec<String>>>, F53: Into<Option<Vec<String>>>, F54: Into<Option<Vec<String>>>, F55: Into<Option<bool>>, F56: Into<Option<i32>>, F57: Into<Option<Vec<locator::Location>>>, F58: Into<Option<bool>> {
     NodeStats {
       keys: keys.into(),
       primary_keys: primary_keys.into(),
@@ -3556,6 +3577,9 @@ impl NodeStats {
       size_warnings: size_warnings.into(),
       queue_warnings: queue_warnings.into(),
       has_reserve: has_reserve.into(),
+      voters: voters.into(),
+      unreached_voters: unreached_voters.into(),
+      survives_alone: survives_alone.into(),
     }
   }
 }
@@ -3606,6 +3630,9 @@ impl TSerializable for NodeStats {
     let mut f_53: Option<Vec<String>> = None;
     let mut f_54: Option<Vec<String>> = None;
     let mut f_55: Option<bool> = None;
+    let mut f_56: Option<i32> = None;
+    let mut f_57: Option<Vec<locator::Location>> = None;
+    let mut f_58: Option<bool> = None;
     loop {
       let field_ident = i_prot.read_field_begin()?;
       if field_ident.field_type == TType::Stop {
@@ -3852,6 +3879,24 @@ impl TSerializable for NodeStats {
           let val = i_prot.read_bool()?;
           f_55 = Some(val);
         },
+        56 => {
+          let val = i_prot.read_i32()?;
+          f_56 = Some(val);
+        },
+        57 => {
+          let list_ident = i_prot.read_list_begin()?;
+          let mut val: Vec<locator::Location> = Vec::with_capacity(list_ident.size as usize);
+          for _ in 0..list_ident.size {
+            let list_elem_22 = locator::Location::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_22);
+          }
+          i_prot.read_list_end()?;
+          f_57 = Some(val);
+        },
+        58 => {
+          let val = i_prot.read_bool()?;
+          f_58 = Some(val);
+        },
         _ => {
           i_prot.skip(field_ident.field_type)?;
         },
@@ -3903,6 +3948,9 @@ impl TSerializable for NodeStats {
       size_warnings: f_53,
       queue_warnings: f_54,
       has_reserve: f_55,
+      voters: f_56,
+      unreached_voters: f_57,
+      survives_alone: f_58,
     };
     Ok(ret)
   }
@@ -4166,6 +4214,25 @@ impl TSerializable for NodeStats {
     }
     if let Some(fld_var) = self.has_reserve {
       o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 55))?;
+      o_prot.write_bool(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.voters {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I32, 56))?;
+      o_prot.write_i32(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.unreached_voters {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 57))?;
+      o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
+      for e in fld_var {
+        e.write_to_out_protocol(o_prot)?;
+      }
+      o_prot.write_list_end()?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.survives_alone {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 58))?;
       o_prot.write_bool(fld_var)?;
       o_prot.write_field_end()?
     }
@@ -4491,8 +4558,8 @@ impl TSerializable for Copy {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Sum> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_22 = Sum::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_22);
+            let list_elem_23 = Sum::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_23);
           }
           i_prot.read_list_end()?;
           f_12 = Some(val);
@@ -4819,8 +4886,8 @@ impl TSerializable for ReplicateResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Rejection> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_23 = Rejection::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_23);
+            let list_elem_24 = Rejection::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_24);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -4926,8 +4993,8 @@ impl TSerializable for Saved {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_24 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_24);
+            let list_elem_25 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_25);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -4936,8 +5003,8 @@ impl TSerializable for Saved {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_25 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_25);
+            let list_elem_26 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_26);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -5049,8 +5116,8 @@ impl TSerializable for Gap {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_26 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_26);
+            let list_elem_27 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_27);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -5059,8 +5126,8 @@ impl TSerializable for Gap {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_27 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_27);
+            let list_elem_28 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_28);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -5069,8 +5136,8 @@ impl TSerializable for Gap {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_28 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_28);
+            let list_elem_29 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_29);
           }
           i_prot.read_list_end()?;
           f_3 = Some(val);
@@ -5399,8 +5466,8 @@ impl TSerializable for BaseTerm {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_29 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_29);
+            let list_elem_30 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_30);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -5567,8 +5634,8 @@ impl TSerializable for Branch {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Term> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_30 = Term::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_30);
+            let list_elem_31 = Term::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_31);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -5577,8 +5644,8 @@ impl TSerializable for Branch {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Gap> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_31 = Gap::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_31);
+            let list_elem_32 = Gap::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_32);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -5690,8 +5757,8 @@ impl TSerializable for Lineage {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Term> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_32 = Term::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_32);
+            let list_elem_33 = Term::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_33);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -5700,8 +5767,8 @@ impl TSerializable for Lineage {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Gap> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_33 = Gap::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_33);
+            let list_elem_34 = Gap::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_34);
           }
           i_prot.read_list_end()?;
           f_3 = Some(val);
@@ -5710,8 +5777,8 @@ impl TSerializable for Lineage {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<AbsentMember> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_34 = AbsentMember::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_34);
+            let list_elem_35 = AbsentMember::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_35);
           }
           i_prot.read_list_end()?;
           f_4 = Some(val);
@@ -5720,8 +5787,8 @@ impl TSerializable for Lineage {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_35 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_35);
+            let list_elem_36 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_36);
           }
           i_prot.read_list_end()?;
           f_5 = Some(val);
@@ -5730,8 +5797,8 @@ impl TSerializable for Lineage {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Branch> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_36 = Branch::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_36);
+            let list_elem_37 = Branch::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_37);
           }
           i_prot.read_list_end()?;
           f_6 = Some(val);
@@ -5744,8 +5811,8 @@ impl TSerializable for Lineage {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<TermId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_37 = TermId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_37);
+            let list_elem_38 = TermId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_38);
           }
           i_prot.read_list_end()?;
           f_8 = Some(val);
@@ -5754,8 +5821,8 @@ impl TSerializable for Lineage {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_38 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_38);
+            let list_elem_39 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_39);
           }
           i_prot.read_list_end()?;
           f_9 = Some(val);
@@ -5764,8 +5831,8 @@ impl TSerializable for Lineage {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_39 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_39);
+            let list_elem_40 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_40);
           }
           i_prot.read_list_end()?;
           f_10 = Some(val);
@@ -6137,8 +6204,8 @@ impl TSerializable for RebalanceStatus {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_40 = i_prot.read_i64()?;
-            val.push(list_elem_40);
+            let list_elem_41 = i_prot.read_i64()?;
+            val.push(list_elem_41);
           }
           i_prot.read_list_end()?;
           f_6 = Some(val);
@@ -6187,8 +6254,8 @@ impl TSerializable for RebalanceStatus {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_41 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_41);
+            let list_elem_42 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_42);
           }
           i_prot.read_list_end()?;
           f_19 = Some(val);
@@ -6488,13 +6555,13 @@ impl TSerializable for PlacementHistory {
           let mut val: Vec<Vec<NodeId>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
             let list_ident = i_prot.read_list_begin()?;
-            let mut list_elem_42: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
+            let mut list_elem_43: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
             for _ in 0..list_ident.size {
-              let list_elem_43 = NodeId::read_from_in_protocol(i_prot)?;
-              list_elem_42.push(list_elem_43);
+              let list_elem_44 = NodeId::read_from_in_protocol(i_prot)?;
+              list_elem_43.push(list_elem_44);
             }
             i_prot.read_list_end()?;
-            val.push(list_elem_42);
+            val.push(list_elem_43);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -6515,8 +6582,8 @@ impl TSerializable for PlacementHistory {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_44 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_44);
+            let list_elem_45 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_45);
           }
           i_prot.read_list_end()?;
           f_6 = Some(val);
@@ -6533,8 +6600,8 @@ impl TSerializable for PlacementHistory {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Gap> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_45 = Gap::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_45);
+            let list_elem_46 = Gap::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_46);
           }
           i_prot.read_list_end()?;
           f_9 = Some(val);
@@ -6844,9 +6911,9 @@ impl TSerializable for RangeDigests {
           let map_ident = i_prot.read_map_begin()?;
           let mut val: BTreeMap<i32, i64> = BTreeMap::new();
           for _ in 0..map_ident.size {
-            let map_key_46 = i_prot.read_i32()?;
-            let map_val_47 = i_prot.read_i64()?;
-            val.insert(map_key_46, map_val_47);
+            let map_key_47 = i_prot.read_i32()?;
+            let map_val_48 = i_prot.read_i64()?;
+            val.insert(map_key_47, map_val_48);
           }
           i_prot.read_map_end()?;
           f_2 = Some(val);
@@ -6950,8 +7017,8 @@ impl TSerializable for Pull {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_48 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_48);
+            let list_elem_49 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_49);
           }
           i_prot.read_list_end()?;
           f_4 = Some(val);
@@ -7068,8 +7135,8 @@ impl TSerializable for Page {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<KeyValue> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_49 = KeyValue::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_49);
+            let list_elem_50 = KeyValue::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_50);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -7086,8 +7153,8 @@ impl TSerializable for Page {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i32> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_50 = i_prot.read_i32()?;
-            val.push(list_elem_50);
+            let list_elem_51 = i_prot.read_i32()?;
+            val.push(list_elem_51);
           }
           i_prot.read_list_end()?;
           f_5 = Some(val);
@@ -7345,8 +7412,8 @@ impl TSerializable for RecentWrites {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<RecentWrite> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_51 = RecentWrite::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_51);
+            let list_elem_52 = RecentWrite::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_52);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -7458,8 +7525,8 @@ impl TSerializable for CommittedKeys {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_52 = i_prot.read_bytes()?;
-            val.push(list_elem_52);
+            let list_elem_53 = i_prot.read_bytes()?;
+            val.push(list_elem_53);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -7787,8 +7854,8 @@ impl TSerializable for Configuration {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Seat> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_53 = Seat::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_53);
+            let list_elem_54 = Seat::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_54);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -7797,8 +7864,8 @@ impl TSerializable for Configuration {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Seat> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_54 = Seat::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_54);
+            let list_elem_55 = Seat::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_55);
           }
           i_prot.read_list_end()?;
           f_3 = Some(val);
@@ -7811,8 +7878,8 @@ impl TSerializable for Configuration {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Seat> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_55 = Seat::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_55);
+            let list_elem_56 = Seat::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_56);
           }
           i_prot.read_list_end()?;
           f_5 = Some(val);
@@ -8095,8 +8162,8 @@ impl TSerializable for Relayed {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_56 = i_prot.read_i64()?;
-            val.push(list_elem_56);
+            let list_elem_57 = i_prot.read_i64()?;
+            val.push(list_elem_57);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -8298,8 +8365,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_57 = i_prot.read_i64()?;
-            val.push(list_elem_57);
+            let list_elem_58 = i_prot.read_i64()?;
+            val.push(list_elem_58);
           }
           i_prot.read_list_end()?;
           f_9 = Some(val);
@@ -8308,8 +8375,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_58 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_58);
+            let list_elem_59 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_59);
           }
           i_prot.read_list_end()?;
           f_10 = Some(val);
@@ -8318,8 +8385,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_59 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_59);
+            let list_elem_60 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_60);
           }
           i_prot.read_list_end()?;
           f_11 = Some(val);
@@ -8328,8 +8395,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_60 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_60);
+            let list_elem_61 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_61);
           }
           i_prot.read_list_end()?;
           f_12 = Some(val);
@@ -8338,8 +8405,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_61 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_61);
+            let list_elem_62 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_62);
           }
           i_prot.read_list_end()?;
           f_13 = Some(val);
@@ -8380,8 +8447,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_62 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_62);
+            let list_elem_63 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_63);
           }
           i_prot.read_list_end()?;
           f_22 = Some(val);
@@ -8630,8 +8697,8 @@ impl TSerializable for Promises {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_63 = i_prot.read_i64()?;
-            val.push(list_elem_63);
+            let list_elem_64 = i_prot.read_i64()?;
+            val.push(list_elem_64);
           }
           i_prot.read_list_end()?;
           f_6 = Some(val);
@@ -15561,8 +15628,8 @@ impl StoreWriteManyArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Write> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_64 = Write::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_64);
+            let list_elem_65 = Write::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_65);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -15637,8 +15704,8 @@ impl StoreWriteManyResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_65 = WriteResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_65);
+            let list_elem_66 = WriteResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_66);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -15706,8 +15773,8 @@ impl StoreUpdateManyArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Update> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_66 = Update::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_66);
+            let list_elem_67 = Update::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_67);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -15782,8 +15849,8 @@ impl StoreUpdateManyResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_67 = WriteResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_67);
+            let list_elem_68 = WriteResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_68);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -15851,8 +15918,8 @@ impl StoreFetchManyArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_68 = i_prot.read_bytes()?;
-            val.push(list_elem_68);
+            let list_elem_69 = i_prot.read_bytes()?;
+            val.push(list_elem_69);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -15927,8 +15994,8 @@ impl StoreFetchManyResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<ReadResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_69 = ReadResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_69);
+            let list_elem_70 = ReadResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_70);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -16000,8 +16067,8 @@ impl StoreWriteAtomicallyArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Comparison> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_70 = Comparison::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_70);
+            let list_elem_71 = Comparison::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_71);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -16010,8 +16077,8 @@ impl StoreWriteAtomicallyArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Write> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_71 = Write::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_71);
+            let list_elem_72 = Write::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_72);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -16163,8 +16230,8 @@ impl StoreFetchAtomicallyArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_72 = i_prot.read_bytes()?;
-            val.push(list_elem_72);
+            let list_elem_73 = i_prot.read_bytes()?;
+            val.push(list_elem_73);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -16239,8 +16306,8 @@ impl StoreFetchAtomicallyResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<ReadResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_73 = ReadResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_73);
+            let list_elem_74 = ReadResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_74);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -18004,8 +18071,8 @@ impl StoreWriteAsPrimaryArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Write> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_74 = Write::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_74);
+            let list_elem_75 = Write::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_75);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -18150,8 +18217,8 @@ impl StoreUpdateAsPrimaryArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Update> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_75 = Update::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_75);
+            let list_elem_76 = Update::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_76);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -18700,8 +18767,8 @@ impl StoreReplicateArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Copy> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_76 = Copy::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_76);
+            let list_elem_77 = Copy::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_77);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -18980,8 +19047,8 @@ impl StoreRecallWritesArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_77 = WriteId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_77);
+            let list_elem_78 = WriteId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_78);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -19056,8 +19123,8 @@ impl StoreRecallWritesResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_78 = WriteResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_78);
+            let list_elem_79 = WriteResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_79);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -19127,8 +19194,8 @@ impl StoreFetchAsOwnerArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_79 = i_prot.read_bytes()?;
-            val.push(list_elem_79);
+            let list_elem_80 = i_prot.read_bytes()?;
+            val.push(list_elem_80);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -19212,8 +19279,8 @@ impl StoreFetchAsOwnerResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<ReadResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_80 = ReadResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_80);
+            let list_elem_81 = ReadResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_81);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -20332,8 +20399,8 @@ impl StoreCountKeysResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<KeyCount> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_81 = KeyCount::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_81);
+            let list_elem_82 = KeyCount::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_82);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -20827,8 +20894,8 @@ impl StoreTakeTurnsArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_82 = i_prot.read_bytes()?;
-            val.push(list_elem_82);
+            let list_elem_83 = i_prot.read_bytes()?;
+            val.push(list_elem_83);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -20970,8 +21037,8 @@ impl StoreEndTurnsArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_83 = i_prot.read_bytes()?;
-            val.push(list_elem_83);
+            let list_elem_84 = i_prot.read_bytes()?;
+            val.push(list_elem_84);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -21089,8 +21156,8 @@ impl StoreDeliverArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<BusMessage> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_84 = BusMessage::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_84);
+            let list_elem_85 = BusMessage::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_85);
           }
           i_prot.read_list_end()?;
           f_4 = Some(val);
@@ -21176,8 +21243,8 @@ impl StoreDeliverResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<BusAnswer> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_85 = BusAnswer::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_85);
+            let list_elem_86 = BusAnswer::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_86);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -21366,8 +21433,8 @@ impl StoreClearTombstonesArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_86 = i_prot.read_i64()?;
-            val.push(list_elem_86);
+            let list_elem_87 = i_prot.read_i64()?;
+            val.push(list_elem_87);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -21497,8 +21564,8 @@ impl StoreVetArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<KeyValue> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_87 = KeyValue::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_87);
+            let list_elem_88 = KeyValue::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_88);
           }
           i_prot.read_list_end()?;
           f_3 = Some(val);
@@ -21583,8 +21650,8 @@ impl StoreVetResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i32> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_88 = i_prot.read_i32()?;
-            val.push(list_elem_88);
+            let list_elem_89 = i_prot.read_i32()?;
+            val.push(list_elem_89);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -21774,8 +21841,8 @@ impl StoreIdleTimesArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_89 = i_prot.read_bytes()?;
-            val.push(list_elem_89);
+            let list_elem_90 = i_prot.read_bytes()?;
+            val.push(list_elem_90);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -21846,8 +21913,8 @@ impl StoreIdleTimesResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_90 = i_prot.read_i64()?;
-            val.push(list_elem_90);
+            let list_elem_91 = i_prot.read_i64()?;
+            val.push(list_elem_91);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);

@@ -150,7 +150,7 @@ fn neither_a_cursor_nor_a_count_reveals_the_keys_of_others() {
                 .is_none_or(|key| key.starts_with(b"shop:")),
             "{cursor:?}"
         );
-        let range = KeyRange::new(b"shop:".to_vec(), Vec::new(), None, None, None);
+        let range = KeyRange::new(b"shop:".to_vec(), Vec::new(), None, None, None, None);
         let page = shop
             .scan(stats.placement_id.unwrap(), cursor, range, false)
             .unwrap();

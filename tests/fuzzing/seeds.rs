@@ -379,11 +379,11 @@ fn requests() -> Vec<Seed> {
         request("wait_for_commits", |c| c.wait_for_commits(key(), 7, 7)),
         request("topology", |c| c.topology()),
         request("scan", |c| {
-            let range = KeyRange::new(key(), key(), value(), None, None);
+            let range = KeyRange::new(key(), key(), value(), None, None, None);
             c.scan(PLACEMENT_ID, cursor(), range, true)
         }),
         request("scan_sorted", |c| {
-            let range = KeyRange::new(key(), key(), value(), None, None);
+            let range = KeyRange::new(key(), key(), value(), None, None, None);
             c.scan_sorted(PLACEMENT_ID, range, 10, true)
         }),
         request("write_as_primary", |c| {

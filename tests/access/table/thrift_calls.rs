@@ -107,7 +107,8 @@ impl<'a> Calls<'a> {
         let Calls { generation, placement, version, .. } = *self;
         let (key, prefix, value) = (KEY.to_vec(), b"a:".to_vec(), NEW.to_vec());
         let database = |rest: &str| format!("@db-k7q2x9vw4m/{rest}").into_bytes();
-        let range = |prefix: Vec<u8>| KeyRange::new(prefix, Vec::new(), None, None, None);
+        let range = |prefix: Vec<u8>| KeyRange::new(prefix, Vec::new(), None, None, None, None);
+        let local = |prefix| KeyRange { is_local: Some(true), ..range(prefix) };
         let write = |key: Vec<u8>| Write::new(key, NEW.to_vec(), None, false, None, None, None, None);
         let update = |key| vec![Update::new(UpdateKind::PLAIN, write(key), None, None, None, None, None)];
         let commit = |node: &mut Client, compared: Vec<u8>, writes| -> thrift::Result<bool> {
@@ -144,6 +145,8 @@ impl<'a> Calls<'a> {
             "list_keys of the databases 1 and 10 to 15" => node.list_keys(database("1"), vec![], 1)?.keys.is_empty(),
             "scan" => node.scan(placement, cursor(), range(prefix), true)?.keys[0].key == key,
             "scan of all keys" => !node.scan(placement, cursor(), range(vec![]), true)?.keys.is_empty(),
+            "scan of one node" => node.scan(0, cursor(), local(prefix), true)?.next_page.is_some(),
+            "scan of all keys of one node" => node.scan(0, cursor(), local(vec![]), true)?.next_page.is_some(),
             "scan_sorted" => node.scan_sorted(placement, range(prefix), 1, true)?.keys[0].key == key,
             "scan_sorted of all keys" => node.scan_sorted(placement, range(vec![]), 1, true)?.keys[0].key == key,
             "wait_for_change" => node.wait_for_change(key, 0, 0)?.version == Some(version),

@@ -734,6 +734,8 @@ class KeyRange(TBase):
      - snapshot: Only for `scan`: read the keys as they were in this snapshot (see `take_snapshot`).
      - accepts_links: True if a value of more than 16 MiB may be returned as a link. Otherwise a scan with values fails at
     such a value. In a snapshot, pass the link to `read_piece`. Outside one, call `fetch_link`.
+     - is_local: Only for `scan`: read all keys that the called node holds, in any placement and even while it refuses reads.
+    They may be stale. `snapshot` is ignored, and a link can be passed to `read_piece` at the same node.
 
     """
     thrift_spec = None
@@ -744,15 +746,17 @@ class KeyRange(TBase):
         'limit',
         'snapshot',
         'accepts_links',
+        'is_local',
     )
 
 
-    def __init__(self, prefix = None, first = None, limit = None, snapshot = None, accepts_links = None,):
+    def __init__(self, prefix = None, first = None, limit = None, snapshot = None, accepts_links = None, is_local = None,):
         self.prefix = prefix
         self.first = first
         self.limit = limit
         self.snapshot = snapshot
         self.accepts_links = accepts_links
+        self.is_local = is_local
 
 
 class ScannedKeys(TBase):
@@ -1110,6 +1114,9 @@ class NodeStats(TBase):
      - size_warnings: A sentence for each of the largest collections that are near their limit and have this node as primary.
      - queue_warnings: Never set.
      - has_reserve: False if the node is so far above its memory limit that it refuses even to deliver the entries of streams.
+     - voters: The number of voters, of which a majority must be in reach. It is absent before the first vote.
+     - unreached_voters: The voters that this node cannot reach, which includes those that have been stopped.
+     - survives_alone: True if all voters run on this node's host without a data directory. The node then needs no majority.
 
     """
     thrift_spec = None
@@ -1158,10 +1165,13 @@ class NodeStats(TBase):
         'size_warnings',
         'queue_warnings',
         'has_reserve',
+        'voters',
+        'unreached_voters',
+        'survives_alone',
     )
 
 
-    def __init__(self, keys = None, primary_keys = None, bytes = None, replicas = None, phase = None, serving = None, keys_received = None, placement_id = None, server = None, silent = None, silent_for = None, superseded = None, cut_links = None, is_stopped = None, stops_on_split = None, program = None, missing = None, full_disk = None, out_of_service = None, fault = None, stalled_by = None, certificate_expires_at = None, tls_warnings = None, full_memory = None, node_id = None, node_age = None, outdated = None, side_keys = None, lacks_keys = None, evicted_keys = None, is_making_room = None, keeps_tombstones_for = None, users_digest = None, access_warnings = None, redis_refusals = None, redis = None, history = None, waiting = None, cluster_size = None, denials = None, size_warnings = None, queue_warnings = None, has_reserve = None,):
+    def __init__(self, keys = None, primary_keys = None, bytes = None, replicas = None, phase = None, serving = None, keys_received = None, placement_id = None, server = None, silent = None, silent_for = None, superseded = None, cut_links = None, is_stopped = None, stops_on_split = None, program = None, missing = None, full_disk = None, out_of_service = None, fault = None, stalled_by = None, certificate_expires_at = None, tls_warnings = None, full_memory = None, node_id = None, node_age = None, outdated = None, side_keys = None, lacks_keys = None, evicted_keys = None, is_making_room = None, keeps_tombstones_for = None, users_digest = None, access_warnings = None, redis_refusals = None, redis = None, history = None, waiting = None, cluster_size = None, denials = None, size_warnings = None, queue_warnings = None, has_reserve = None, voters = None, unreached_voters = None, survives_alone = None,):
         self.keys = keys
         self.primary_keys = primary_keys
         self.bytes = bytes
@@ -1205,6 +1215,9 @@ class NodeStats(TBase):
         self.size_warnings = size_warnings
         self.queue_warnings = queue_warnings
         self.has_reserve = has_reserve
+        self.voters = voters
+        self.unreached_voters = unreached_voters
+        self.survives_alone = survives_alone
 
 
 class HeldCopy(TBase):
@@ -2457,6 +2470,7 @@ KeyRange.thrift_spec = (
     (3, TType.STRING, 'limit', 'BINARY', None, ),  # 3
     (4, TType.I64, 'snapshot', None, None, ),  # 4
     (5, TType.BOOL, 'accepts_links', None, None, ),  # 5
+    (6, TType.BOOL, 'is_local', None, None, ),  # 6
 )
 all_structs.append(ScannedKeys)
 ScannedKeys.thrift_spec = (
@@ -2603,6 +2617,9 @@ NodeStats.thrift_spec = (
     (53, TType.LIST, 'size_warnings', (TType.STRING, 'UTF8', False), None, ),  # 53
     (54, TType.LIST, 'queue_warnings', (TType.STRING, 'UTF8', False), None, ),  # 54
     (55, TType.BOOL, 'has_reserve', None, None, ),  # 55
+    (56, TType.I32, 'voters', None, None, ),  # 56
+    (57, TType.LIST, 'unreached_voters', (TType.STRUCT, [thrifty_p2p.gen.locator.ttypes.Location, None], False), None, ),  # 57
+    (58, TType.BOOL, 'survives_alone', None, None, ),  # 58
 )
 all_structs.append(HeldCopy)
 HeldCopy.thrift_spec = (
