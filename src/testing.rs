@@ -13,7 +13,7 @@ pub mod bulk {
 
     use crate::base::error::Error;
     use crate::client::RingClient;
-    use crate::client::bulk::dump::{DumpFormat::Tsv, dump_as};
+    use crate::client::bulk::dump::{DumpFormat::Tsv, Source, dump_as};
     use crate::client::bulk::format::ReadOptions;
     use crate::client::bulk::load::{Stopped, Writes, store};
     use crate::client::bulk::pairs::Pairs;
@@ -23,12 +23,20 @@ pub mod bulk {
 
     /// Does what `storedump` does without options.
     pub fn dump(client: &RingClient, output: impl Write) -> Result<(), Error> {
-        dump_as(Tsv, false, b"", (client, None), output, &Progress::of(None))
+        dump_as(
+            Tsv,
+            false,
+            b"",
+            Source::Store(client, None),
+            output,
+            &Progress::of(None),
+        )
     }
 
     /// Does what `storedump --snapshot` does.
     pub fn dump_snapshot(client: &RingClient, output: impl Write) -> Result<(), Error> {
-        let source = (client, Some(&Snapshot::take(client)?));
+        let snapshot = Snapshot::take(client)?;
+        let source = Source::Store(client, Some(&snapshot));
         dump_as(Tsv, false, b"", source, output, &Progress::of(None))
     }
 

@@ -33,6 +33,32 @@ pub(super) fn is_worth_pieces(value: &[u8]) -> bool {
     value.len() >= sizes().piece && Collection::within(value).is_some()
 }
 
+/// A call that reads one piece of a large value.
+type ReadPiece<'a> = &'a dyn Fn(&mut Client) -> thrift::Result<Vec<u8>>;
+
+/// Returns the flat value of a link that `node` has sent. `call` makes a call to that node.
+pub(super) fn download(
+    node: &Location,
+    key: &[u8],
+    link: Link,
+    call: impl Fn(ReadPiece<'_>) -> Result<Vec<u8>, Error>,
+) -> Result<Vec<u8>, Error> {
+    let damaged = |_: Damaged| {
+        Error::Data(format!(
+            "{node} has sent a value that differs from its checksum"
+        ))
+    };
+    let (mut assembly, max_bytes) = (Assembly::new(link), sizes().brief_work() as i32);
+    while let Some(first) = assembly.next() {
+        let read = |node: &mut Client| {
+            node.read_piece(key.into(), link.id.into(), first as i32, max_bytes)
+        };
+        assembly.add(&call(&read)?).map_err(damaged)?;
+    }
+    let content: Arc<Content> = assembly.finish().map_err(damaged)?.into();
+    flat_bytes(&content).map_err(damaged)
+}
+
 impl RingClient {
     /// Writes a collection in pieces. Returns false and does nothing if the cluster or the value does not allow that,
     /// and the value fits into an ordinary write.
@@ -101,22 +127,7 @@ impl RingClient {
     }
 
     fn download(&self, node: &Location, key: &[u8], link: Link) -> Result<Vec<u8>, Error> {
-        let damaged = |_: Damaged| {
-            Error::Data(format!(
-                "{node} has sent a value that differs from its checksum"
-            ))
-        };
-        let (mut assembly, max_bytes) = (Assembly::new(link), sizes().brief_work() as i32);
-        while let Some(first) = assembly.next() {
-            let read = |node: &mut Client| {
-                node.read_piece(key.into(), link.id.into(), first as i32, max_bytes)
-            };
-            assembly
-                .add(&self.call_node(node, read)?)
-                .map_err(damaged)?;
-        }
-        let content: Arc<Content> = assembly.finish().map_err(damaged)?.into();
-        flat_bytes(&content).map_err(damaged)
+        download(node, key, link, |read| self.call_node(node, read))
     }
 
     /// Repeats `attempt` at the key's primary, or at a node that forwards, while the cluster is only unavailable.

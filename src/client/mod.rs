@@ -25,6 +25,7 @@ mod by_node;
 mod large_values;
 mod listing;
 mod liveness;
+pub(crate) mod local_scan;
 mod lock;
 mod operations;
 mod pace;

@@ -9,9 +9,10 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use crate::base::error::Error;
-use crate::client::bulk::dump::{DumpFormat, dump_as, has_keys, is_empty_dump};
+use crate::client::bulk::dump::{DumpFormat, Source, dump_as, is_empty_dump};
 use crate::client::bulk::progress::Progress;
 use crate::client::bulk::redis_commands;
+use crate::client::local_scan::{ReadPage, pages_of};
 use crate::client::ring::RingClient;
 use crate::client::snapshot::Snapshot;
 use crate::programs::cli::{self, ClientOptions};
@@ -25,7 +26,10 @@ use nix::errno::Errno;
 /// The number of bytes that are read to see whether a file is an empty dump. Such a dump is much shorter.
 const PEEKED_BYTES: u64 = 1024;
 
-const EXAMPLES: &[&str] = &["storedump --snapshot --end backup.tsv"];
+const EXAMPLES: &[&str] = &[
+    "storedump --snapshot --end backup.tsv",
+    "storedump --local -h localhost:9901 rescued.tsv",
+];
 
 /// Export the key-value pairs of the store to a file or stdout
 ///
@@ -70,6 +74,13 @@ struct Options {
     #[arg(long)]
     snapshot: bool,
 
+    /// Export what one node holds, even without a majority
+    ///
+    /// Name the node with -h. It need not be serving, and no other node is asked. Its pairs may be stale, and they are
+    /// only a part of the store if the cluster has more nodes than replicas.
+    #[arg(long, conflicts_with = "snapshot")]
+    local: bool,
+
     /// Replace FILE even if there are no keys to export
     ///
     /// Without this option, an empty dump never replaces a file that contains data. The command exits with
@@ -84,7 +95,7 @@ struct Options {
 /// Runs the command and returns its exit status.
 pub fn main() -> ExitCode {
     super::run(|options: Options| {
-        let file = options.file.filter(|file| file.as_os_str() != "-");
+        let file = options.file.clone().filter(|file| file.as_os_str() != "-");
         if let Some(name) = file.as_deref().and_then(Path::to_str) {
             if name.starts_with("redis://") || name.starts_with("rediss://") {
                 let advice = "to copy the store to Redis, run \
@@ -93,16 +104,20 @@ pub fn main() -> ExitCode {
             }
             warn_if_not_meant_as_file(name, options.prefix.is_some());
         }
-        let client = match (options.format, &file) {
-            (Some(format), None) if format.is_redis() => connect_within_command(&options.client)?,
-            _ => options.client.ring()?,
+        let connection = match (options.format, &file) {
+            (Some(format), None) if format.is_redis() => connect_within_command(&options)?,
+            _ => connect(&options)?,
+        };
+        let mut source = match &connection {
+            Connection::Store(client) => Source::Store(client, None),
+            Connection::Node(read_page) => Source::Node(read_page),
         };
         let prefix = options.prefix.unwrap_or_default().into_vec();
         // The check comes before the dump, because some files can only be overwritten in place.
         if let Some(path) = &file
             && !options.allow_empty
             && may_hold_data(path)
-            && !has_keys(&client, &prefix)?
+            && !source.has_keys(&prefix)?
         {
             cli::warn_if_pattern(&prefix);
             return Err(nothing_to_dump(path, &prefix));
@@ -115,11 +130,13 @@ pub fn main() -> ExitCode {
             warn!("--end is ignored, because the redis format has no end marker");
         }
         let progress = Progress::of(Some(STRIPES as u64));
-        let snapshot = options
-            .snapshot
-            .then(|| Snapshot::take(&client))
-            .transpose()?;
-        let source = (&client, snapshot.as_ref());
+        let snapshot;
+        if options.snapshot
+            && let Connection::Store(client) = &connection
+        {
+            snapshot = Snapshot::take(client)?;
+            source = Source::Store(client, Some(&snapshot));
+        }
         let dump = |output: &mut dyn Write| {
             progress.shown_while(|| dump_as(format, is_marked, &prefix, source, output, &progress))
         };
@@ -134,12 +151,34 @@ pub fn main() -> ExitCode {
     })
 }
 
+/// What the command reads from.
+enum Connection {
+    Store(Box<RingClient>),
+    Node(Box<ReadPage<'static>>),
+}
+
+fn connect(options: &Options) -> Result<Connection, Error> {
+    if !options.local {
+        return Ok(Connection::Store(Box::new(options.client.ring()?)));
+    }
+    if options.client.names_several_peers() {
+        let advice = "--local reads one node, but several are given; name the node with -h";
+        return Err(Error::Usage(advice.into()));
+    }
+    let (dialer, node) = options.client.store_peer()?;
+    warn!(
+        "dumping only what {node} holds: the data may be stale, and it is partial if the cluster has more nodes \
+         than replicas"
+    );
+    Ok(Connection::Node(Box::new(pages_of(&dialer, node))))
+}
+
 /// Connects to the store while a Redis command is unfinished on stdout, so that `redis-cli` notices a failure.
-fn connect_within_command(options: &ClientOptions) -> Result<RingClient, Error> {
+fn connect_within_command(options: &Options) -> Result<Connection, Error> {
     cli::print(&[redis_commands::BEGIN.as_bytes()])?;
-    let client = options.ring()?;
+    let connection = connect(options)?;
     cli::print(&[redis_commands::END.as_bytes()])?;
-    Ok(client)
+    Ok(connection)
 }
 
 /// Returns true if `path` is a regular file, unless the file is known to be empty or to be an empty dump.

@@ -2,9 +2,10 @@
 //!
 //! Every key that exists for the whole duration of the dump is exported exactly once (see `client::scan`).
 //! A pair that is written during the dump may or may not be included, unless the dump reads a snapshot. Keys
-//! that are stored only on legacy nodes are not included.
+//! that are stored only on legacy nodes are not included. A dump can also read only what one node holds.
 
 use std::io::Write;
+use std::iter;
 
 use log::warn;
 
@@ -16,6 +17,7 @@ use super::table::DUMP_HEADER;
 use super::tsv;
 use crate::base::error::Error;
 use crate::base::plural::counted;
+use crate::client::local_scan::{LocalScan, ReadPage};
 use crate::client::ring::RingClient;
 use crate::client::scan::Scan;
 use crate::client::snapshot::Snapshot;
@@ -61,6 +63,63 @@ impl DumpFormat {
             _ => String::new(),
         }
     }
+}
+
+/// Where a dump gets its pairs.
+#[derive(Clone, Copy)]
+pub(crate) enum Source<'a> {
+    /// The whole store. With a snapshot, all pairs come from one instant.
+    Store(&'a RingClient, Option<&'a Snapshot<'a>>),
+    /// What one node holds.
+    Node(&'a ReadPage<'a>),
+}
+
+impl Source<'_> {
+    /// Passes the pairs whose keys start with `prefix` to `write`.
+    fn read(
+        self,
+        prefix: &[u8],
+        order: Order,
+        mut write: impl FnMut(Chunk) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        match self {
+            Source::Node(read_page) => {
+                LocalScan::new(read_page, prefix).try_for_each(|chunk| write(chunk?))
+            }
+            Source::Store(_, Some(snapshot)) => snapshot.read(prefix, write),
+            Source::Store(client, None) if order == Order::Any => {
+                read_scan(Scan::new(client, prefix, true), write)
+            }
+            Source::Store(client, None) => match read_if_few(client, prefix)? {
+                Some(all) => write(all),
+                None => read_scan(Scan::by_stripes(client, prefix, true), write),
+            },
+        }
+    }
+
+    /// Returns true if there is a key that starts with `prefix`.
+    pub fn has_keys(self, prefix: &[u8]) -> Result<bool, Error> {
+        let chunks: &mut dyn Iterator<Item = Result<Chunk, Error>> = match self {
+            Source::Node(read_page) => &mut LocalScan::new(read_page, prefix),
+            Source::Store(client, _) => {
+                let mut scan = Scan::new(client, prefix, false);
+                &mut iter::from_fn(move || scan.next_chunk().transpose())
+            }
+        };
+        for chunk in chunks {
+            if !chunk?.keys.is_empty() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+}
+
+/// The order in which a dump needs its chunks.
+#[derive(PartialEq)]
+enum Order {
+    Any,
+    Ring,
 }
 
 /// Encodes the pairs of one dump.
@@ -119,8 +178,7 @@ impl Encoder {
 /// Writes the pairs whose keys start with `prefix` to `output`, ordered by the positions of their keys on the ring.
 /// The order is unspecified if the client cannot reach all members. Blocks until all pairs are written.
 ///
-/// With a `snapshot`, all pairs come from one instant. With `is_marked`, a begin marker and an end marker let a
-/// reader detect a truncated file.
+/// With `is_marked`, a begin marker and an end marker let a reader detect a truncated file.
 ///
 /// `progress` counts the exported keys. Its unit of work is the stripe, so its total should be
 /// [`STRIPES`].
@@ -132,7 +190,7 @@ pub(crate) fn dump_as(
     format: DumpFormat,
     is_marked: bool,
     prefix: &[u8],
-    (client, snapshot): (&RingClient, Option<&Snapshot<'_>>),
+    source: Source<'_>,
     mut output: impl Write,
     progress: &Progress,
 ) -> Result<(), Error> {
@@ -166,23 +224,14 @@ pub(crate) fn dump_as(
         let prefix = database.prefix();
         // The progress counts the stripes of the last scan, which walks through all keys.
         let write = |Chunk { keys, .. }| write_chunk(Chunk { keys, stripes: 0 });
-        match snapshot {
-            Some(snapshot) => snapshot.read(&prefix, write)?,
-            None => read_scan(Scan::new(client, &prefix, true), write)?,
-        }
+        source.read(&prefix, Order::Any, write)?;
     }
     let is_early = |key: &[u8]| Database::of(key).is_some_and(|database| early.contains(&database));
-    let mut write_rest = |mut chunk: Chunk| {
+    let write_rest = |mut chunk: Chunk| {
         chunk.keys.retain(|pair| !is_early(&pair.key));
         write_chunk(chunk)
     };
-    if let Some(snapshot) = snapshot {
-        snapshot.read(prefix, write_rest)?;
-    } else if let Some(all) = read_if_few(client, prefix)? {
-        write_rest(all)?;
-    } else {
-        read_scan(Scan::by_stripes(client, prefix, true), write_rest)?;
-    }
+    source.read(prefix, Order::Ring, write_rest)?;
     write!(output, "{}{}", encoder.finish()?, line(Mark::End(count))).map_err(Error::Output)?;
     output.flush().map_err(Error::Output)
 }
@@ -195,17 +244,6 @@ fn read_scan(
         write(chunk)?;
     }
     Ok(())
-}
-
-/// Returns true if the store has a key that starts with `prefix`.
-pub(crate) fn has_keys(client: &RingClient, prefix: &[u8]) -> Result<bool, Error> {
-    let mut scan = Scan::new(client, prefix, false);
-    while let Some(chunk) = scan.next_chunk()? {
-        if !chunk.keys.is_empty() {
-            return Ok(true);
-        }
-    }
-    Ok(false)
 }
 
 /// Returns true if `text` has no lines other than those that a dump without pairs can have.

@@ -436,6 +436,11 @@ impl ClientOptions {
         Ok((dialer, nodes.swap_remove(0)))
     }
 
+    /// Returns true if `--host` lists more than one node.
+    pub(crate) fn names_several_peers(&self) -> bool {
+        self.peers.len() > 1
+    }
+
     /// Returns a dialer and all nodes on the store's ring. The first node is the peer that answered.
     ///
     /// # Errors

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::local;
 use crate::base::batches::fitting;
 use crate::base::refusal::{RefusalKind, StoreError};
 use crate::diststore::{
@@ -21,6 +22,7 @@ use crate::protocol::scan::pages::{PAGE, SMALL_PAGE};
 use crate::protocol::stripes::{Cursor, STRIPES, stripe_of};
 use crate::protocol::transactions::{Intent, is_record};
 use crate::protocol::types::call_deadline;
+use crate::protocol::versions::Value;
 use crate::protocol::wire::refused;
 use crate::store::cluster::throttle::Throttle;
 use crate::store::cluster::view::View;
@@ -93,8 +95,7 @@ impl Scanner {
         // table has a million keys.
         let end = if is_busy { cursor.stripe + 1 } else { STRIPES };
         let span = span_of(range);
-        // A scan without a prefix is how dumps read all databases.
-        let is_covered = |key: &[u8]| span.prefix.is_empty() || is_listed(key, span.prefix);
+        let is_covered = |key: &[u8]| is_scanned(key, span.prefix);
         let select = |row: &Row<'_>| {
             // A pending deletion may still be rolled back. It is selected so that the scan notices it below,
             // instead of omitting a key that keeps its value.
@@ -126,9 +127,38 @@ impl Scanner {
             None => self.make_visible(&mut page.entries, &mut page.pending)?,
         }
         self.check_page(placement_id, &page.pending)?;
-        let listed = self.listed(page.entries, range, with_values)?;
+        let listed = self.listed(page.entries, range, with_values, MAX_VALUE)?;
         let next_page = page.next.as_ref().map(Into::into);
         Ok(ScannedKeys::new(listed, next_page, is_busy))
+    }
+
+    /// Works like [`scan`](Scanner::scan), but returns the keys that this node [holds](local), whatever its state.
+    /// A value of more than `max_flat` bytes is returned as a link, and is passed to `lend` first.
+    ///
+    /// # Errors
+    /// Fails if the data directory cannot be read.
+    pub fn scan_local(
+        &self,
+        cursor: &Cursor,
+        range: &KeyRange,
+        with_values: bool,
+        max_flat: usize,
+        lend: impl Fn(&[u8], &Value),
+    ) -> Result<ScannedKeys, String> {
+        let span = span_of(range);
+        let is_wanted = |key: &[u8]| span.contains(key) && is_scanned(key, span.prefix);
+        let page = local::page(&self.storage, cursor, is_wanted, self.view.node.time())
+            .map_err(|e| format!("cannot read the data directory: {e}"))?;
+        for (key, entry) in &page.entries {
+            if let Some(value) = &entry.value
+                && entry.value_len > max_flat
+            {
+                lend(key, value);
+            }
+        }
+        let listed = self.listed(page.entries, range, with_values, max_flat)?;
+        let next_page = page.next.as_ref().map(Into::into);
+        Ok(ScannedKeys::new(listed, next_page, false))
     }
 
     /// Works like [`scan`](Scanner::scan), but returns the first keys of `range` in byte order, at most `limit`
@@ -155,7 +185,7 @@ impl Scanner {
         let mut page = table.sorted_page(span_of(range), (max_keys, max_bytes), select);
         self.make_visible(&mut page.entries, &mut page.pending)?;
         self.check_page(placement_id, &page.pending)?;
-        let listed = self.listed(page.entries, range, with_values)?;
+        let listed = self.listed(page.entries, range, with_values, MAX_VALUE)?;
         Ok(SortedKeys::new(listed, page.next, is_busy))
     }
 
@@ -365,15 +395,16 @@ impl Scanner {
         entries: Vec<(Vec<u8>, Listed)>,
         range: &KeyRange,
         with_values: bool,
+        max_flat: usize,
     ) -> Result<Vec<ListedKey>, String> {
         let mut listed = Vec::with_capacity(entries.len());
         for (key, entry) in entries {
             let value = match entry.value.filter(|_| with_values) {
-                Some(link) if entry.value_len > MAX_VALUE && range.accepts_links == Some(true) => {
+                Some(link) if entry.value_len > max_flat && range.accepts_links == Some(true) => {
                     Some(link)
                 }
                 value => value
-                    .map(|value| to_flat(value, MAX_VALUE))
+                    .map(|value| to_flat(value, max_flat))
                     .transpose()
                     .map_err(|why| format!("cannot list the value of {}: {why}", Key::new(&key)))?,
             };
@@ -410,6 +441,11 @@ impl Scanner {
         self.guard.hidden.check_all_keys().map_err(String::from)?;
         Ok(routing)
     }
+}
+
+/// Returns true if a scan of `prefix` covers the key. A scan without a prefix is how dumps read all databases.
+fn is_scanned(key: &[u8], prefix: &[u8]) -> bool {
+    prefix.is_empty() || is_listed(key, prefix)
 }
 
 fn span_of(range: &KeyRange) -> Span<'_> {

@@ -16,11 +16,13 @@ use crate::diststore::{self as wire, StoreSyncHandler};
 use crate::protocol::collections::{Collection, display};
 use crate::protocol::features::FEATURE_LEVEL;
 use crate::protocol::lifetime::Lifetime;
+use crate::protocol::limits::MAX_VALUE;
 use crate::protocol::placement::{Key, ProcessId};
 use crate::protocol::request::{Condition, WriteId, WriteReply, WriteRequest};
 use crate::protocol::rights::TO_READ_ALL;
 use crate::protocol::transactions::{Comparison, Expected, Intent};
 use crate::protocol::types::{call_deadline, ttl_of};
+use crate::protocol::versions::Value;
 use crate::protocol::wire::{
     NOT_AN_OWNER, from_update, invalid, members, refused, take_attachment, to_read_result,
     to_requests,
@@ -28,6 +30,7 @@ use crate::protocol::wire::{
 use crate::rpc::call_memory::Tariff;
 use crate::rpc::caller;
 use crate::store::client_reads::flat::{read_flat, read_one_flat};
+use crate::store::large_values::Term;
 use crate::store::peer_wire::decode_replicated;
 use crate::store::rebalance::Pull;
 use crate::store::storage::key_log::Place;
@@ -372,6 +375,17 @@ impl StoreSyncHandler for StoreHandler {
         }
         let cursor = cursor.try_into().map_err(invalid)?;
         let scan = || {
+            if range.is_local == Some(true) {
+                let lend =
+                    |key: &[u8], value: &Value| self.large_values.lend(key, value, Term::Copy);
+                return Ok(self.scanner.scan_local(
+                    &cursor,
+                    &range,
+                    with_values,
+                    MAX_VALUE,
+                    lend,
+                )?);
+            }
             self.scanner
                 .scan(placement_id as u64, &cursor, &range, with_values)
         };

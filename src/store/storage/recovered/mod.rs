@@ -107,11 +107,31 @@ impl Recovered {
         Ok(())
     }
 
-    fn with_contents(&self, key: Key<'_>, entry: Entry) -> io::Result<Entry> {
+    /// Attaches the contents of its large values to an entry that has been read from the disk.
+    pub fn with_contents(&self, key: Key<'_>, entry: Entry) -> io::Result<Entry> {
         if !has_links(&entry) {
             return Ok(entry);
         }
         self.archive.attach(key, entry, &self.inheritance)
+    }
+
+    /// Returns the entries that `wanted` selects among some points of one stripe, without restoring them. A key can
+    /// appear twice, and large values may lack their [contents](Recovered::with_contents).
+    pub fn rows_in(
+        &self,
+        points: RangeInclusive<u32>,
+        wanted: impl Fn(Key<'_>) -> bool + Sync,
+    ) -> io::Result<Vec<(Vec<u8>, Entry)>> {
+        let (stripe, rows) = (stripe_at(*points.start()), Mutex::new(Vec::new()));
+        self.archive
+            .load_range(points, &|Stored { key, entry, .. }| {
+                if wanted(key) && self.contains(key, &entry) {
+                    rows.lock().push((key.bytes.to_vec(), entry));
+                }
+            })?;
+        let mut rows = rows.into_inner();
+        rows.extend(self.displaced.rows_of(stripe, wanted));
+        Ok(rows)
     }
 
     /// Returns the digests of the `wanted` points in what this node could supply itself: the committed entries of
