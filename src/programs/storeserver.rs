@@ -1,5 +1,7 @@
 //! `storeserver`: runs a store node, which is a location node that also holds keys.
 
+mod rescue;
+
 use std::collections::BTreeSet;
 use std::num::NonZeroU16;
 use std::path::{Path, PathBuf};
@@ -37,7 +39,8 @@ const EXAMPLES: &[&str] = &[
 /// Run a store node, which holds a share of the keys and forwards requests for all other keys
 ///
 /// When the node leaves the cluster, it hands its keys over to other nodes before it exits. If the handover
-/// fails, it exits with status 4.
+/// fails, it exits with status 4. Without --data, it then saves its keys to a file for `storeload`, in the working
+/// directory or in $STATE_DIRECTORY.
 #[derive(Parser)]
 #[command(name = "storeserver", version, disable_help_flag = true)]
 #[command(after_help = cli::after_help(EXAMPLES, cli::STORE_STATUSES))]
@@ -375,9 +378,12 @@ fn run(
         peers = vec![node.location().clone()];
     }
     let serve = || serve(handler.clone(), StoreSyncProcessor::new, &peers);
-    match redis {
-        Some(redis) => redis.serve_during(handler.clone(), serve)?,
-        None => serve()?,
+    let served = match redis {
+        Some(redis) => redis.serve_during(handler.clone(), serve),
+        None => serve(),
+    };
+    match served.err().or_else(|| handler.failure()) {
+        Some(failure) => Err(rescue::save_keys(&handler, node.location(), failure)),
+        None => Ok(()),
     }
-    handler.failure().map_or(Ok(()), Err)
 }

@@ -47,11 +47,12 @@ use crate::base::error::Error;
 use crate::base::location::Location;
 use crate::base::refusal::StoreError;
 use crate::base::shutdown::Shutdown;
-use crate::diststore::KeyPage;
+use crate::diststore::{KeyPage, KeyRange, ScannedKeys};
 use crate::node::Node;
 use crate::protocol::PROTOCOL;
 use crate::protocol::limits::StoreLimits;
 use crate::protocol::request::{Terms, WriteOutcome};
+use crate::protocol::stripes::Cursor;
 use crate::protocol::types::{Mutation, Refusal, call_deadline};
 use crate::protocol::versions::Entry;
 use crate::store::client_reads::lister::Lister;
@@ -397,6 +398,26 @@ impl Store {
             .map(|(key, value)| self.writer.request(&key, value));
         let results = self.writer.write_requests(requests.collect())?.into_iter();
         Ok(results.map(|result| Ok(result?.outcome)).collect())
+    }
+
+    /// Returns the number of keys on this node that will end with its process, because it has no data directory.
+    pub(crate) fn volatile_keys(&self) -> usize {
+        if self.storage.disk().is_durable() {
+            return 0;
+        }
+        self.storage.table.keys()
+    }
+
+    /// Returns a page of the pairs that this node holds, with whole values. It also works after the store has stopped.
+    pub(crate) fn local_page(
+        &self,
+        cursor: &Cursor,
+        range: &KeyRange,
+    ) -> Result<ScannedKeys, Error> {
+        let page = self
+            .scanner
+            .scan_local(cursor, range, true, usize::MAX, |_, _| ());
+        page.map_err(Error::Data)
     }
 
     /// Takes the error that forced the store to stop. Returns `None` if there was no such error.

@@ -235,6 +235,10 @@ impl NodeProcess {
         if command.get_args().all(|argument| argument != "-v") {
             command.env("RUST_LOG", "info,thrifty_p2p::node::log=debug");
         }
+        // A store node that cannot hand its keys over would otherwise save them in the source tree.
+        if command.get_current_dir().is_none() {
+            command.env("STATE_DIRECTORY", env!("CARGO_TARGET_TMPDIR"));
+        }
         let mut child = command
             .stdin(Stdio::null())
             .stdout(Stdio::null())

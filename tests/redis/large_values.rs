@@ -13,13 +13,13 @@ use crate::resp::Resp;
 use crate::{REDIS, connect, start};
 
 /// So many fields of a kilobyte make a hash of more than 16 MiB.
-const FIELDS: usize = 17_000;
+pub const FIELDS: usize = 17_000;
 
 fn value_of(field: usize) -> String {
     format!("{field:01000}")
 }
 
-fn fill(redis: &mut Resp<TcpStream>, key: &str, fields: usize) {
+pub fn fill(redis: &mut Resp<TcpStream>, key: &str, fields: usize) {
     for first in (0..fields).step_by(500) {
         let pairs = (first..first + 500).map(|field| format!(" {field} {}", value_of(field)));
         assert_eq!(

@@ -31,6 +31,7 @@ mod safety;
 mod scripts;
 mod sentinel;
 mod streams;
+mod survivors;
 mod tools;
 mod traffic;
 mod transaction_workload;

@@ -1,4 +1,4 @@
-//! Asks the running nodes of a cluster about themselves, before this node joins it.
+//! Asks the running nodes of a cluster about themselves, while this node is not one of its members.
 
 use std::collections::BTreeSet;
 
@@ -9,6 +9,7 @@ use crate::diststore::{NodeStats, StoreSyncClient, TStoreSyncClient};
 use crate::locator::TLocatorSyncClient;
 use crate::membership::{Gossip, networks_fit};
 use crate::node::Node;
+use crate::protocol::SERVICE;
 use crate::rpc::dialer::Timeouts;
 
 /// The timeouts for asking a node before the join. They are short, because a member that is down delays the
@@ -54,6 +55,14 @@ pub(crate) fn survey(node: &Node, network: &str, addresses: &BTreeSet<Location>)
     let more = ask_all(others.into_iter().collect());
     answers.extend(more);
     answers
+}
+
+/// Returns true if another member says that it serves. A node that is out of service declares nobody down, so it has to
+/// ask.
+pub(crate) fn is_any_serving(node: &Node) -> bool {
+    let answers = survey(node, SERVICE, &node.ring().nodes().cloned().collect());
+    let mut stats = answers.iter().flat_map(|answer| &answer.stats);
+    stats.any(|it| it.serving == Some(true) && it.is_stopped != Some(true))
 }
 
 /// Asks one node. Returns `None` if it does not reply, or if it is a legacy node.

@@ -14,6 +14,7 @@ use crate::base::error::Error;
 use crate::base::plural::counted;
 use crate::membership::Status;
 use crate::protocol::placement::{Placement, ProcessId};
+use crate::store::cluster::survey::is_any_serving;
 use crate::store::cluster::view::View;
 use crate::store::legacy::LegacyNodes;
 use crate::store::rebalance::{Phase, Reason};
@@ -76,7 +77,7 @@ pub(crate) fn leave_and_hand_off(
     // The members start to copy while this node is still announcing its leave.
     let sent_before = source.sent.load(Relaxed);
     view.node.leave();
-    if view.node.is_out_of_service() {
+    if view.node.is_out_of_service() && is_any_serving(&view.node) {
         return info!(
             "skipping the handoff, because the cluster has already continued without this node"
         );
@@ -96,6 +97,9 @@ pub(crate) fn leave_and_hand_off(
         alone_since: None,
         expects_recall: false,
     };
+    if view.node.is_out_of_service() {
+        return handoff.skip("this node is out of service, and no other member serves");
+    }
     handoff.wait();
 }
 
@@ -122,7 +126,7 @@ impl Handoff<'_> {
                 return info!("skipping the handoff, because the store has not started yet");
             }
             if routing.waits_for(Reason::Outdated) {
-                return warn!("skipping the handoff, because the keys of this node are outdated");
+                return self.skip("the keys of this node are outdated");
             }
             let lease_status = self.view.agreement.lease_status();
             if lease_status.is_some_and(|it| it.is_irreplaceable)
@@ -171,6 +175,14 @@ impl Handoff<'_> {
         // The number of keys sent would say little, because the members also copy from the other replicas.
         let keys = counted(self.keys, "key");
         info!("handoff complete: the other members now hold this node's {keys}");
+    }
+
+    /// Skips the handoff, because no member would take the keys. That is a failure if some key may end with this node.
+    fn skip(&self, why: &str) {
+        if !self.storage.disk().is_durable() && self.may_have_only_copy() {
+            return self.give_up(why);
+        }
+        warn!("skipping the handoff, because {why}");
     }
 
     /// Abandons an incomplete handoff. The store fails with an error if this node may have the only copy of a
@@ -268,7 +280,7 @@ impl Handoff<'_> {
             let outcome = if is_durable {
                 "its data directory keeps the keys"
             } else {
-                "it has no data directory, so the keys that no other node holds are lost"
+                "it has no data directory"
             };
             self.view.fail(Error::Data(format!(
                 "the handoff of {keys} is not complete: this node cannot reach any other member, such as \
