@@ -52,6 +52,11 @@ impl Node {
         Ok(reply)
     }
 
+    /// Returns true if `member` is this node, or a process of this host whose exit the kernel would prove.
+    pub(crate) fn shares_host_with(&self, member: &Location) -> bool {
+        member == self.location() || self.shared.local_peers.is_local(member)
+    }
+
     /// Makes one call, and returns the reply together with the connection, which is still open.
     fn call_on_new_connection<T>(
         &self,

@@ -42,7 +42,8 @@ const EXAMPLES: &[&str] = &[
 /// The last line summarizes the state of the store, and starts with one of the following.
 ///
 /// `settled`: every key has all of its replicas. The line gives the number of replicas per key. If the
-/// nodes have zones, it also gives the number of zones that hold each key.
+/// nodes have zones, it also gives the number of zones that hold each key. If the store would lose its majority
+/// before it loses a key, the line says how many failures it tolerates, and what to do if there are none.
 ///
 /// `settled, but ...` means that the cluster has too few nodes for the configured number of replicas.
 ///
@@ -50,14 +51,15 @@ const EXAMPLES: &[&str] = &[
 ///
 /// `waiting`: the whole cluster is restarting from disk, and some members have not started yet.
 ///
-/// `degraded`: some nodes do not answer.
+/// `degraded`: some members are down, out of reach or faulty. If the others serve without them, the line says how many
+/// more failures they tolerate, and what to do.
 ///
 /// `disk full`: some nodes refuse writes because they have run out of disk space.
 ///
 /// `memory full`: some nodes refuse writes because they have reached their --max-memory.
 ///
-/// `split`: some members are unreachable but may still be running, as in a network partition. The line says
-/// whether the side of the node that was asked still serves, and what to do.
+/// `split`: the node that was asked cannot reach a majority, and refuses reads and writes. The other members are
+/// down, or behind a network partition. The line says what to do.
 #[derive(Parser)]
 #[command(name = "storestatus", version, disable_help_flag = true)]
 #[command(after_help = cli::after_help(EXAMPLES, STATUSES))]

@@ -167,10 +167,41 @@ impl StoreStatus {
 
     /// Returns how many nodes can fail at the same time without losing a key.
     pub fn safe_deaths(&self) -> u64 {
-        match self.is_whole() {
-            true => self.copies_of_each().saturating_sub(1),
-            false => 0,
+        // A member that is out of reach does not matter once the others have copied its keys.
+        let has_all_keys = |stats: &NodeStats| serves(stats) && stats.lacks_keys != Some(true);
+        if !self.is_settled() || !self.stats().all(has_all_keys) {
+            return 0;
         }
+        self.copies_of_each().saturating_sub(1)
+    }
+
+    /// Returns how many nodes can fail at the same time while the store goes on serving all its keys. That is the
+    /// smaller of the spare copies and the spare votes.
+    pub fn failures_tolerated(&self) -> u64 {
+        self.safe_deaths()
+            .min(self.spare_votes().unwrap_or(u64::MAX))
+    }
+
+    /// Returns how many more voters can fail before the others lack a majority. Returns `None` if the store needs no
+    /// majority, or if no node that serves has voted yet.
+    fn spare_votes(&self) -> Option<u64> {
+        let stats = self.best_connected()?.stats.as_ref()?;
+        let voters = u64::try_from(stats.voters?).ok()?;
+        if stats.survives_alone == Some(true) || voters == 1 {
+            return None;
+        }
+        let unreached = stats.unreached_voters.as_ref().map_or(0, Vec::len) as u64;
+        Some(voters.saturating_sub(unreached + voters / 2 + 1))
+    }
+
+    /// Returns the node that misses the fewest voters, among those that serve and have voted. A voter that one of them
+    /// reaches is running, even if a node that has just joined has not heard from it yet.
+    fn best_connected(&self) -> Option<&NodeStatus> {
+        let has_vote = |stats: &NodeStats| serves(stats) && stats.voters.is_some();
+        let voting = self
+            .this_side()
+            .filter(|node| node.stats.as_ref().is_some_and(has_vote));
+        voting.min_by_key(|node| node.unreached_voters().len())
     }
 
     /// Returns true if the store is settled and all members are reachable, but there are too few nodes for the
@@ -301,12 +332,6 @@ impl StoreStatus {
         replicas.unwrap_or(1).max(1) as u64
     }
 
-    /// Returns the cluster's `--on-split` mode, which is `continue` or `stop`. Returns `None` if no node reports it.
-    pub fn on_split(&self) -> Option<&'static str> {
-        let stops = self.stats().find_map(|stats| stats.stops_on_split)?;
-        Some(if stops { "stop" } else { "continue" })
-    }
-
     /// Returns the number of replicas that each key has once the store is settled. This is less than the
     /// configured number if there are too few nodes.
     pub fn copies_of_each(&self) -> u64 {
@@ -345,6 +370,10 @@ impl NodeStatus {
         self.names(|stats| &stats.silent)
     }
 
+    fn unreached_voters(&self) -> Vec<String> {
+        self.names(|stats| &stats.unreached_voters)
+    }
+
     fn full_disk(&self) -> Option<&str> {
         self.stats.as_ref()?.full_disk.as_deref()
     }
@@ -380,6 +409,10 @@ impl NodeStatus {
         let parsed = locations.filter_map(|location| Location::try_from(location).ok());
         parsed.map(|location| location.name().to_owned()).collect()
     }
+}
+
+fn serves(stats: &NodeStats) -> bool {
+    stats.serving == Some(true) && stats.is_stopped != Some(true)
 }
 
 /// Replaces the control characters in text from another process, which is going to be printed to a terminal.

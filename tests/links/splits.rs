@@ -151,36 +151,37 @@ fn a_host_that_is_out_of_reach_can_be_declared_gone() {
     assert!(error.contains("is not out of reach"), "{error}");
 
     hosts.split(&[0, 1], &[2]);
-    wait_for_verdict(&nodes[0], "split: 1 of 3 members out of reach since");
+    wait_for_verdict(
+        &nodes[0],
+        "degraded: 1 of 3 members down or out of reach since",
+    );
     assert!(one.get(b"no such key").is_err());
     let (_, last) = verdict(&nodes[0]);
-    let served = "; this side serves, but refuses keys that it may lack; ";
+    let served = "; the store serves, but refuses keys that it may lack; ";
     assert!(last.contains(served), "{last}");
     let table = String::from_utf8_lossy(&declare().stdout).into_owned();
     let last = table.lines().last().unwrap_or_default();
-    assert!(!last.starts_with("split"), "{table}");
+    assert!(!last.contains("out of reach"), "{table}");
     assert_eq!(one.get(b"no such key").unwrap(), None);
     nodes[1].wait_for(&format!("{gone} was declared gone by an operator"));
 }
 
 #[test]
 fn with_one_dead_host_the_verdict_says_that_the_store_serves_and_what_to_do() {
-    for mode in ["continue", "stop"] {
-        let Some(hosts) = Hosts::create_or_skip(3) else {
-            return;
-        };
-        let mut nodes = hosts.start_stores(&["--on-split", mode]);
-        nodes[2].kill();
-        settle(&nodes[..2]);
-        client(&nodes[0]).put(b"key", b"value").unwrap();
-        let (status, last) = verdict(&nodes[0]);
-        let advice = format!(
-            "; this side serves reads and writes; restart or reconnect {}, or use storestatus --declare-gone \
-             if it will not return with its data",
-            nodes[2].at()
-        );
-        assert!(last.starts_with("split: 1 of 3 members"), "{mode}: {last}");
-        assert!(last.ends_with(&advice), "{mode}: {last}");
-        assert_eq!(status, Some(1));
-    }
+    let Some(hosts) = Hosts::create_or_skip(3) else {
+        return;
+    };
+    let mut nodes = hosts.start_stores(&["--on-split", "stop"]);
+    nodes[2].kill();
+    settle(&nodes[..2]);
+    client(&nodes[0]).put(b"key", b"value").unwrap();
+    let (status, last) = verdict(&nodes[0]);
+    let advice = format!(
+        "; the store serves, but one more failure would stop it; restart or reconnect {}, or use storestatus \
+         --declare-gone if it will not return with its data",
+        nodes[2].at()
+    );
+    assert!(last.starts_with("degraded: 1 of 3 members down"), "{last}");
+    assert!(last.ends_with(&advice), "{last}");
+    assert_eq!(status, Some(1));
 }

@@ -328,6 +328,26 @@ fn the_page_of_a_store_shows_joins_keys_and_deaths_within_three_seconds() {
 }
 
 #[test]
+fn the_page_is_not_green_if_one_more_failure_would_stop_the_store() {
+    let directories = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let [first, second] = directories
+        .each_ref()
+        .map(|it| format!("--data={}", it.path().display()));
+    let options = ["--on-split", "stop", "--replicas", "2", &first];
+    let mut stores = Stores::start(1, &[&HTTP[..], &options].concat());
+    let joining = ["-h", stores.nodes[0].at(), &second];
+    stores.admit(NodeProcess::start("storeserver", &joining));
+    stores.settle();
+    let Some(mut browser) = Browser::open(&stores.nodes[0]) else {
+        return;
+    };
+    let verdict = "✘ settled, 2 copies; one more failure would stop the store: add a node";
+    browser.sees(&text(verdict), Instant::now(), SOON);
+    let margin = browser.eval("document.querySelectorAll('#figures dd')[1].innerText");
+    assert_eq!(margin, "0\none more stops the store");
+}
+
+#[test]
 fn the_page_of_a_node_without_a_quorum_shows_its_keys_and_the_dead_members() {
     let mut stores = Stores::start(3, &[&HTTP[..], &["--on-split", "stop"]].concat());
     let Some(mut browser) = Browser::open(&stores.nodes[0]) else {

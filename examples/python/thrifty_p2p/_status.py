@@ -73,10 +73,11 @@ def ask(peers: Peers, members: Collection[str]) -> Status:
     out_of_reach = sorted({name_of(location) for stats in answers for location in stats.silent})
     is_settled = all(node and node.is_settled for node in nodes.values())
     is_whole = is_settled and not out_of_reach
+    has_all_keys = is_settled and not any(stats.is_stopped or stats.lacks_keys for stats in answers)
     return Status(
         is_safe=is_whole and copies == replicas and not full_disks and not full_memories,
         is_settled=is_settled,
-        safe_deaths=max(copies - 1, 0) if is_whole else 0,
+        safe_deaths=max(copies - 1, 0) if has_all_keys else 0,
         copies=copies,
         replicas=replicas,
         keys=sum(stats.primary_keys or 0 for stats in answers),

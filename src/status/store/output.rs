@@ -1,7 +1,5 @@
 //! Formats the status of a store as a text table or as JSON.
 
-use std::collections::BTreeSet;
-
 use serde_json::{Value, json};
 
 use super::{NodeStatus, StoreStatus, printable};
@@ -11,7 +9,7 @@ use crate::diststore::{NodeStats, Phase};
 use crate::status::table::percent;
 
 impl StoreStatus {
-    /// Returns a table with one row per node. It is followed by the cluster's name and settings, any notes about
+    /// Returns a table with one row per node. It is followed by the cluster's name and size, any notes about
     /// individual nodes, and the [verdict](StoreStatus::verdict) as the last line.
     pub fn table(&self) -> String {
         let out_of_service = self.out_of_service();
@@ -19,11 +17,8 @@ impl StoreStatus {
         let network: String = network
             .map(|network| format!("network {network}\n"))
             .collect();
-        let mode = self.on_split().map(|mode| format!("on-split {mode}\n"));
-        let size = self
-            .cluster_size()
-            .map(|size| format!("cluster-size {size}\n"));
-        let settings: String = mode.into_iter().chain(size).collect();
+        let size = self.cluster_size();
+        let size = size.map_or_else(String::new, |size| format!("cluster-size {size}\n"));
         let special: String = self.nodes.iter().map(NodeStatus::special).collect();
         let faults = out_of_service.iter();
         let faults: String = faults
@@ -35,7 +30,6 @@ impl StoreStatus {
             .chain(self.incidents(|stats| &stats.denials))
             .chain(self.incidents(|stats| &stats.redis_refusals))
             .chain(self.incidents(|stats| &stats.size_warnings))
-            .chain(self.queue_warnings())
             .map(|warning| warning + "\n")
             .collect();
         let notes = self.redis_traffic()
@@ -47,7 +41,7 @@ impl StoreStatus {
             + &self
                 .unevenness()
                 .map_or_else(String::new, |note| note + "\n");
-        self.rows() + &network + &settings + &notes + &self.verdict() + "\n"
+        self.rows() + &network + &size + &notes + &self.verdict() + "\n"
     }
 
     fn cluster_size(&self) -> Option<i32> {
@@ -65,13 +59,6 @@ impl StoreStatus {
             );
         }
         sentences
-    }
-
-    /// Returns each warning about job queues once, because it concerns the whole cluster.
-    fn queue_warnings(&self) -> BTreeSet<String> {
-        let stats = self.nodes.iter().flat_map(|node| &node.stats);
-        let warnings = stats.flat_map(|stats| &stats.queue_warnings).flatten();
-        warnings.map(|warning| printable(warning)).collect()
     }
 
     /// Returns a line with the number of keys that the running nodes have evicted, if there are any.
@@ -127,14 +114,17 @@ impl StoreStatus {
     /// Returns the status as a JSON object. Placement ids are hexadecimal strings, because some JSON parsers lose
     /// precision on 64-bit numbers.
     pub fn json(&self) -> Value {
+        // `on_split`, `queue_warnings` and a node's `superseded` never vary, but released fields must stay.
+        let on_split = self.stats().find_map(|stats| stats.stops_on_split);
         json!({
             "network": self.network,
-            "on_split": self.on_split(),
+            "on_split": on_split.map(|_| "stop"),
             "cluster_size": self.cluster_size(),
             "settled": self.is_settled(),
             "verdict": self.verdict(),
             "safe": self.is_safe(),
             "safe_deaths": self.safe_deaths(),
+            "failures_tolerated": self.failures_tolerated(),
             "keys": self.keys(),
             "keys_estimated": self.are_keys_estimated(),
             "uneven": self.unevenness(),
@@ -148,7 +138,7 @@ impl StoreStatus {
             "denials": self.incidents(|stats| &stats.denials),
             "redis_refusals": self.incidents(|stats| &stats.redis_refusals),
             "size_warnings": self.incidents(|stats| &stats.size_warnings),
-            "queue_warnings": self.queue_warnings(),
+            "queue_warnings": [],
             "nodes": self.nodes.iter().map(NodeStatus::json).collect::<Vec<_>>(),
         })
     }
@@ -201,7 +191,7 @@ impl NodeStatus {
             "tls_warnings": self.tls_warnings(),
             "users_digest": self.users_digest(),
             "cut_links": self.names(|stats| &stats.cut_links),
-            "superseded": self.stat(|stats| stats.superseded),
+            "superseded": self.stat(|_| Some(0)),
             "server": self.server_json(),
             "redis": self.redis_json(),
             "tags": *self.tags,
@@ -224,8 +214,7 @@ impl NodeStatus {
         warnings.unwrap_or_default()
     }
 
-    /// Returns notes about lack of room, TLS files, cut links, superseded values and closed connections, one per
-    /// line.
+    /// Returns notes about lack of room, TLS files, cut links and closed connections, one per line.
     fn special(&self) -> String {
         let here = &self.location;
         let mut lines = String::new();
@@ -238,15 +227,6 @@ impl NodeStatus {
         for peer in self.names(|stats| &stats.cut_links) {
             lines +=
                 &format!("the link from {here} to {peer} is cut; other nodes relay the calls\n");
-        }
-        if let Some(count) = self
-            .stat(|stats| stats.superseded)
-            .filter(|count| *count > 0)
-        {
-            let lost = counted(count, "key");
-            lines += &format!(
-                "{here}: {lost} lost a value that was written during a network partition\n"
-            );
         }
         lines + &self.closed()
     }
@@ -266,7 +246,7 @@ pub(super) mod tests {
             replicas: Some(2),
             phase: Some(phase),
             serving: Some(true),
-            stops_on_split: Some(false),
+            stops_on_split: Some(true),
             server: Some(ServerStats {
                 calls: Some(0),
                 evicted: Some(3),
@@ -330,14 +310,14 @@ pub(super) mod tests {
         ];
         let table = status(nodes).table();
         let lines: Vec<&str> = table.lines().collect();
-        assert_eq!(lines.len(), 8, "{table}");
+        assert_eq!(lines.len(), 7, "{table}");
         let states = ["copying", "legacy", "no answer", "down"];
         for (line, state) in lines[1..].iter().zip(states) {
             assert!(line.contains(state), "{table}");
         }
         assert!(lines[3].ends_with("  -"), "nothing is known of it: {table}");
         let closed = "10.0.0.1:1 closed connections: 3 evicted, 1 too large";
-        assert_eq!(lines[5..7], ["on-split continue", closed]);
+        assert_eq!(lines[5], closed);
     }
 
     #[test]
@@ -345,7 +325,6 @@ pub(super) mod tests {
         assert!(status(vec![without_stats(1, false)]).json()["on_split"].is_null());
         let mut status = status(vec![node(1, Phase::SETTLED, 200)]);
         status.network = Some("store/id".into());
-        status.nodes[0].stats.as_mut().unwrap().stops_on_split = Some(true);
         assert_eq!(status.json()["on_split"], "stop");
         assert!(status.json()["cluster_size"].is_null());
         status.nodes[0].stats.as_mut().unwrap().cluster_size = Some(3);
@@ -353,7 +332,7 @@ pub(super) mod tests {
         assert!(
             status
                 .table()
-                .contains("\nnetwork store/id\non-split stop\ncluster-size 3\n")
+                .contains("\nnetwork store/id\ncluster-size 3\n")
         );
     }
 
@@ -368,6 +347,8 @@ pub(super) mod tests {
         assert_eq!(known["server"]["too_large"], 1);
         assert_eq!(unknown["state"], "no answer");
         assert!(unknown["keys"].is_null() && unknown["server"].is_null());
+        assert!(known["superseded"] == 0 && unknown["superseded"].is_null());
+        assert_eq!(json["queue_warnings"], json!([]));
         assert_eq!(json["keys_per_second"], 20.0);
     }
 }

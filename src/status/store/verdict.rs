@@ -4,10 +4,9 @@ use std::collections::BTreeSet;
 
 use jiff::Timestamp;
 
-use super::{NodeStatus, StoreStatus, printable};
+use super::{NodeStatus, StoreStatus, printable, serves};
 use crate::base::location::Location;
 use crate::base::plural::counted;
-use crate::diststore::NodeStats;
 use crate::node::protocol::UPGRADE_ADVICE;
 use crate::status::table::list;
 
@@ -25,8 +24,8 @@ impl StoreStatus {
         if let Some(reason) = self.stats().find_map(|stats| stats.outdated.as_ref()) {
             return format!("outdated: {}", printable(reason));
         }
-        if let Some(split) = self.split().or_else(|| self.split_elsewhere()) {
-            return split;
+        if let Some(absence) = self.absence().or_else(|| self.absence_elsewhere()) {
+            return absence;
         }
         if let Some(unanswered) = self.unanswered() {
             return unanswered;
@@ -73,10 +72,16 @@ impl StoreStatus {
         let (copies, wanted) = (self.copies_of_each(), self.replicas());
         let settled = match copies {
             _ if copies == wanted => {
-                format!("settled, {}", counted(wanted, "copy")) + &self.spread()
+                format!("settled, {}", counted(wanted, "copy"))
+                    + &self.spread()
+                    + &self.vote_margin()
             }
             1 => format!("settled, but 1 of {wanted} copies: a node failure would lose keys"),
-            _ => format!("settled, but {copies} of {wanted} copies") + &self.spread(),
+            _ => {
+                format!("settled, but {copies} of {wanted} copies")
+                    + &self.spread()
+                    + &self.vote_margin()
+            }
         };
         match Vec::from_iter(self.out_of_service().into_keys()).as_slice() {
             [] => settled,
@@ -92,6 +97,44 @@ impl StoreStatus {
             Some(zones) => format!(" in {}", counted(zones, "zone")),
             None if without == self.store_nodes().count() => String::new(),
             None => format!("; no zone is set on {without} of the nodes"),
+        }
+    }
+
+    /// Returns the part of the verdict that says how many failures a settled store tolerates. It is empty if the number
+    /// of copies says that already, because there are enough votes.
+    fn vote_margin(&self) -> String {
+        match self.spare_votes() {
+            Some(0) => {
+                let unreached = self.best_connected().map(NodeStatus::unreached_voters);
+                let advice = match unreached.unwrap_or_default().as_slice() {
+                    [] => "add a node".to_owned(),
+                    voters => format!("bring back {}", voters.join(", ")),
+                };
+                format!("; one more failure would stop the store: {advice}")
+            }
+            Some(votes) if votes < self.safe_deaths() => {
+                format!("; tolerates {}", counted(votes, "failure"))
+            }
+            _ => String::new(),
+        }
+    }
+
+    /// Says what a side that has a majority serves, and how many more failures it tolerates.
+    fn service(&self) -> String {
+        let mut side = self.this_side().filter_map(|node| node.stats.as_ref());
+        if side.any(|stats| stats.lacks_keys == Some(true)) {
+            return "serves, but refuses keys that it may lack".into();
+        }
+        match self.failures_tolerated() {
+            _ if self.spare_votes() == Some(0) => {
+                "serves, but one more failure would stop it".into()
+            }
+            0 if !self.is_settled() => "serves, and is restoring its copies".into(),
+            0 => "serves, but one more failure would lose keys".into(),
+            failures => format!(
+                "serves, and tolerates {}",
+                counted(failures, "more failure")
+            ),
         }
     }
 
@@ -112,39 +155,41 @@ impl StoreStatus {
     }
 
     /// Describes the side of the node that was asked, if that node cannot reach some members.
-    fn split(&self) -> Option<String> {
+    fn absence(&self) -> Option<String> {
         let other_side = self.other_side();
         if other_side.is_empty() {
             return None;
         }
-        let mut awaited = other_side.clone();
         let side = || self.this_side().filter_map(|node| node.stats.as_ref());
         let longest = side().filter_map(|stats| stats.silent_for).max();
         let since = Timestamp::from_second((self.asked_at - longest.unwrap_or(0)) / 1_000);
         let since = since.unwrap_or(Timestamp::UNIX_EPOCH);
-        let service = if !side().any(serves) {
-            // An awaited member is not down if a node without its data has taken its address.
-            awaited.extend(self.this_side().flat_map(NodeStatus::silent));
-            awaited.extend(self.missing());
-            "refuses reads and writes"
-        } else if side().any(|stats| stats.lacks_keys == Some(true)) {
-            "serves, but refuses keys that it may lack"
-        } else {
-            "serves reads and writes"
-        };
         let (count, all) = (
             other_side.len(),
             other_side.len() + self.this_side().count(),
         );
+        // Only a majority serves, so no other side can.
+        if side().any(serves) {
+            return Some(format!(
+                "degraded: {count} of {all} members down or out of reach since {since}; the store {}; restart or \
+                 reconnect {}",
+                self.service(),
+                self.advice(&other_side)
+            ));
+        }
+        // An awaited member is not down if a node without its data has taken its address.
+        let mut awaited = other_side;
+        awaited.extend(self.this_side().flat_map(NodeStatus::silent));
+        awaited.extend(self.missing());
         Some(format!(
-            "split: {count} of {all} members out of reach since {since}; this side {service}; restart or \
-             reconnect {}",
+            "split: {count} of {all} members out of reach since {since}; this side refuses reads and writes; \
+             restart or reconnect {}",
             self.advice(&awaited)
         ))
     }
 
     /// Names a node that cannot reach some members, for the case that the node that was asked reaches them all.
-    fn split_elsewhere(&self) -> Option<String> {
+    fn absence_elsewhere(&self) -> Option<String> {
         let silent = self.silent();
         if !silent.is_empty() && !self.stats().any(serves) {
             return Some(format!(
@@ -159,7 +204,7 @@ impl StoreStatus {
             let is_missed = |member: &String| silent.contains(member) && member != at.name();
             let missed = node.silent().into_iter().find(is_missed)?;
             Some(format!(
-                "split: {at} cannot reach {missed}; run storestatus -h {at} for details"
+                "degraded: {at} cannot reach {missed}; run storestatus -h {at} for details"
             ))
         })
     }
@@ -195,14 +240,10 @@ impl StoreStatus {
     }
 }
 
-fn serves(stats: &NodeStats) -> bool {
-    stats.serving == Some(true) && stats.is_stopped != Some(true)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::diststore::Phase;
+    use crate::diststore::{NodeStats, Phase};
     use crate::status::store::output::tests::{node, status, without_stats};
 
     fn locations(ports: &[u16]) -> Vec<Location> {
@@ -218,12 +259,111 @@ mod tests {
         node
     }
 
+    /// Returns a settled store with three replicas on the ports from 1 on. Further voters are at `unreached`.
+    fn voting(nodes: u16, unreached: &[u16]) -> StoreStatus {
+        let mut status = status((1..=nodes).map(|port| missing(port, &[])).collect());
+        change(&mut status, |stats| {
+            stats.replicas = Some(3);
+            stats.voters = Some(i32::from(nodes) + unreached.len() as i32);
+            stats.unreached_voters = Some(locations(unreached).iter().map(Into::into).collect());
+        });
+        status
+    }
+
+    fn change(status: &mut StoreStatus, change: impl Fn(&mut NodeStats)) {
+        status
+            .nodes
+            .iter_mut()
+            .flat_map(|node| &mut node.stats)
+            .for_each(change);
+    }
+
+    #[test]
+    fn the_margin_is_the_smaller_of_spare_copies_and_spare_votes() {
+        let stops = "one more failure would stop the store";
+        for (nodes, unreached, margin, verdict) in [
+            (7, &[][..], 2, "settled, 3 copies".to_owned()),
+            (5, &[], 2, "settled, 3 copies".into()),
+            (4, &[5], 1, "settled, 3 copies; tolerates 1 failure".into()),
+            (4, &[], 1, "settled, 3 copies; tolerates 1 failure".into()),
+            (3, &[], 1, "settled, 3 copies; tolerates 1 failure".into()),
+            (
+                3,
+                &[4, 5],
+                0,
+                format!("settled, 3 copies; {stops}: bring back 10.0.0.1:4, 10.0.0.1:5"),
+            ),
+            (
+                2,
+                &[],
+                0,
+                format!("settled, but 2 of 3 copies; {stops}: add a node"),
+            ),
+            (
+                1,
+                &[],
+                0,
+                "settled, but 1 of 3 copies: a node failure would lose keys".into(),
+            ),
+        ] {
+            let status = voting(nodes, unreached);
+            assert_eq!(status.verdict(), verdict);
+            let json = status.json();
+            assert_eq!(json["failures_tolerated"], margin, "{verdict}");
+            assert_eq!(json["safe_deaths"], nodes.min(3) - 1, "{verdict}");
+            assert_eq!(status.is_safe(), nodes >= 3, "{verdict}");
+        }
+    }
+
+    #[test]
+    fn a_store_whose_last_node_would_go_on_alone_is_limited_only_by_its_copies() {
+        for (nodes, margin, verdict) in [
+            (3, 2, "settled, 3 copies"),
+            (2, 1, "settled, but 2 of 3 copies"),
+        ] {
+            let mut status = voting(nodes, &[]);
+            change(&mut status, |stats| stats.survives_alone = Some(true));
+            assert_eq!(
+                (status.failures_tolerated(), status.verdict().as_str()),
+                (margin, verdict)
+            );
+        }
+    }
+
+    #[test]
+    fn with_a_member_down_the_verdict_gives_the_margin_of_the_others() {
+        let assert_says = |nodes, service: &str, edit: fn(&mut NodeStats)| {
+            let mut status = voting(nodes, &[]);
+            status.down = locations(&[9]);
+            let silent = Vec::from_iter(status.down.iter().map(Into::into));
+            change(&mut status, |stats| stats.silent = Some(silent.clone()));
+            change(&mut status, edit);
+            let verdict = status.verdict();
+            assert!(
+                verdict.contains(&format!("; the store serves, {service}; ")),
+                "{verdict}"
+            );
+        };
+        assert_says(4, "and tolerates 1 more failure", |_| ());
+        assert_says(5, "and tolerates 2 more failures", |_| ());
+        assert_says(2, "but one more failure would stop it", |_| ());
+        assert_says(4, "but one more failure would lose keys", |it| {
+            it.replicas = Some(1)
+        });
+        assert_says(4, "and is restoring its copies", |it| {
+            it.phase = Some(Phase::DRAINED)
+        });
+        assert_says(4, "but refuses keys that it may lack", |it| {
+            it.lacks_keys = Some(true)
+        });
+    }
+
     #[test]
     fn a_member_that_is_both_on_the_ring_and_out_of_reach_is_counted_once() {
         let mut status = status(vec![missing(1, &[2]), missing(2, &[]), missing(3, &[])]);
         status.down = locations(&[2]);
         let verdict = status.verdict();
-        assert!(verdict.starts_with("split: 1 of 3 members"), "{verdict}");
+        assert!(verdict.starts_with("degraded: 1 of 3 members"), "{verdict}");
         let table = status.table();
         let rows = table.lines().filter(|row| row.starts_with("10.0.0.1:2  "));
         assert_eq!(rows.count(), 1, "{table}");
@@ -239,7 +379,7 @@ mod tests {
         status.nodes[0].stats.as_mut().unwrap().is_stopped = Some(true);
         for (down, count, service, keys) in [
             (&[2, 3][..], "split: 2 of 3", "this side refuses", 100),
-            (&[1][..], "split: 1 of 3", "this side serves", 200),
+            (&[1][..], "degraded: 1 of 3", "the store serves", 200),
         ] {
             status.down = locations(down);
             let verdict = status.verdict();
@@ -258,11 +398,11 @@ mod tests {
     }
 
     #[test]
-    fn a_split_that_only_another_node_sees_is_told_in_its_name() {
+    fn an_absence_that_only_another_node_sees_is_told_in_its_name() {
         let status = status(vec![missing(1, &[1]), missing(2, &[1])]);
         assert_eq!(
             status.verdict(),
-            "split: 10.0.0.1:2 cannot reach 10.0.0.1:1; run storestatus -h 10.0.0.1:2 for details"
+            "degraded: 10.0.0.1:2 cannot reach 10.0.0.1:1; run storestatus -h 10.0.0.1:2 for details"
         );
         assert!(!status.is_safe());
     }
@@ -301,34 +441,41 @@ mod tests {
     }
 
     #[test]
-    fn a_split_and_a_cut_link_are_told() {
+    fn a_missing_member_is_a_split_only_if_this_side_does_not_serve() {
         let mut nodes = vec![node(1, Phase::SETTLED, 200), node(2, Phase::SETTLED, 200)];
         let stats = nodes[0].stats.as_mut().unwrap();
         let other = |port| Some(vec![(&Location::new("10.0.0.1", port).unwrap()).into()]);
         stats.silent = other(3);
         stats.silent_for = Some(61_000);
         stats.cut_links = other(2);
-        stats.superseded = Some(7);
         let mut status = status(nodes);
         status.down = locations(&[3]);
-        let split = |service| {
+        let since = "since 2024-02-29T12:33:55Z";
+        let advice = "restart or reconnect 10.0.0.1:3, or use storestatus --declare-gone if it will not return with \
+                      its data";
+        assert_eq!(
+            status.verdict(),
             format!(
-                "split: 1 of 3 members out of reach since 2024-02-29T12:33:55Z; this side {service}; restart \
-                 or reconnect 10.0.0.1:3, or use storestatus --declare-gone if it will not return with its data"
+                "degraded: 1 of 3 members down or out of reach {since}; the store serves, and tolerates 1 more \
+                 failure; {advice}"
             )
-        };
-        assert_eq!(status.verdict(), split("serves reads and writes"));
+        );
         assert!(!status.is_safe());
         let table = status.table();
         assert!(
             table.contains("the link from 10.0.0.1:1 to 10.0.0.1:2 is cut"),
             "{table}"
         );
-        assert!(table.contains("10.0.0.1:1: 7 keys lost a value"), "{table}");
         for node in &mut status.nodes {
             node.stats.as_mut().unwrap().is_stopped = Some(true);
         }
-        assert_eq!(status.verdict(), split("refuses reads and writes"));
+        assert_eq!(
+            status.verdict(),
+            format!(
+                "split: 1 of 3 members out of reach {since}; this side refuses reads and writes; {advice}"
+            )
+        );
+        assert_eq!((status.safe_deaths(), status.failures_tolerated()), (0, 0));
         assert_eq!(status.json()["nodes"][0]["state"], "no quorum");
     }
 

@@ -15,6 +15,7 @@ use crate::service::http::Source;
 use crate::service::http::metrics::Metrics;
 use crate::status::key::KeyStatus;
 use crate::status::store::StoreStatus;
+use crate::store::consensus::LeaseStatus;
 use crate::store::directory_claim::DirectoryClaim;
 use crate::store::rebalance::{Phase, Reason};
 use crate::store::rebalance_driver::members::is_decision_due;
@@ -165,6 +166,7 @@ pub(super) fn node_stats(store: &Store, count_primary: bool) -> wire::NodeStats 
         .as_ref()
         .filter(|it| it.reason == Reason::Outdated);
     let lease_status = store.view.agreement.lease_status();
+    let votes = lease_status.as_ref().map(|it| votes(&store.view.node, it));
     let cluster_size =
         lease_status.map_or(routing.cluster_size, |it| it.configuration.cluster_size);
     let tls = store.view.node.tls_status();
@@ -240,6 +242,23 @@ pub(super) fn node_stats(store: &Store, count_primary: bool) -> wire::NodeStats 
         missing: Some(missing.iter().map(Into::into).collect()),
         cluster_size: Some(cluster_size as i32),
         waiting: routing.wait.as_ref().map(ToString::to_string),
+        ..votes.unwrap_or_default()
+    }
+}
+
+/// Returns statistics in which only the fields about the voters are set.
+fn votes(node: &Node, status: &LeaseStatus) -> wire::NodeStats {
+    let configuration = &status.configuration;
+    let voters = || configuration.members.iter().chain(&configuration.standbys);
+    let unreached = voters().filter(|voter| status.unreached.contains(&voter.node));
+    // The kernel proves the exit of such a voter, and without a directory it can never vote again.
+    let survives_alone =
+        voters().all(|it| !it.is_durable && node.shares_host_with(&it.node.location));
+    wire::NodeStats {
+        voters: Some(voters().count() as i32),
+        unreached_voters: Some(unreached.map(|it| (&it.node.location).into()).collect()),
+        survives_alone: Some(survives_alone),
+        ..Default::default()
     }
 }
 

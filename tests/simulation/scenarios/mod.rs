@@ -71,6 +71,7 @@ mod snapshots;
 mod splits;
 mod stalls;
 mod standbys;
+mod survivors;
 mod tombstones;
 mod transactions;
 mod updates;

@@ -15,8 +15,9 @@ function drawHeader() {
   const agreed = [...agreement().values()].every(word => ["yes", "–"].includes(word));
   const summary = `${plural(live.length, "member")}, ${agreed ? "all agree" : "not all agree"}`;
   // Match only the state words at the start of the verdict. Scripts rely on them too, so they do not change.
-  const isBad = /^(split|outdated|degraded|waiting|disk full|memory full|settled, but 1 of )/.test(status.verdict);
-  const kind = (status.nodes ? status.safe : agreed) ? "good" : isBad ? "bad" : "busy";
+  const isBad = /^(split|outdated|degraded|waiting|disk full|memory full)/.test(status.verdict)
+    || (status.settled && status.failures_tolerated === 0);
+  const kind = isBad ? "bad" : (status.nodes ? status.safe : agreed) ? "good" : "busy";
   const verdict = `${{ good: "✔", busy: "…", bad: "✘" }[kind]} ${status.verdict ?? summary}`;
   say("verdict", verdict, verdict.length > 100 ? `${kind} long` : kind);
   say("members", [...status.nodes ? [summary] : [], ...words, ""].join(". "));
@@ -29,18 +30,22 @@ function drawHeader() {
 function drawWarnings() {
   const lines = (status.nodes ?? [status.here])
     .flatMap(node => node.tls_warnings.map(text => `⚠ ${node.location}: ${text}`))
-    .concat([
-      status.access_warnings, status.denials, status.redis_refusals, status.size_warnings, status.queue_warnings,
-    ]
+    .concat([status.access_warnings, status.denials, status.redis_refusals, status.size_warnings]
       .flatMap(texts => texts ?? []).map(text => `⚠ ${text}`));
   const more = lines.length > 5 ? [`There are ${lines.length - 5} more warnings, which storestatus shows.`] : [];
   show(byId("warnings"), ...[...lines.slice(0, 5), ...more].map(line => make("p", {}, line)));
 }
 
+/** Says what the number of tolerated failures means for the store. */
+function margin() {
+  if (status.failures_tolerated) return "while serving all keys";
+  return status.safe_deaths ? "one more stops the store" : "keys are at risk";
+}
+
 function drawFigures() {
   const figures = status.nodes ? [
     ["Keys", estimateMark() + whole(status.keys), `${whole(status.copies)} copies`],
-    ["Failures tolerated", whole(status.safe_deaths), status.safe_deaths ? "without losing keys" : "keys are at risk"],
+    ["Failures tolerated", whole(status.failures_tolerated), margin()],
     ...hasRedis() ? [["Redis clients", whole(sum(status.nodes.map(node => node.redis?.open ?? 0))), "connected"]] : [],
   ] : [
     ["Members", whole(known.length), ""],
