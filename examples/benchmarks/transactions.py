@@ -57,10 +57,10 @@ def rows(servers: list[Server]) -> dict[str, tuple[Load, Load]]:
 def main() -> None:
     choices = parser(__doc__)
     choices.add_argument("--rounds", type=int, default=5, help="rounds for each row (default: 5)")
-    choices.add_argument("--data", action="store_true", help="sync to disk, with --on-split stop")
+    choices.add_argument("--data", action="store_true", help="sync to disk")
     choices.add_argument("--only", default="", metavar="REGEX", help="select rows")
     options = choices.parse_args()
-    more = ["--data", "data", "--on-split", "stop"] if options.data else []
+    more = ["--data", "data"] if options.data else []
     print("| Workload | Divided by | Per second | Ratio | Longest wait |")
     print("|---" * 5 + "|")
     with ExitStack() as stack:

@@ -3,28 +3,20 @@
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 use std::process::ExitCode;
-use std::thread;
-use std::time::Duration;
 
 use crate::base::error::Error;
 use crate::base::location::Location;
-use crate::locator::{LocatorSyncClient, Status, TBaseSyncClient, TLocatorSyncClient};
+use crate::locator::{LocatorSyncClient, TBaseSyncClient, TLocatorSyncClient};
 use crate::programs::cli::{self, ClientOptions};
 use crate::rpc::dialer::{Dialer, Input, Output};
 use crate::status::calls::warn_if_hidden;
 use crate::status::follow::{Follower, Seen};
 use crate::status::network::Agreement;
 use crate::status::network::NetworkStatus;
-use crate::sys::{Instant, unix_time};
+use crate::sys::unix_time;
 use clap::Parser;
 
 type Client = LocatorSyncClient<Input, Output>;
-
-/// A node that accepts a request to leave marks itself as having left within this time.
-const OBEYED_AFTER: Duration = Duration::from_secs(3);
-
-/// The pause between two checks on a leaving node.
-const PAUSE: Duration = Duration::from_millis(100);
 
 /// The `--help` paragraph about exit statuses.
 const STATUSES: &str = cli::client_statuses!(
@@ -159,51 +151,5 @@ fn leave(dialer: &Dialer, node: &Location) -> Result<(), Error> {
         return Err(e);
     }
     dialer.call(LocatorSyncClient::new, node, |node| node.die())?;
-    let asked = Instant::now();
-    loop {
-        let members = dialer.call(LocatorSyncClient::new, node, |node| node.members());
-        let gossip = match members {
-            Err(e) if has_closed_its_port(&e) => return Ok(()),
-            members => members?,
-        };
-        let own = gossip.members.into_iter().flatten();
-        let own = own.filter(|member| member.location == gossip.sender);
-        let has_left = own
-            .map(|member| member.status)
-            .any(|status| status == Some(Status::LEFT));
-        if !has_left && asked.elapsed() > OBEYED_AFTER {
-            let why = "ignored the request to leave: without TLS, a node only accepts this request from \
-                       its own host";
-            return Err(Error::Usage(format!("{node} {why}")));
-        }
-        thread::sleep(PAUSE);
-    }
-}
-
-/// Returns true if a call has failed in one of the ways in which it fails at a node that exits. The port may close
-/// before the connection is made, while it waits to be accepted, during the TLS handshake, or during the call.
-fn has_closed_its_port(error: &Error) -> bool {
-    match error {
-        Error::Refused(..) | Error::ConnectionLost(..) => true,
-        Error::Tls(_, thrift::Error::Transport(e)) => {
-            e.kind == thrift::TransportErrorKind::EndOfFile
-        }
-        _ => false,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::io::ErrorKind::{self, ConnectionReset, InvalidData, TimedOut, UnexpectedEof};
-
-    use super::*;
-
-    #[test]
-    fn a_connection_that_ends_while_it_is_being_made_shows_that_the_node_has_left() {
-        let node = "127.0.0.1:9900".parse().unwrap();
-        let has_left =
-            |kind: ErrorKind| has_closed_its_port(&Error::of_handshake(&node, kind.into()));
-        assert!(has_left(ConnectionReset) && has_left(UnexpectedEof));
-        assert!(!has_left(TimedOut) && !has_left(InvalidData));
-    }
+    cli::wait_for_exit(dialer, node)
 }

@@ -9,8 +9,10 @@ use std::time::Duration;
 
 use crate::base::error::Error;
 use crate::base::location::Location;
+use crate::diststore::TStoreSyncClient;
 use crate::programs::cli::{self, ClientOptions};
-use crate::status::calls::warn_if_hidden;
+use crate::rpc::dialer::Dialer;
+use crate::status::calls::{call, warn_if_hidden};
 use crate::status::key::KeyStatus;
 use crate::status::store::StoreStatus;
 use crate::sys::Instant;
@@ -49,7 +51,8 @@ const EXAMPLES: &[&str] = &[
 ///
 /// `rebalancing`: keys are being copied between nodes.
 ///
-/// `waiting`: the whole cluster is restarting from disk, and some members have not started yet.
+/// `waiting`: the store has not started, for example because it is restarting from disk and some members are missing.
+/// The line says what to do.
 ///
 /// `degraded`: some members are down, out of reach or faulty. If the others serve without them, the line says how many
 /// more failures they tolerate, and what to do.
@@ -100,6 +103,15 @@ struct Options {
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
     declare_gone: Vec<Location>,
 
+    /// Shrink the cluster by this node, and wait for its exit
+    ///
+    /// The node hands over its keys, gives up its vote and exits. It refuses if the others could not go on without
+    /// it. The exit status is 0 once the others have settled, however few they are. Without TLS, a node only accepts
+    /// the request from its own host.
+    #[arg(long, value_name = "HOST:PORT")]
+    #[arg(conflicts_with_all = ["watch", "explain", "declare_gone", "forget_directories"])]
+    retire: Option<Location>,
+
     /// Give up former members' directories for good
     ///
     /// This tells all nodes that those directories will never be used again. The cluster stops accepting the keys
@@ -119,9 +131,17 @@ const PAUSE: Duration = Duration::from_millis(200);
 /// How long `--wait` keeps waiting when the store has too few nodes, in case another node is just starting.
 const LACKS_AFTER: Duration = Duration::from_secs(2);
 
+/// How long the other nodes get to settle after a node has retired. They have its keys by then.
+const RETIREMENT_TIMEOUT: Duration = Duration::from_secs(30);
+
 /// Runs the command and returns its exit status.
 pub fn main() -> ExitCode {
     super::run(|options: Options| {
+        if let Some(node) = &options.retire {
+            let status = retire(&options.client.dialer()?, node)?;
+            cli::print_status(options.json, &status.json(), &status.table())?;
+            return Ok(ExitCode::from(u8::from(!status.is_whole())));
+        }
         if !options.declare_gone.is_empty() {
             declare_gone(&options)?;
         }
@@ -136,6 +156,27 @@ pub fn main() -> ExitCode {
         cli::print_status(options.json, &status.json(), &status.table())?;
         Ok(ExitCode::from(u8::from(!status.is_safe())))
     })
+}
+
+/// Retires a node, and returns the status of the others once they have settled without it or have failed to.
+fn retire(dialer: &Dialer, node: &Location) -> Result<StoreStatus, Error> {
+    let members = StoreStatus::ask_once(dialer, node, None)?.nodes;
+    call(dialer, node, |node| node.retire())?;
+    cli::wait_for_exit(dialer, node)?;
+    let deadline = Instant::now() + RETIREMENT_TIMEOUT;
+    loop {
+        // `node` may be an alias of one of the members, so this takes the first one that still answers.
+        let mut statuses = members
+            .iter()
+            .map(|it| StoreStatus::ask(dialer, &it.location));
+        let status = statuses.find_map(Result::ok).ok_or_else(|| {
+            Error::Data(format!("{node} has exited, but no other member answers"))
+        })?;
+        if status.is_whole() || Instant::now() >= deadline {
+            return Ok(status);
+        }
+        thread::sleep(PAUSE);
+    }
 }
 
 /// Declares the members gone. One that nobody waits for is reported last, so that an interrupted command can be

@@ -210,7 +210,8 @@ impl StoreStatus {
         self.is_whole() && self.copies_of_each() < self.replicas()
     }
 
-    fn is_whole(&self) -> bool {
+    /// Returns true if the store is settled, and waits for no member.
+    pub(crate) fn is_whole(&self) -> bool {
         self.is_settled() && self.silent().is_empty() && self.stalling().is_empty()
     }
 
@@ -376,6 +377,12 @@ impl NodeStatus {
 
     fn full_disk(&self) -> Option<&str> {
         self.stats.as_ref()?.full_disk.as_deref()
+    }
+
+    fn is_second_store(&self) -> bool {
+        self.stats
+            .as_ref()
+            .is_some_and(|stats| stats.is_second_store == Some(true))
     }
 
     fn waiting(&self) -> Option<&str> {

@@ -10,54 +10,53 @@ use crate::site::Site;
 
 #[test]
 fn the_commands_work_within_a_prefix_and_exit_with_status_7_outside_it() {
-    for on_split in ["continue", "stop"] {
-        let site = Site::new("shop write=shop:*\nblog write=blog:*\nowner read=*");
-        let [node, _second, _third] = site.start_cluster(on_split);
-        let pairs = site.certificates.path("pairs.tsv");
-        fs::write(&pairs, "shop:b\t2\n").unwrap();
-        assert_eq!(site.run(&node, "owner", "storelist --count").0, Some(0));
-        let assert_denied = |user: &str, line: &str| {
-            let (status, errors) = site.run(&node, user, line);
-            assert_eq!(status, Some(7), "{line} by {user}: {errors}");
-            assert!(
-                errors.contains(&format!("\"{user}\"")) && errors.contains("lacks"),
-                "{errors}"
-            );
-        };
-        for line in [
-            "storeput shop:a 1",
-            "storeget shop:a",
-            &format!("storeload {pairs}"),
-            "storelist shop:",
-            "storedump --prefix shop:",
-            "storestatus --explain shop:a",
-            "storelock shop:lock -- true",
-            "storedel shop:a",
-            "storedel --yes --prefix shop:",
-        ] {
-            assert_denied("blog", line);
-            assert_denied("stranger", line);
-            let (status, errors) = site.run(&node, "shop", line);
-            assert_eq!(status, Some(0), "{line}: {errors}");
-        }
-        for line in [
-            "storelist",
-            "storedump",
-            "storeprimer",
-            "storebench",
-            "storetest",
-            "storework --status nightly",
-            &format!("storework -a {pairs} nightly -- true"),
-            "storeget --watch a",
-            "storelist --watch a",
-            "storestatus --wait",
-            "storestatus --watch",
-            "storestatus --declare-gone 127.0.0.1:1",
-            "storestatus --forget-directories",
-            &format!("locationstatus --leave {}", node.at()),
-        ] {
-            assert_denied("shop", line);
-        }
+    let site = Site::new("shop write=shop:*\nblog write=blog:*\nowner read=*");
+    let [node, _second, _third] = site.start_cluster();
+    let pairs = site.certificates.path("pairs.tsv");
+    fs::write(&pairs, "shop:b\t2\n").unwrap();
+    assert_eq!(site.run(&node, "owner", "storelist --count").0, Some(0));
+    let assert_denied = |user: &str, line: &str| {
+        let (status, errors) = site.run(&node, user, line);
+        assert_eq!(status, Some(7), "{line} by {user}: {errors}");
+        assert!(
+            errors.contains(&format!("\"{user}\"")) && errors.contains("lacks"),
+            "{errors}"
+        );
+    };
+    for line in [
+        "storeput shop:a 1",
+        "storeget shop:a",
+        &format!("storeload {pairs}"),
+        "storelist shop:",
+        "storedump --prefix shop:",
+        "storestatus --explain shop:a",
+        "storelock shop:lock -- true",
+        "storedel shop:a",
+        "storedel --yes --prefix shop:",
+    ] {
+        assert_denied("blog", line);
+        assert_denied("stranger", line);
+        let (status, errors) = site.run(&node, "shop", line);
+        assert_eq!(status, Some(0), "{line}: {errors}");
+    }
+    for line in [
+        "storelist",
+        "storedump",
+        "storeprimer",
+        "storebench",
+        "storetest",
+        "storework --status nightly",
+        &format!("storework -a {pairs} nightly -- true"),
+        "storeget --watch a",
+        "storelist --watch a",
+        "storestatus --wait",
+        "storestatus --watch",
+        "storestatus --declare-gone 127.0.0.1:1",
+        "storestatus --forget-directories",
+        &format!("locationstatus --leave {}", node.at()),
+        &format!("storestatus --retire {}", node.at()),
+    ] {
+        assert_denied("shop", line);
     }
 }
 

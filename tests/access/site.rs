@@ -70,12 +70,12 @@ impl Site {
     }
 
     pub fn start(&self) -> NodeProcess {
-        let [node] = self.start_cluster("continue");
+        let [node] = self.start_cluster();
         node
     }
 
     /// Starts nodes with the users, and waits until they are settled.
-    pub fn start_cluster<const N: usize>(&self, on_split: &str) -> [NodeProcess; N] {
+    pub fn start_cluster<const N: usize>(&self) -> [NodeProcess; N] {
         let mut role = "--bootstrap".to_owned();
         let nodes = [(); N].map(|()| {
             let node = self.start_with(&[
@@ -83,8 +83,6 @@ impl Site {
                 "--users",
                 &self.users,
                 "--redis-client-certs=optional",
-                "--on-split",
-                on_split,
             ]);
             role = format!("--host={}", node.at());
             node

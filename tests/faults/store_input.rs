@@ -149,7 +149,6 @@ fn status_of(sender: impl Into<Option<NodeId>>, placement_ids: Vec<i64>) -> Reba
         replicas: Some(3),
         sequence: Some(9),
         gave_up: Some(false),
-        stops_on_split: Some(false),
         protocol: Some(PROTOCOL),
         ..RebalanceStatus::default()
     }

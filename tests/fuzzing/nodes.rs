@@ -206,6 +206,7 @@ impl RunningStore {
                 processor: StoreSyncProcessor::new(handler.clone()),
                 excluded: &[
                     "die",
+                    "retire",
                     "join",
                     "remove",
                     "add",

@@ -169,6 +169,7 @@ impl Replies {
             "idle_times" => client.idle_times(Vec::new()).map(drop),
             "mark_committed" => client.mark_committed(Default::default(), 0),
             "evict" => client.evict(Default::default(), 0).map(drop),
+            "retire" => client.retire(),
             "forget_directories" => client.forget_directories(),
             "deliver" => client.deliver(0, 0, 0, Vec::new()).map(drop),
             "wait_for_commits" => client.wait_for_commits(Vec::new(), 0, 0).map(drop),

@@ -125,7 +125,6 @@ fn status() -> RebalanceStatus {
         replicas: Some(3),
         sequence: Some(77),
         gave_up: Some(false),
-        stops_on_split: Some(false),
         settlement: Some(7),
         saved: Some(saved()),
         is_forced: Some(true),
@@ -163,12 +162,17 @@ fn lineage() -> Lineage {
 }
 
 fn saved() -> Saved {
-    Saved::new(vec![process(9901)], vec![process(9900), process(9901)], 6)
+    Saved::new(
+        vec![process(9901)],
+        vec![process(9900), process(9901)],
+        6,
+        true,
+    )
 }
 
 /// A report of the consensus with all its parts, in which a vote has accepted a configuration.
 fn report() -> Report {
-    let member = |port: i16| Seat::new(i64::from(port), process(port), true, false);
+    let member = |port: i16| Seat::new(i64::from(port), process(port), true, false, false);
     let configuration = |epoch| {
         let (stamp, members) = (Stamp::new(1, epoch, 9901), vec![member(9901), member(9902)]);
         Configuration {
@@ -190,6 +194,7 @@ fn report() -> Report {
         unheard: Some(vec![9902]),
         exited: Some(vec![process(9903)]),
         lost: Some(vec![process(9904)]),
+        outlived: Some(vec![process(9906)]),
         declared: Some(vec![process(9905)]),
         served: Some(vec![process(9901)]),
         grants: Some(true),
@@ -465,6 +470,7 @@ fn requests() -> Vec<Seed> {
             c.mark_committed(Default::default(), 7)
         }),
         request("evict", |c| c.evict(Default::default(), 7)),
+        request("retire", |c| c.retire()),
         request("forget_directories", |c| c.forget_directories()),
         request("deliver", |c| {
             c.deliver(
@@ -548,7 +554,6 @@ fn replies() -> Vec<Seed> {
         vec![vec![process(9901)], vec![process(9900), process(9901)]],
         read_placement_id(),
         3,
-        false,
         8,
         vec![process(9901)],
         7,
@@ -665,6 +670,7 @@ fn replies() -> Vec<Seed> {
             &[ReadResult::new(value(), VERSION, EXPIRES_AT)],
         ),
         empty_reply("check_admin"),
+        empty_reply("retire"),
         empty_reply("forget_directories"),
         reply("idle_times", TType::List, &|o| {
             o.write_list_begin(&TListIdentifier::new(TType::I64, 1))?;

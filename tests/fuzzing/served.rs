@@ -31,34 +31,21 @@ const INPUTS_PER_STORE: usize = 20;
 /// A store that takes longer to stop hangs.
 const STOP_TIMEOUT: Duration = Duration::from_secs(45);
 
-/// The value of `--on-split`.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum OnSplit {
-    Continue,
-    Stop,
-}
-
-pub fn continuing_store() -> Box<dyn Decoder> {
-    Box::new(ServedStores::start(OnSplit::Continue))
-}
-
-pub fn stopping_store() -> Box<dyn Decoder> {
-    Box::new(ServedStores::start(OnSplit::Stop))
+pub fn whole_store() -> Box<dyn Decoder> {
+    Box::new(ServedStores::start())
 }
 
 /// One store after the other.
 struct ServedStores {
-    on_split: OnSplit,
     current: ServedStore,
     /// The earlier stores, which may still be handing over their keys.
     stopping: Vec<ServedStore>,
 }
 
 impl ServedStores {
-    fn start(on_split: OnSplit) -> ServedStores {
+    fn start() -> ServedStores {
         ServedStores {
-            on_split,
-            current: ServedStore::start(on_split),
+            current: ServedStore::start(),
             stopping: Vec::new(),
         }
     }
@@ -68,7 +55,7 @@ impl Decoder for ServedStores {
     fn decode(&mut self, input: &[u8]) -> Coverage {
         let is_stopping = self.current.shutdown().is_requested();
         if is_stopping || self.current.inputs == INPUTS_PER_STORE {
-            let earlier = mem::replace(&mut self.current, ServedStore::start(self.on_split));
+            let earlier = mem::replace(&mut self.current, ServedStore::start());
             earlier.shutdown().request();
             self.stopping.retain(|store| !store.serving.is_finished());
             self.stopping.push(earlier);
@@ -104,9 +91,8 @@ struct ServedStore {
 }
 
 impl ServedStore {
-    fn start(on_split: OnSplit) -> ServedStore {
+    fn start() -> ServedStore {
         let handler = new_store();
-        handler.require_stop_on_split(on_split == OnSplit::Stop);
         let serving = start_serving(&handler);
         let members = handler.handle_members().unwrap().members.unwrap();
         ServedStore {

@@ -8,7 +8,7 @@ use thrifty_p2p::testing::{Parser, ProtocolError};
 use super::decoder::{Coverage, Decoder};
 use super::nodes::{base, joiner, locator, locator_connections, store, store_connections};
 use super::replies::{connection_replies, replies};
-use super::served::{continuing_store, stopping_store};
+use super::served::whole_store;
 
 /// A decoder with a name and a corpus.
 pub struct Target {
@@ -19,7 +19,7 @@ pub struct Target {
     pub weight: usize,
 }
 
-pub const TARGETS: [Target; 13] = [
+pub const TARGETS: [Target; 12] = [
     Target {
         name: "locator.Base",
         corpus: "requests",
@@ -87,16 +87,10 @@ pub const TARGETS: [Target; 13] = [
         weight: 1,
     },
     Target {
-        name: "a whole store with --on-split continue",
+        name: "a whole store",
         corpus: "requests",
-        start: continuing_store,
-        weight: 2,
-    },
-    Target {
-        name: "a whole store with --on-split stop",
-        corpus: "requests",
-        start: stopping_store,
-        weight: 2,
+        start: whole_store,
+        weight: 4,
     },
 ];
 

@@ -1,4 +1,4 @@
-//! Tests that real processes with `--on-split stop` agree on the members. The simulator covers many more cases.
+//! Tests that real processes agree on the members. The simulator covers many more cases.
 
 #![cfg(target_os = "linux")]
 
@@ -34,12 +34,7 @@ fn a_member_returns_with_its_promises_and_does_not_start_with_damaged_ones() {
     };
     let directories = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let spawn = |host: usize| {
-        let options = [
-            "--on-split",
-            "stop",
-            "--data",
-            directories[host].path().to_str().unwrap(),
-        ];
+        let options = ["--data", directories[host].path().to_str().unwrap()];
         hosts.spawn_store(host, host.checked_sub(1), &options)
     };
     let start = |host| {

@@ -34,7 +34,7 @@ fn with_stop_one_side_of_a_split_by_rejecting_serves_and_nothing_acknowledged_is
     let Some(hosts) = Hosts::with_firewalls_or_skip(5) else {
         return;
     };
-    let nodes = hosts.start_stores(&["--replicas", "3", "--on-split", "stop"]);
+    let nodes = hosts.start_stores(&["--replicas", "3"]);
     let start =
         |node: usize| Workload::start(&format!("load{node}"), 2, 2, || client(&nodes[node]));
     let loads = [0, 4].map(start);
@@ -111,7 +111,7 @@ fn with_stop_a_process_that_was_killed_on_another_host_counts_until_it_returns_o
     let Some(hosts) = Hosts::create_or_skip(4) else {
         return;
     };
-    let mut nodes = hosts.start_stores(&["--replicas", "3", "--on-split", "stop"]);
+    let mut nodes = hosts.start_stores(&["--replicas", "3"]);
     client(&nodes[0]).put(b"key", b"value").unwrap();
     // Each time less than half of those that are left.
     for _ in 0..2 {

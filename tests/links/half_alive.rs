@@ -34,19 +34,12 @@ fn client(node: &NodeProcess) -> StoreClient {
 }
 
 impl Trial {
-    fn start(count: usize, mode: &str) -> Option<Trial> {
+    fn start(count: usize) -> Option<Trial> {
         let hosts = Hosts::with_firewalls_or_skip(count)?;
         let directories = tempfile::tempdir().unwrap();
         let start = |host: usize| {
             let data = directories.path().join(host.to_string());
-            let options = [
-                "--on-split",
-                mode,
-                "--data",
-                data.to_str().unwrap(),
-                HTTP[0],
-                HTTP[1],
-            ];
+            let options = ["--data", data.to_str().unwrap(), HTTP[0], HTTP[1]];
             let mut node = hosts.spawn_store(host, (host > 0).then_some(0), &options);
             node.wait_until_it_serves();
             node
@@ -133,7 +126,7 @@ impl Trial {
 #[test]
 fn a_node_whose_port_is_closed_is_taken_out_of_service_until_the_port_opens() {
     long_test!();
-    let Some(trial) = Trial::start(3, "continue") else {
+    let Some(trial) = Trial::start(3) else {
         return;
     };
     let rate = trial.writes_per_second();
@@ -149,7 +142,7 @@ fn a_node_whose_syncs_take_two_seconds_is_taken_out_of_service() {
     if Command::new("strace").arg("-V").output().is_err() {
         return skip("there is no strace (Debian: apt-get install strace)");
     }
-    let Some(trial) = Trial::start(5, "stop") else {
+    let Some(trial) = Trial::start(5) else {
         return;
     };
     let rate = trial.writes_per_second();
@@ -174,7 +167,7 @@ fn a_node_whose_syncs_take_two_seconds_is_taken_out_of_service() {
 #[test]
 fn a_starved_node_is_taken_out_of_service() {
     long_test!();
-    let Some(trial) = Trial::start(5, "continue") else {
+    let Some(trial) = Trial::start(5) else {
         return;
     };
     let rate = trial.writes_per_second();

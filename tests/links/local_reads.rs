@@ -17,11 +17,11 @@ use thrifty_p2p::client::StoreClient;
 const FAULT: Duration = Duration::from_secs(5);
 
 /// The firewall keeps a node from this many of the two others.
-fn check_reads(mode: &str, blocked: usize) {
+fn check_reads(blocked: usize) {
     let Some(hosts) = Hosts::with_firewalls_or_skip(3) else {
         return;
     };
-    let nodes = hosts.start_stores(&["--on-split", mode]);
+    let nodes = hosts.start_stores(&[]);
     let client = |number: usize| StoreClient::new(nodes[number % 3].location.clone());
     let started = Cell::new(0);
     let load = Workload::start("key", 3, 6, || client(started.replace(started.get() + 1)));
@@ -44,13 +44,13 @@ fn check_reads(mode: &str, blocked: usize) {
 }
 
 #[test]
-fn with_continue_no_replica_shows_an_old_value_after_a_pause_or_behind_a_cut_link() {
+fn no_replica_shows_an_old_value_after_a_pause_or_behind_a_cut_link() {
     long_test!();
-    check_reads("continue", 1);
+    check_reads(1);
 }
 
 #[test]
-fn with_stop_no_replica_shows_an_old_value_after_a_pause_or_behind_a_partition() {
+fn no_replica_shows_an_old_value_after_a_pause_or_behind_a_partition() {
     long_test!();
-    check_reads("stop", 2);
+    check_reads(2);
 }

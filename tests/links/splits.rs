@@ -5,17 +5,10 @@
 
 #![cfg(target_os = "linux")]
 
-use std::thread;
-use std::time::Duration;
-
 use crate::common::hosts::Hosts;
 use crate::common::stores::settle;
 use crate::common::{NodeProcess, SOON, ended, eventually, run};
-use serde_json::Value;
 use thrifty_p2p::client::StoreClient;
-
-/// A split may have begun so long before it is noticed.
-const DETECTION: Duration = Duration::from_secs(5);
 
 /// The number of keys that are written before a split: every node is the primary of some.
 const KEYS: usize = 60;
@@ -44,91 +37,37 @@ pub fn wait_for_verdict(node: &NodeProcess, start: &str) {
 }
 
 #[test]
-fn both_sides_of_a_split_tell_of_it_refuse_what_they_cannot_know_and_count_what_they_lose() {
+fn equal_sides_of_a_split_tell_of_it_and_refuse_everything_until_it_heals() {
     long_test!();
     let Some(hosts) = Hosts::create_or_skip(6) else {
         return;
     };
     let nodes = hosts.start_stores(&["--replicas", "3"]);
-    let (one, other) = (client(&nodes[0]), client(&nodes[5]));
-    (0..KEYS).for_each(|number| one.put(&key(number), b"before").unwrap());
+    (0..KEYS).for_each(|number| client(&nodes[0]).put(&key(number), b"before").unwrap());
     wait_for_verdict(&nodes[0], "settled, 3 copies");
-    // What was written just before the split counts as written in it.
-    thread::sleep(DETECTION);
 
     hosts.split(&[0, 1, 2], &[3, 4, 5]);
     for node in [&nodes[0], &nodes[5]] {
         wait_for_verdict(node, "split: 3 of 6 members out of reach since 20");
-    }
-    // Some keys had all their replicas on the other side.
-    let mut refused = 0;
-    for number in 0..KEYS {
-        match one.get(&key(number)) {
-            Ok(value) => assert_eq!(value.as_deref(), Some(&b"before"[..])),
-            Err(e) => {
-                assert!(
-                    e.to_string()
-                        .contains("on the other side of a network partition"),
-                    "{e}"
-                );
-                refused += 1;
-            }
+        for (name, arguments) in [
+            ("storeget", &["key 0"][..]),
+            ("storeput", &["key 0", "during"]),
+            ("storelist", &[]),
+            ("storedump", &[]),
+        ] {
+            let (status, error) = ended(&run(name, &[&["-h", node.at()], arguments].concat()));
+            assert_eq!(status, Some(4), "{error}");
+            assert!(error.contains("cannot reach a majority"), "{error}");
         }
-    }
-    assert!(refused > 0, "every key is on both sides");
-    let (status, error) = ended(&run("storeget", &["-h", nodes[0].at(), "no such key"]));
-    assert_eq!(status, Some(4), "{error}");
-    for name in ["storelist", "storedump"] {
-        let (status, error) = ended(&run(name, &["-h", nodes[5].at()]));
-        assert_eq!(status, Some(4), "{error}");
-        assert!(
-            error.contains("may be on the other side of a network partition"),
-            "{error}"
-        );
-    }
-    // A key that is deleted on one side, with a value there or without one, stays deleted.
-    for number in 0..KEYS / 2 {
-        one.delete(&key(number)).unwrap();
-    }
-    // Each key milliseconds later on the other side.
-    for (side, value) in [(&one, "one"), (&other, "other")] {
-        (KEYS / 2..KEYS).for_each(|number| side.put(&key(number), value.as_bytes()).unwrap());
     }
 
     hosts.heal_all();
     settle(&nodes);
     for node in &nodes {
         for number in 0..KEYS {
-            let value = client(node).get(&key(number)).unwrap();
-            let expected = (number >= KEYS / 2).then_some(&b"other"[..]);
-            assert_eq!(
-                value.as_deref(),
-                expected,
-                "key {number} through {}",
-                node.at()
-            );
+            assert_eq!(client(node).get(&key(number)).unwrap().unwrap(), b"before");
         }
     }
-    // Each key is counted once, at one node. The last write of each primary may be missed, because it may
-    // still have been pending when the partition healed.
-    let (written, missed) = ((KEYS - KEYS / 2) as u64, 3);
-    let losses = || {
-        let json = run("storestatus", &["-h", nodes[5].at(), "--json"]).stdout;
-        let json: Value = serde_json::from_slice(&json).unwrap();
-        let rows = json["nodes"].as_array().unwrap().iter();
-        let losses = rows.map(|row| row["superseded"].as_u64().unwrap());
-        losses.collect::<Vec<u64>>()
-    };
-    eventually("each lost value is counted", SOON, || {
-        (written - missed..=written).contains(&losses().iter().sum())
-    });
-    let counting = losses().iter().filter(|lost| **lost > 0).count();
-    eventually("the nodes that count tell of it", SOON, || {
-        let is_told = |node: &&NodeProcess| {
-            node.says("lost a value that was written during the network partition")
-        };
-        nodes.iter().filter(is_told).count() == counting
-    });
 }
 
 #[test]
@@ -171,7 +110,7 @@ fn with_one_dead_host_the_verdict_says_that_the_store_serves_and_what_to_do() {
     let Some(hosts) = Hosts::create_or_skip(3) else {
         return;
     };
-    let mut nodes = hosts.start_stores(&["--on-split", "stop"]);
+    let mut nodes = hosts.start_stores(&[]);
     nodes[2].kill();
     settle(&nodes[..2]);
     client(&nodes[0]).put(b"key", b"value").unwrap();

@@ -123,7 +123,7 @@ fn a_node_is_alive_before_it_is_ready_and_ready_until_it_leaves() {
 
 #[test]
 fn a_node_without_a_quorum_asks_for_no_requests() {
-    let mut stores = Stores::start(3, &[&HTTP[..], &["--on-split", "stop"]].concat());
+    let mut stores = Stores::start(3, &HTTP);
     let at = http_of(&stores.nodes[0]);
     assert_eq!(get(&at, "/servingz").status, 200);
     stores.kill_two(1, 1);
@@ -135,7 +135,7 @@ fn a_node_without_a_quorum_asks_for_no_requests() {
 
 #[test]
 fn the_nodes_of_a_side_without_a_quorum_count_each_of_their_keys_once() {
-    let mut stores = Stores::start(5, &["--on-split", "stop", "--replicas", "4"]);
+    let mut stores = Stores::start(5, &["--replicas", "4"]);
     let client = StoreClient::new(stores.nodes[0].location.clone());
     for number in 0..200 {
         client.put(format!("key{number}").as_bytes(), b"").unwrap();

@@ -40,6 +40,11 @@ fn peers_may_have_spaces_between_them_but_a_prefix_never_becomes_one() {
 }
 
 #[test]
+fn a_node_does_not_start_with_the_promise_to_serve_without_a_majority() {
+    Shell::new().says(2, "storeserver --on-split continue", "remove this option");
+}
+
+#[test]
 fn a_misplaced_word_gets_a_tip() {
     let shell = Shell::new();
     shell.says(2, "storeget -p 9901 a", "as in -h localhost:9901");

@@ -333,7 +333,7 @@ fn the_page_is_not_green_if_one_more_failure_would_stop_the_store() {
     let [first, second] = directories
         .each_ref()
         .map(|it| format!("--data={}", it.path().display()));
-    let options = ["--on-split", "stop", "--replicas", "2", &first];
+    let options = ["--replicas", "2", &first];
     let mut stores = Stores::start(1, &[&HTTP[..], &options].concat());
     let joining = ["-h", stores.nodes[0].at(), &second];
     stores.admit(NodeProcess::start("storeserver", &joining));
@@ -349,7 +349,7 @@ fn the_page_is_not_green_if_one_more_failure_would_stop_the_store() {
 
 #[test]
 fn the_page_of_a_node_without_a_quorum_shows_its_keys_and_the_dead_members() {
-    let mut stores = Stores::start(3, &[&HTTP[..], &["--on-split", "stop"]].concat());
+    let mut stores = Stores::start(3, &HTTP);
     let Some(mut browser) = Browser::open(&stores.nodes[0]) else {
         return;
     };

@@ -9,7 +9,7 @@ fn the_command_gets_its_input_and_a_growing_token_and_its_status_is_passed_on() 
     let (tokens, warnings) = shell.run(0, &format!("{line}; {line}"));
     let tokens = Vec::from_iter(tokens.lines().map(|token| token.parse::<i64>().unwrap()));
     assert!(tokens[0] < tokens[1]);
-    assert_eq!(warnings.matches("--on-split stop").count(), 2, "{warnings}");
+    assert_eq!(warnings, "");
     assert_eq!(shell.run(0, "echo in | storelock l -- cat -").0, "in\n");
     shell.run(42, "storelock l -- sh -c 'exit 42'");
     shell.run(137, "storelock l -- sh -c 'kill -9 $$'");

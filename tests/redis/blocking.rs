@@ -3,7 +3,7 @@
 use std::io::Write;
 use std::net::TcpStream;
 
-use crate::common::{NodeProcess, SOON, eventually, run};
+use crate::common::{NodeProcess, SOON, eventually};
 use crate::resp::{Resp, encode};
 use crate::{connect, start};
 
@@ -138,15 +138,4 @@ fn waiters_for_many_keys_are_refused_before_they_take_the_memory_of_other_comman
         ":1"
     );
     expect_waiters(&mut client, 2);
-}
-
-#[test]
-fn the_log_and_the_status_say_once_that_queues_need_to_stop_on_a_split() {
-    let node = start(&[]);
-    connect(&node).pipeline(&["BLPOP q 0.001"; 3]);
-    node.wait_for("queues need --on-split stop");
-    let status = String::from_utf8(run("storestatus", &["-h", node.at()]).stdout).unwrap();
-    for text in [status, node.lines().concat()] {
-        assert_eq!(text.matches("queues need").count(), 1, "{text}");
-    }
 }

@@ -7,9 +7,9 @@ use crate::{REDIS, connect};
 
 const LIMIT: usize = 500_000;
 
-fn a_cache_takes_ten_times_its_limit(mode: &str) {
-    let options =
-        format!("--http 0 --on-split {mode} --max-memory {LIMIT} --evict-db 1 --never-evict lock:");
+#[test]
+fn a_cache_takes_ten_times_its_limit_at_full_speed() {
+    let options = format!("--http 0 --max-memory {LIMIT} --evict-db 1 --never-evict lock:");
     let stores = Stores::start(3, &Vec::from_iter(options.split(' ').chain(REDIS)));
     let mut client = connect(&stores.nodes[0]);
     let first = ["SET session v", "SELECT 1", "SET lock:job v NX EX 3600"];
@@ -58,17 +58,6 @@ fn a_cache_takes_ten_times_its_limit(mode: &str) {
         "{text}"
     );
     assert_eq!(get(&http_of(&stores.nodes[0]), "/readyz").status, 200);
-}
-
-#[test]
-fn a_cache_takes_ten_times_its_limit_at_full_speed() {
-    a_cache_takes_ten_times_its_limit("continue");
-}
-
-#[test]
-fn a_cache_takes_ten_times_its_limit_at_full_speed_under_consensus() {
-    long_test!();
-    a_cache_takes_ten_times_its_limit("stop");
 }
 
 #[test]

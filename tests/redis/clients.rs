@@ -17,7 +17,6 @@ use crate::{REDIS, connect, is_installed, port_of, start};
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
 const DEFAULT: &[&str] = &[];
-const STOP: &[&str] = &["--on-split", "stop"];
 
 #[track_caller]
 fn succeed(command: &mut Command, input: &str) -> String {
@@ -394,17 +393,17 @@ fn two_workers_of_arq_run_each_job_once() {
 
 #[test]
 fn celery_retries_delays_and_recovers_jobs() {
-    run("job_queues.py", "celery", "celery", STOP);
+    run("job_queues.py", "celery", "celery", DEFAULT);
 }
 
 #[test]
 fn rq_retries_delays_and_recovers_jobs() {
-    run("job_queues.py", "rq", "rq", STOP);
+    run("job_queues.py", "rq", "rq", DEFAULT);
 }
 
 #[test]
 fn bullmq_retries_delays_orders_and_recovers_jobs() {
-    run("job_queues.js", "bullmq", "bullmq", STOP);
+    run("job_queues.js", "bullmq", "bullmq", DEFAULT);
 }
 
 #[test]

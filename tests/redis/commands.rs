@@ -87,6 +87,7 @@ fn a_transaction_is_atomic_with_every_value_of_the_options_that_have_no_effect()
         "--redis-transactions=single-key",
         "--redis-pipelines=by-kind",
         "--redis-pipelines=ordered",
+        "--on-split=stop",
     ] {
         let node = start(&[option, "--max-key", "3"]);
         let mut client = connect(&node);

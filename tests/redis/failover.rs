@@ -172,18 +172,17 @@ impl KeyValueStore for Client {
 #[test]
 fn the_port_is_linearizable_while_nodes_are_killed() {
     long_test!();
-    check_while_nodes_are_killed("continue", 0);
+    check_while_nodes_are_killed(0);
 }
 
 #[test]
 fn another_database_is_linearizable_while_nodes_are_killed() {
     long_test!();
-    check_while_nodes_are_killed("stop", 1);
+    check_while_nodes_are_killed(1);
 }
 
-fn check_while_nodes_are_killed(on_split: &str, database: u8) {
-    let options = ["--on-split", on_split];
-    let mut stores = Stores::start(4, &[&REDIS[..], &options].concat());
+fn check_while_nodes_are_killed(database: u8) {
+    let mut stores = Stores::start(4, &REDIS);
     let _crowds = [crowd(&stores.nodes[0]), crowd(&stores.nodes[2])];
     let ports: Vec<u16> = stores.nodes.iter().map(port_of).collect();
     let clients = Cell::new(0);
@@ -219,20 +218,18 @@ fn check_while_nodes_are_killed(on_split: &str, database: u8) {
 
 #[test]
 fn locks_and_subscribers_see_the_right_order_while_nodes_are_killed() {
-    for on_split in ["continue", "stop"] {
-        let mut stores = Stores::start(3, &[&REDIS[..], &["--on-split", on_split]].concat());
-        let ports: Vec<u16> = stores.nodes.iter().map(port_of).collect();
-        let pause = || thread::sleep(Duration::from_millis(2));
-        OrderWorkload::check(
-            3,
-            |node| connect_to(ports[node]),
-            pause,
-            |load| {
-                eventually("the clients work", SOON, || load.progress() > 30);
-                stores.kill(0);
-                let before = load.progress();
-                eventually("the clients go on", SOON, || load.progress() > before + 30);
-            },
-        );
-    }
+    let mut stores = Stores::start(3, &REDIS);
+    let ports: Vec<u16> = stores.nodes.iter().map(port_of).collect();
+    let pause = || thread::sleep(Duration::from_millis(2));
+    OrderWorkload::check(
+        3,
+        |node| connect_to(ports[node]),
+        pause,
+        |load| {
+            eventually("the clients work", SOON, || load.progress() > 30);
+            stores.kill(0);
+            let before = load.progress();
+            eventually("the clients go on", SOON, || load.progress() > before + 30);
+        },
+    );
 }

@@ -1,7 +1,7 @@
 // Runs BullMQ against two nodes of an empty store: job_queues.js bullmq PORT PORT.
 //
 // The producers use the first node, and the workers the second. They have the default settings unless a comment
-// says otherwise. Start the nodes with `--on-split stop`.
+// says otherwise.
 const assert = require("node:assert/strict");
 const { fork } = require("node:child_process");
 const { once } = require("node:events");

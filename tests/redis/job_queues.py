@@ -1,7 +1,7 @@
 """Runs a job queue against two nodes of an empty store: job_queues.py FUNCTION PORT PORT.
 
 The producer uses the first node, and the worker the second. Each worker is the library's own command, and has
-the default settings unless a comment says otherwise. Start the nodes with `--on-split stop`.
+the default settings unless a comment says otherwise.
 
 `clients.rs` runs the functions `celery` and `rq`. Run `huey`, `arq` and `channels` by hand, after:
 

@@ -1,7 +1,7 @@
 # Runs Sidekiq against two nodes of an empty store: ruby job_queues.rb PORT PORT.
 #
 # The producer uses the first node, and the worker the second. The worker is Sidekiq's own command with the default
-# settings, and loads this file for its job. Start the nodes with `--on-split stop`.
+# settings, and loads this file for its job.
 #
 # Run this by hand, with the gem `sidekiq` 7.3. It takes a minute, because Sidekiq waits before a retry.
 require "sidekiq"

@@ -148,43 +148,40 @@ fn a_budget_without_room_for_the_longest_value_is_refused() {
 #[test]
 fn many_clients_of_both_ports_take_turns_with_large_values_in_a_cluster() {
     long_test!();
-    for mode in ["--on-split=continue", "--on-split=stop"] {
-        let first = start(&[&TIGHT[..], &[mode, "--replicas=2"]].concat());
-        let [second, third] =
-            [(); 2].map(|()| start_with(&[TIGHT, ["--host", first.at()]].concat()));
-        let nodes = [first, second, third];
-        settle(&nodes);
-        let value = "x".repeat(2 * MIB);
-        let set = |key: usize| encode(&format!("SET k{key} {value}"));
-        let sets = Vec::from_iter((0..6).map(set));
-        for set in &sets {
-            let mut client = connect(&nodes[0]);
-            send(&mut client, set);
-            assert_eq!(client.receive().unwrap(), "+OK");
-        }
-        assert_within(&nodes, TIGHT_MIB, || {
-            in_parallel(60, |number| {
-                let (node, key) = (&nodes[number / 30], format!("k{}", number % 6));
-                let (key, bytes) = (key.as_bytes(), value.as_bytes());
-                if number % 5 == 0 {
-                    let client = RingClient::connect(&node.location).unwrap();
-                    client.put(key, bytes).unwrap();
-                } else if number % 5 == 1 {
-                    let client = StoreClient::new(node.location.clone());
-                    client.put(key, bytes).unwrap();
-                    assert!(client.get(key).unwrap().unwrap() == bytes);
-                } else {
-                    let mut client = patient(node);
-                    send(&mut client, &sets[number % 6]);
-                    assert_eq!(client.receive().unwrap(), "+OK");
-                    assert_eq!(
-                        client.call("MGET k0 k1 k2 k3 k4 k5").len(),
-                        6 * (2 * MIB + 3)
-                    );
-                }
-            });
-        });
+    let first = start(&[&TIGHT[..], &["--replicas=2"]].concat());
+    let [second, third] = [(); 2].map(|()| start_with(&[TIGHT, ["--host", first.at()]].concat()));
+    let nodes = [first, second, third];
+    settle(&nodes);
+    let value = "x".repeat(2 * MIB);
+    let set = |key: usize| encode(&format!("SET k{key} {value}"));
+    let sets = Vec::from_iter((0..6).map(set));
+    for set in &sets {
+        let mut client = connect(&nodes[0]);
+        send(&mut client, set);
+        assert_eq!(client.receive().unwrap(), "+OK");
     }
+    assert_within(&nodes, TIGHT_MIB, || {
+        in_parallel(60, |number| {
+            let (node, key) = (&nodes[number / 30], format!("k{}", number % 6));
+            let (key, bytes) = (key.as_bytes(), value.as_bytes());
+            if number % 5 == 0 {
+                let client = RingClient::connect(&node.location).unwrap();
+                client.put(key, bytes).unwrap();
+            } else if number % 5 == 1 {
+                let client = StoreClient::new(node.location.clone());
+                client.put(key, bytes).unwrap();
+                assert!(client.get(key).unwrap().unwrap() == bytes);
+            } else {
+                let mut client = patient(node);
+                send(&mut client, &sets[number % 6]);
+                assert_eq!(client.receive().unwrap(), "+OK");
+                assert_eq!(
+                    client.call("MGET k0 k1 k2 k3 k4 k5").len(),
+                    6 * (2 * MIB + 3)
+                );
+            }
+        });
+    });
 }
 
 #[test]

@@ -11,8 +11,6 @@ use crate::common::{NodeProcess, SOON, command_path, ended, eventually, run};
 use crate::large_values::{FIELDS, fill};
 use crate::{REDIS, connect, start};
 
-const STOP: [&str; 2] = ["--on-split", "stop"];
-
 /// The second in which a key expires. Its milliseconds depend on the clock of the node that reports them.
 const EXPIRY: &str = "4102444800";
 
@@ -48,7 +46,7 @@ fn dump(node: &NodeProcess, options: &[&str]) -> (String, String) {
 
 /// Starts a store of two nodes without data directories. The second node works in `directory`.
 fn pair(directory: &Path, environment: &[(&str, &Path)]) -> Stores {
-    let mut stores = Stores::start(1, &STOP);
+    let mut stores = Stores::start(1, &[]);
     let mut command = Command::new(command_path("storeserver"));
     command.args([
         "--port",
@@ -136,7 +134,7 @@ fn a_node_that_waits_for_its_cluster_after_a_restart_dumps_the_keys_on_its_disk(
     );
     let other_directory = tempfile::tempdir().unwrap();
     let other_data = format!("--data={}", other_directory.path().display());
-    let mut stores = Stores::start(1, &[&STOP[..], &[&other_data]].concat());
+    let mut stores = Stores::start(1, &[&other_data]);
     let options = [&REDIS[..], &["--port", &port, &data]].concat();
     let joining = [&options[..], &["-h", stores.nodes[0].at()]].concat();
     stores.admit(NodeProcess::start_exactly("storeserver", &joining));

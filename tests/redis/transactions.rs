@@ -60,18 +60,16 @@ fn under_load(mut stores: Stores, events: impl FnOnce(&mut Stores, &dyn Fn())) {
 #[test]
 fn transactions_are_serializable_while_nodes_are_killed_and_join() {
     long_test!();
-    for on_split in ["continue", "stop"] {
-        let stores = Stores::start(4, &[&REDIS[..], &["--on-split", on_split]].concat());
-        under_load(stores, |stores, go_on| {
-            let killed = stores.kill(1);
-            go_on();
-            stores.restart(&killed);
-            stores.settle();
-            go_on();
-            assert!(stores.interrupt(0).wait().success());
-            go_on();
-        });
-    }
+    let stores = Stores::start(4, &REDIS);
+    under_load(stores, |stores, go_on| {
+        let killed = stores.kill(1);
+        go_on();
+        stores.restart(&killed);
+        stores.settle();
+        go_on();
+        assert!(stores.interrupt(0).wait().success());
+        go_on();
+    });
 }
 
 #[test]

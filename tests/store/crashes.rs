@@ -60,7 +60,7 @@ fn two_nodes_killed_at_once_lose_no_acknowledged_write() {
 
 #[test]
 fn a_process_of_this_host_that_was_killed_is_not_out_of_reach_even_if_a_program_has_its_port() {
-    let mut stores = Stores::start(4, &["--replicas", "3", "--on-split", "stop"]);
+    let mut stores = Stores::start(4, &["--replicas", "3"]);
     stores.clients()[0].put(b"key", b"value").unwrap();
     let verdict = |stores: &Stores| {
         let table = run("storestatus", &["-h", stores.nodes[0].at()]).stdout;

@@ -10,7 +10,7 @@ use crate::common::checker::{CallError, KeyValueStore, Workload};
 use crate::common::load::{machine, rounds, run_for_a_while};
 use crate::common::network::free_port;
 use crate::common::stores::{SETTLE_TIMEOUT, settle, stats};
-use crate::common::{NodeProcess, eventually, kill_at_once, run};
+use crate::common::{NodeProcess, ended, eventually, kill_at_once, run};
 use parking_lot::Mutex;
 use thrifty_p2p::client::StoreClient;
 use thrifty_p2p::location::Location;
@@ -342,7 +342,7 @@ fn no_key_counts_as_missing_while_all_its_replicas_on_this_host_have_crashed() {
     // A member that has been declared before is an error, which does not hold up the next one.
     assert_eq!(declare([0, 1]).status.code(), Some(2));
     let status = String::from_utf8(declare([2, 2]).stdout).unwrap();
-    assert!(status.ends_with("settled, but 2 of 3 copies\n"), "{status}");
+    assert!(status.contains("\nsettled, but 2 of 3 copies;"), "{status}");
     // The key has a value if a survivor has not swept its copy from the first crash yet.
     assert!(client.get(hidden).is_ok());
 }
@@ -355,4 +355,32 @@ fn a_restart_after_a_clean_stop_logs_no_warning() {
     stores.spawn(0, &["--bootstrap"]);
     stores.settle();
     assert!(!stores.node(0).says("WARN"), "{:?}", stores.node(0).lines());
+}
+
+#[test]
+fn a_cluster_shrinks_to_one_node_that_keeps_all_keys_and_restarts_alone() {
+    let _machine = machine();
+    let mut stores = Durable::start(3);
+    let client = StoreClient::new(stores.node(2).location.clone());
+    let keys = Vec::from_iter((0..50).map(|number| format!("key {number}").into_bytes()));
+    keys.iter().for_each(|key| client.put(key, key).unwrap());
+    for (index, verdict) in [(0, "2 of 3 copies"), (1, "1 of 3 copies")] {
+        let output = run("storestatus", &["--retire", stores.node(index).at()]);
+        let table = String::from_utf8_lossy(&output.stdout);
+        assert_eq!(ended(&output), (Some(0), String::new()), "{table}");
+        assert!(
+            table.contains(&format!("\nsettled, but {verdict}")),
+            "{table}"
+        );
+        assert!(stores.nodes[index].take().unwrap().wait().success());
+    }
+    let (status, error) = ended(&run("storestatus", &["--retire", stores.node(2).at()]));
+    assert_eq!(status, Some(4), "{error}");
+    assert!(error.contains("no other member could take over"), "{error}");
+
+    stores.nodes[2].take().unwrap().kill();
+    stores.spawn(2, &[]);
+    for key in &keys {
+        assert_eq!(client.get(key).unwrap().as_ref(), Some(key));
+    }
 }

@@ -6,6 +6,7 @@ pub(crate) mod allocator;
 mod arguments;
 mod common;
 mod delivery;
+mod departure;
 mod exit;
 mod help;
 mod host;
@@ -42,6 +43,7 @@ use crate::service::handler::{LocatorHandler, serve};
 use common::CommonOptions;
 
 pub(crate) use arguments::{duration, lock_ttl};
+pub(crate) use departure::wait_for_exit;
 pub(crate) use exit::{
     Interruptible, Undo, cancel_timeout, end_with_reader, keeps_waiting, say_if_interrupted,
     undo_at_end, undo_if_interrupted,

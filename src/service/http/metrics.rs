@@ -116,7 +116,7 @@ store_settled gauge 1 if this node has completed the most recent rebalance, othe
 store_rebalance_phase gauge Phase of the current rebalance, from 0 (started) to 4 (settled)
 store_received_keys gauge Number of keys that this node has received in the current rebalance
 store_sent_keys counter Number of keys that this node has sent to other nodes during rebalances
-store_superseded_keys counter Number of keys that lost a value that was written during a network partition
+store_superseded_keys counter Always 0, because no write is lost in a network partition
 store_local_reads counter Number of times that this node has read a key for a client from its own table
 store_forwarded_reads counter Number of times that this node has asked another node to read a key for a client
 store_retries counter Number of times that this node has retried a call to another node

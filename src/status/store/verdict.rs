@@ -24,6 +24,11 @@ impl StoreStatus {
         if let Some(reason) = self.stats().find_map(|stats| stats.outdated.as_ref()) {
             return format!("outdated: {}", printable(reason));
         }
+        // The other nodes of a second store wait for the one that has found out, but must not go on without it.
+        if let Some(node) = self.nodes.iter().find(|node| node.is_second_store()) {
+            let reason = printable(node.waiting().unwrap_or_default());
+            return format!("waiting: {}: {reason}", node.location);
+        }
         if let Some(absence) = self.absence().or_else(|| self.absence_elsewhere()) {
             return absence;
         }

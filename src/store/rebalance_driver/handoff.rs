@@ -125,6 +125,9 @@ impl Handoff<'_> {
             {
                 return info!("skipping the handoff, because the store has not started yet");
             }
+            if routing.waits_for(Reason::SecondStore) {
+                return self.skip("this node belongs to a second store");
+            }
             if routing.waits_for(Reason::Outdated) {
                 return self.skip("the keys of this node are outdated");
             }

@@ -28,8 +28,11 @@ const STEP_MS: u64 = 400;
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Mode {
-    Continue,
-    Stop,
+    /// The nodes have no list of peers, so an empty one can found a second store.
+    Plain,
+    /// Every node has the list of all peers.
+    Listed,
+    /// Every node has `--cluster-size 3`.
     Sized,
 }
 
@@ -108,22 +111,20 @@ impl Node {
             },
             now as i64,
         );
-        if rebalance.stops_on_split() {
-            let is_running = rebalance.read_placement().is_some() || rebalance.wait.is_none();
-            let placement = rebalance.current().members().cloned().collect();
-            let view = LocalView {
-                generation: self.id.generation,
-                is_leaving: self.is_leaving,
-                ring: members.live.iter().map(|it| it.location.clone()).collect(),
-                serving: rebalance.is_serving().then_some(placement),
-                is_settled: rebalance.is_settled(),
-                holds_store: !rebalance.is_agreed() && is_running && rebalance.holds_store(),
-                cluster_size: rebalance.cluster_size,
-                gone: rebalance.declared_gone.clone(),
-                ..LocalView::default()
-            };
-            self.core.tick(now, view, random(&self.id, now));
-        }
+        let is_running = rebalance.read_placement().is_some() || rebalance.wait.is_none();
+        let placement = rebalance.current().members().cloned().collect();
+        let view = LocalView {
+            generation: self.id.generation,
+            is_leaving: self.is_leaving,
+            ring: members.live.iter().map(|it| it.location.clone()).collect(),
+            serving: rebalance.is_serving().then_some(placement),
+            is_settled: rebalance.is_settled(),
+            holds_store: !rebalance.is_agreed() && is_running && rebalance.holds_store(),
+            cluster_size: rebalance.cluster_size,
+            gone: rebalance.declared_gone.clone(),
+            ..LocalView::default()
+        };
+        self.core.tick(now, view, random(&self.id, now));
         let (authority, members) = match self.core.lease_status(now) {
             Some(status) => by_consensus(&status),
             None => (Authority::default(), members),
@@ -134,12 +135,10 @@ impl Node {
     }
 
     fn call(&mut self, peer: &mut Node, now: u64) {
-        if self.rebalance.stops_on_split() {
-            let request = self.core.request(now, &peer.id.location);
-            let reply = peer.core.on_request(now, &request, random(&peer.id, now));
-            self.core
-                .on_reply(now, (now, &request), &reply, random(&self.id, now));
-        }
+        let request = self.core.request(now, &peer.id.location);
+        let reply = peer.core.on_request(now, &request, random(&peer.id, now));
+        self.core
+            .on_reply(now, (now, &request), &reply, random(&self.id, now));
         let (own, theirs) = (&mut self.rebalance, &peer.rebalance);
         own.on_status(Some(0), theirs.status_for(own.me()), theirs.history());
         own.on_published();
@@ -217,7 +216,6 @@ impl Cluster {
             keys,
         } = self.directories[host].clone();
         let mut rebalance = Rebalance::new(id.clone(), Some(3));
-        rebalance.require_stop_on_split(self.mode != Mode::Continue);
         rebalance.use_disk(DiskState::new(
             saved,
             Some(3),
@@ -228,6 +226,8 @@ impl Cluster {
         let joins_caller = self.has_name && !self.nodes.is_empty();
         if self.mode == Mode::Sized {
             rebalance.set_cluster_size(3);
+        } else if self.mode == Mode::Listed && network.is_none() {
+            rebalance.set_founders(3);
         } else if bootstraps && network.is_none() && !joins_caller {
             rebalance.bootstrap(3);
             self.directories[host].network = Some(self.now);
@@ -316,10 +316,7 @@ impl Cluster {
             it.nodes.values().all(|node| {
                 let routing = &node.rebalance;
                 let has_all = routing.current().members().len() == it.nodes.len();
-                has_all
-                    && node.serves(it.now)
-                    && routing.is_settled()
-                    && routing.is_agreed() == routing.stops_on_split()
+                has_all && node.serves(it.now) && routing.is_settled() && routing.is_agreed()
             })
         })
     }
@@ -402,10 +399,7 @@ impl Outage {
             }
             cluster.stop(host, end);
         }
-        assert!(
-            mode != Mode::Sized || !writes.contains(&3),
-            "one node writes alone"
-        );
+        assert!(!writes.contains(&3), "one node writes alone");
         Remains {
             intact: cluster.directories,
             old_copies,
@@ -432,9 +426,7 @@ impl Outage {
                     .count()
             };
             let intact = count(State::Intact);
-            // Without a cluster size, the last node carries on if the one before it leaves.
-            let keeps_votes = mode == Mode::Sized
-                || (mode == Mode::Stop && self.stops[1].1 == End::Crash && intact == started);
+            let keeps_votes = mode != Mode::Plain || intact == started;
             if intact == 3 || (keeps_votes && intact == 2) {
                 cluster.assert_serves(&remains.writes);
             } else if keeps_votes && count(State::OldCopy) < 2 && count(State::Empty) < 3 {
@@ -451,7 +443,7 @@ impl Outage {
 
     fn follow_advice(&self, cluster: &mut Cluster) {
         if cluster.nodes.len() < 3 || !(cluster.meet(0, 1) && cluster.meet(0, 2)) {
-            assert_ne!(cluster.mode, Mode::Sized, "there is a second store");
+            assert_eq!(cluster.mode, Mode::Plain, "there is a second store");
             let mut starts = self.starts;
             starts.sort_by_key(|(_, state)| *state == State::Empty);
             for (host, _) in starts.iter().filter(|it| it.1 == State::Empty) {
@@ -503,11 +495,11 @@ fn with_a_cluster_size_two_intact_directories_are_enough_and_one_is_not() {
 }
 
 #[test]
-fn with_stop_the_advice_ends_every_outage_and_no_last_copy_is_discarded() {
-    check_outages(Mode::Stop);
+fn without_a_list_the_advice_ends_every_outage_and_no_last_copy_is_discarded() {
+    check_outages(Mode::Plain);
 }
 
 #[test]
-fn with_continue_the_advice_ends_every_outage_and_no_last_copy_is_discarded() {
-    check_outages(Mode::Continue);
+fn with_a_list_of_peers_two_intact_directories_are_enough_and_one_is_not() {
+    check_outages(Mode::Listed);
 }

@@ -241,6 +241,7 @@ pub(super) fn node_stats(store: &Store, count_primary: bool) -> wire::NodeStats 
         program: Some(env!("CARGO_PKG_VERSION").into()),
         missing: Some(missing.iter().map(Into::into).collect()),
         cluster_size: Some(cluster_size as i32),
+        is_second_store: Some(routing.is_second_store),
         waiting: routing.wait.as_ref().map(ToString::to_string),
         ..votes.unwrap_or_default()
     }
@@ -248,8 +249,7 @@ pub(super) fn node_stats(store: &Store, count_primary: bool) -> wire::NodeStats 
 
 /// Returns statistics in which only the fields about the voters are set.
 fn votes(node: &Node, status: &LeaseStatus) -> wire::NodeStats {
-    let configuration = &status.configuration;
-    let voters = || configuration.members.iter().chain(&configuration.standbys);
+    let voters = || status.configuration.voters();
     let unreached = voters().filter(|voter| status.unreached.contains(&voter.node));
     // The kernel proves the exit of such a voter, and without a directory it can never vote again.
     let survives_alone =

@@ -39,7 +39,6 @@ pub struct Calls<'a> {
     peer: NodeId,
     network: String,
     placement: i64,
-    stops_on_split: bool,
     /// The version of `OLD`.
     version: i64,
     /// The length of the node's log before the request.
@@ -66,7 +65,6 @@ impl<'a> Calls<'a> {
             peer: members[1].clone(),
             network: topology.network.unwrap(),
             placement: stats.placement_id.unwrap(),
-            stops_on_split: stats.stops_on_split.unwrap(),
             version: 0,
             log_position: 0,
             outsider: listen(),
@@ -125,7 +123,7 @@ impl<'a> Calls<'a> {
             "events" => !node.events(0, 0)?.events.unwrap().is_empty(),
             "network_time" => node.network_time()?.time > Some(0),
             "topology" => node.topology()?.members.unwrap().contains(&self.peer),
-            "stats" => node.stats(false)?.stops_on_split == Some(self.stops_on_split),
+            "stats" => node.stats(false)?.stops_on_split == Some(true),
             "stats with counts" => node.stats(true)?.primary_keys > Some(0),
             "ping_req" => node.ping_req(self.peer.location.clone().unwrap())?,
             "get" => node.get(key)? == OLD,
@@ -168,6 +166,7 @@ impl<'a> Calls<'a> {
             "wait_for_lock" => node.wait_for_lock(key, 0, 5_000, true)?,
             "debug" => oneway(node.debug(), node)?,
             "die" => oneway(node.die(), node)?,
+            "retire" => done(node.retire())?,
             "check_admin" => done(node.check_admin())?,
             "declare_gone" => node.declare_gone(self.outsider())?,
             "forget_directories" => done(node.forget_directories())?,
@@ -206,11 +205,7 @@ impl<'a> Calls<'a> {
             "fetch_as_owner" => node.fetch_as_owner(vec![key], placement)?[0].version == Some(version),
             "wait_as_owner" => node.wait_as_owner(key, 0, 0)?.version == Some(version),
             "wait_for_commits" => node.wait_for_commits(prefix, 0, 0)?.settled_in == Some(placement),
-            // A node runs the consensus only with `--on-split stop`.
-            "report" => match node.report(self.report()) {
-                Err(e) if is_refusal(&e, "consensus is not running on this node") => !self.stops_on_split,
-                reply => reply?.configuration.is_some(),
-            },
+            "report" => node.report(self.report())?.configuration.is_some(),
             "rebalance_status" => node.rebalance_status(self.status(), true)?.history.is_some(),
             "pull" => !node.pull(pull)?.pairs.unwrap().is_empty(),
             "pull_writes" => node.pull_writes(pull, 0)?.forgets_skipped == Some(true),
@@ -291,7 +286,7 @@ impl<'a> Calls<'a> {
         let sender = NodeId::new(self.outsider(), 1, None);
         Report {
             network: Some(self.network.clone()),
-            sender: Some(Seat::new(1, sender, false, false)),
+            sender: Some(Seat::new(1, sender, false, false, false)),
             stamp: Some(Stamp::default()),
             vote: Some(Vote::new(Ballot::default(), None, None)),
             protocol: Some(PROTOCOL),
@@ -305,7 +300,6 @@ impl<'a> Calls<'a> {
             sender: Some(NodeId::new(self.outsider(), 1, None)),
             protocol: Some(PROTOCOL),
             replicas: None,
-            stops_on_split: None,
             ..RebalanceStatus::default()
         }
     }
@@ -361,13 +355,4 @@ fn written_as_primary(reply: PrimaryReply) -> thrift::Result<bool> {
         return Err(Refused { reason, kind }.into());
     }
     Ok(written(&results))
-}
-
-fn is_refusal(error: &thrift::Error, reason: &str) -> bool {
-    let thrift::Error::User(error) = error else {
-        return false;
-    };
-    error
-        .downcast_ref::<Refused>()
-        .is_some_and(|refused| refused.reason.as_deref() == Some(reason))
 }

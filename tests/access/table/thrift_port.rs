@@ -30,7 +30,7 @@ const THRIFT: Table = &[
     ("backup", "scan of all keys, scan of all keys of one node, list_keys of the databases 1 and 10 to 15"),
     ("neighbor backup", "fetch in database 1, list_keys in database 1"),
     (MONITORS, "stats with counts"),
-    ("admin", "debug, die, check_admin, declare_gone, forget_directories"),
+    ("admin", "debug, die, retire, check_admin, declare_gone, forget_directories"),
     (NODES, "join, add, remove, exchange, tunnel, health_probe, health_examine, health_verdict, ping_req to others"),
     (NODES, "replicate, mark_committed, recall_writes, fetch_as_owner, wait_as_owner, wait_for_commits"),
     (NODES, "report, rebalance_status, pull, pull_writes, count_keys, scan_from, take_turn, end_turn, deliver"),
@@ -39,11 +39,13 @@ const THRIFT: Table = &[
     (NODES, "read_chunk, update_many with a link"),
 ];
 
-/// Makes every request, except for a `die` that `may` allows.
+/// Makes every request, except for those that `may` allows to stop the node.
 fn check(site: &Site, calls: &mut Calls<'_>, caller: &str, may: impl Fn(&str) -> bool) {
     let (dialer, node) = (site.dialer(caller), calls.node);
     let mut denials = site.metric(node, "access_denials_total");
-    for (request, who) in rows(THRIFT).filter(|(request, who)| *request != "die" || !may(who)) {
+    for (request, who) in
+        rows(THRIFT).filter(|(request, who)| !["die", "retire"].contains(request) || !may(who))
+    {
         let method = METHODS
             .iter()
             .find(|method| method.name == name_of(request));
@@ -77,7 +79,7 @@ fn every_request_works_for_the_callers_in_its_row_and_is_denied_to_all_others() 
     long_test!();
     let site = site_with_users();
     assert_covers(THRIFT, METHODS.iter().map(|method| &*method.name));
-    let mut nodes = site.start_cluster("stop");
+    let mut nodes = site.start_cluster();
     let mut calls = Calls::new(&site, &nodes);
     for caller in callers() {
         check(&site, &mut calls, caller, |who| may(caller, who));

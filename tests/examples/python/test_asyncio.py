@@ -34,7 +34,7 @@ def threads(name: str) -> int:
 class AsyncTest(Case, unittest.IsolatedAsyncioTestCase):
     def setUp(self) -> None:
         super().setUp()
-        self.peer = self.node("--bootstrap", "--on-split", "stop")
+        self.peer = self.node("--bootstrap")
         self.store = AsyncStore(Store(self.peer, text=True))
 
     async def times_out(self, call: Awaitable[object]) -> None:

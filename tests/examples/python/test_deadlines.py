@@ -148,7 +148,7 @@ class DeadlineTest(Case):
         self.assertEqual(waits, [])
 
     def test_a_cancelled_block_does_not_wait_for_the_release_of_its_lock(self) -> None:
-        peer = self.node("--bootstrap", "--on-split", "stop")
+        peer = self.node("--bootstrap")
         store = Store(peer)
 
         async def cancelled() -> None:
@@ -166,7 +166,7 @@ class DeadlineTest(Case):
                 self.assertTrue(store.lock(name, timeout=0).release())
 
     def test_a_caller_who_cannot_wait_lets_the_release_of_an_abandoned_lock_finish(self) -> None:
-        store, delete = Store(self.node("--bootstrap", "--on-split", "stop")), Claim.delete
+        store, delete = Store(self.node("--bootstrap")), Claim.delete
 
         def delete_slowly(claim: Claim, version: int) -> bool:
             time.sleep(0.5)

@@ -21,7 +21,7 @@ store = Store(text=True)
 @unittest.skipUnless(find_spec("gevent"), "needs the package gevent")
 class GeventTest(Case):
     def passes(self, script: str, prelude: str = PRELUDE) -> None:
-        peer = self.node("--bootstrap", "--on-split", "stop")
+        peer = self.node("--bootstrap")
         process, output = self.spawn(sys.executable, "-c", prelude + dedent(script), peer=peer)
         self.assertEqual((process.wait(SOON), output.read_text()), (0, ""))
 

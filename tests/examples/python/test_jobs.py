@@ -67,7 +67,7 @@ def ancestors(process: int) -> list[int]:
 class JobTest(Case):
     def setUp(self) -> None:
         super().setUp()
-        self.peer = self.node("--bootstrap", "--on-split", "stop")
+        self.peer = self.node("--bootstrap")
         self.store = Store(self.peer, text=True)
         path = f"{os.environ['PROGRAMS']}:{os.environ['PATH']}"
         self.environment = {"PATH": path, "THRIFTY_PEER": self.peer, "HISTFILE": os.devnull}

@@ -22,7 +22,7 @@ from thrifty_p2p._router import Router
 
 class LockTest(Case):
     def start(self) -> Store[bytes]:
-        self.peer = self.node("--bootstrap", "--on-split", "stop")
+        self.peer = self.node("--bootstrap")
         return Store(self.peer)
 
     def test_the_recipes_print_their_comments(self) -> None:
@@ -112,18 +112,12 @@ class LockTest(Case):
         eventually("the key is deleted", lambda: "l" not in store)
 
     def test_waiters_beyond_the_limit_on_watchers_keep_trying(self) -> None:
-        peer = self.node("--bootstrap", "--on-split", "stop", "--max-connections", "20")
+        peer = self.node("--bootstrap", "--max-connections", "20")
         store = Store(peer)
         with ThreadPoolExecutor(15) as pool, store.lock("l"):
             waiters = [pool.submit(lambda: Store(peer).lock("l", timeout=SOON).release()) for _ in range(15)]
             self.assertRaises(LockBusy, store.lock, "l", timeout=0.5)
         self.assertTrue(all(waiter.result() for waiter in waiters))
-
-    def test_a_cluster_that_serves_both_sides_of_a_partition_causes_one_warning(self) -> None:
-        store = Store(self.node("--bootstrap"))
-        with self.assertLogs("thrifty_p2p") as logged, store.lock("a"), store.lock("b"):
-            pass
-        self.assertEqual(["--on-split stop" in line for line in logged.output], [True])
 
     @unittest.skipUnless(IS_LONG, "a long test")
     def test_a_lock_renews_itself_and_is_lost_in_time_when_its_node_hangs(self) -> None:
@@ -136,7 +130,7 @@ class LockTest(Case):
 
     @unittest.skipUnless(IS_LONG, "a long test")
     def test_connections_that_fail_unnoticed_cost_a_release_only_one_timeout(self) -> None:
-        store, silent_ends = Store(*self.three("--on-split", "stop")), []
+        store, silent_ends = Store(*self.three()), []
         with store.lock("l", ttl=3600):
             store.status()
             for pool in store._peers._pools.values():

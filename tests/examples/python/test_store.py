@@ -21,7 +21,7 @@ from thrifty_p2p.address import given_peers
 
 class StoreTest(Case):
     def test_the_examples_of_the_guide_print_their_comments(self) -> None:
-        peer = self.three("--on-split", "stop")[0]
+        peer = self.three()[0]
         for example in examples_of(GUIDE)[:2]:
             process, output = self.spawn(sys.executable, "-c", example, peer=peer)
             process.wait(SOON)

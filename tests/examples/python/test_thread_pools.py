@@ -41,7 +41,7 @@ class ThreadPoolTest(Case):
     def passes(self, script: str, backends: tuple[str, ...] = ("asyncio", "trio")) -> None:
         for backend in backends:
             with self.subTest(backend):
-                peer = self.node("--bootstrap", "--on-split", "stop")
+                peer = self.node("--bootstrap")
                 program = f"{PRELUDE}{dedent(script)}anyio.run(main, backend={backend!r})"
                 process, output = self.spawn(sys.executable, "-c", program, peer=peer)
                 self.assertEqual((process.wait(SOON), output.read_text()), (0, ""))

@@ -6,11 +6,10 @@ use thrifty_p2p::status::store::StoreStatus;
 use super::sides::{DETECTION, HOUR};
 use super::tombstones::holders;
 use crate::churn::{CACHE, forget_deletions};
-use crate::cluster::{Cluster, client, location, stats};
-use crate::judge::Judge;
+use crate::cluster::{Cluster, client, location};
 use crate::kernel::{Host, Link, eventually, ms, sleep, up_to};
 use crate::run::{simulate, simulate_seeds};
-use crate::scene::{NO_PULLS, NO_REPLICATION, Scene, hold_notices, next_call};
+use crate::scene::{Scene, hold_notices, next_call};
 
 pub fn assert_safe(host: Host) {
     let status = || StoreStatus::ask(&Dialer::default(), &location(host)).unwrap();

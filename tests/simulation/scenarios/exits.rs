@@ -7,7 +7,7 @@ use crate::run::{simulate, simulate_seeds};
 use crate::scene::{NO_PULLS, Scene};
 use crate::story::{has_logged, hosts_that_logged};
 
-fn assert_ends(cluster: &Cluster, host: Host, status: i32, words: &str) {
+pub fn assert_ends(cluster: &Cluster, host: Host, status: i32, words: &str) {
     assert_eq!(cluster.wait_for_end(host), status);
     assert!(has_logged(host, words), ".{host} does not say: {words}");
 }
@@ -73,12 +73,7 @@ fn a_leaving_node_whose_only_successor_has_died_lets_nobody_join() {
         sleep(ms(1_500));
         scene.start(3);
         assert_ends(&scene, 3, 3, "is leaving its cluster");
-        assert_ends(
-            &scene,
-            leaves,
-            4,
-            "the keys that no other node holds are lost",
-        );
+        assert_ends(&scene, leaves, 4, "saved 2 keys to");
     });
 }
 

@@ -9,7 +9,7 @@ use thrifty_p2p::locator::TLocatorSyncClient;
 use super::sides::{DETECTION, HOUR};
 use crate::cluster::{call, client, location};
 use crate::judge::Judge;
-use crate::kernel::{self, Host, Link, eventually, ms, sleep, up_to};
+use crate::kernel::{Host, Link, eventually, ms, sleep, up_to};
 use crate::run::{simulate, simulate_seeds};
 use crate::scene::{NO_PULLS, Scene, hold_notices, owners};
 use crate::story::has_logged;

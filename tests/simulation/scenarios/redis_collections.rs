@@ -40,8 +40,8 @@ fn each_element_is_pushed_and_popped_once_although_the_primary_is_killed() {
 
 #[test]
 fn a_name_reaches_an_index_only_after_its_record_is_written() {
-    simulate_seeds(2, |seed| {
-        let cluster = cluster_of(3, seed, "--replicas 1");
+    simulate(2, || {
+        let cluster = cluster_of(3, "--replicas 1");
         let (record, index) = (key_at([2, 3]), key_at([3, 2]));
         cluster.spoil(&[1], &[2], Link::Delays(ms(60)));
         let [producer, worker] = [1, 3].map(connect);

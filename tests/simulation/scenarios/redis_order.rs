@@ -17,8 +17,8 @@ const COUNT: &str = "redis.call('publish', 'c', redis.call('incr', KEYS[1]) - 1)
 
 #[test]
 fn the_release_of_a_lock_does_not_overtake_the_write_before_it() {
-    simulate_seeds(2, |seed| {
-        let cluster = cluster_of(3, seed, "--replicas 1");
+    simulate(2, || {
+        let cluster = cluster_of(3, "--replicas 1");
         let (data, lock) = (key_at([2, 3]), key_at([3, 2]));
         let (write, release) = (format!("SET {data} new"), format!("DEL {lock}"));
         let script = |code: &str, key: &str| eval(code, &format!("1 {key}"));
@@ -58,8 +58,8 @@ fn the_release_of_a_lock_does_not_overtake_the_write_before_it() {
 
 #[test]
 fn a_pipeline_that_reads_a_flag_and_then_its_data_finds_the_data_of_that_flag() {
-    simulate_seeds(2, |seed| {
-        let cluster = cluster_of(3, seed, "--replicas 1");
+    simulate(2, || {
+        let cluster = cluster_of(3, "--replicas 1");
         let (flag, data) = (key_at([2, 3]), key_at([3, 2]));
         // If both reads began at once, the writes would fall between them.
         cluster.spoil(&[1], &[2], Link::Delays(ms(200)));
@@ -79,8 +79,8 @@ fn a_pipeline_that_reads_a_flag_and_then_its_data_finds_the_data_of_that_flag() 
 
 #[test]
 fn a_lock_is_not_released_after_a_write_whose_outcome_is_unknown() {
-    simulate_seeds(2, |seed| {
-        let cluster = cluster_of(3, seed, "--replicas 1");
+    simulate(2, || {
+        let cluster = cluster_of(3, "--replicas 1");
         let (data, lock, stream) = (key_at([2, 3]), key_at([3, 2]), connect(1));
         let (mut redis, release) = (Resp::new(&stream), format!("DEL {lock}"));
         redis.call(&format!("MSET {data} old {lock} mine"));
@@ -204,7 +204,7 @@ fn the_scripts_of_a_pipeline_publish_in_its_order() {
 #[test]
 fn a_node_that_fails_between_a_write_and_its_message_costs_the_subscriber_its_connection() {
     simulate_seeds(6, |seed| {
-        let cluster = cluster_of(3, seed, "");
+        let cluster = cluster_of(3, "");
         let [mut writer, reader, stream, bystander] = [1, 2, 3, 3].map(|host| Owned(connect(host)));
         let (mut subscriber, mut reader, mut bystander) = (
             subscribe(&stream.0),

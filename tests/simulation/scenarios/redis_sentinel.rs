@@ -14,7 +14,7 @@ use super::redis::{OPTIONS, connect};
 use super::redis_crowds::cluster_of;
 use super::redis_pubsub::assert_closed;
 use crate::cluster::Cluster;
-use crate::kernel::{Host, Link, address_of, eventually, ms, now, sleep};
+use crate::kernel::{Host, Link, address_of, ms, now, sleep};
 use crate::run::{simulate, simulate_seeds};
 
 const SENTINEL: &str = "--redis-sentinel shop";

@@ -18,7 +18,8 @@ use crate::scene::{NO_PULLS, NO_REPLICATION, Scene, next_call};
 
 /// The first host dies with a write that only the third one has got, and cannot replay to the second. Returns
 /// the client, which stands still, and what the key had before.
-fn orphan(scene: &Scene, [dies, next, _, last, _]: [Host; 5]) -> (ProcessId, Versioned) {
+fn orphan<const N: usize>(scene: &Scene, hosts: [Host; N]) -> (ProcessId, Versioned) {
+    let (dies, next, last) = (hosts[0], hosts[1], hosts[3]);
     let before = scene.judge.read(&client(dies), &scene.key).unwrap();
     scene.spoil(&scene.running(), &[next], NO_REPLICATION);
     let writer = scene.begin(&[dies, last], |judge, at, key| judge.put(at, key).unwrap());
@@ -157,7 +158,7 @@ fn no_write_stays_in_doubt_when_a_node_dies_and_another_one_joins() {
 #[test]
 fn a_plain_put_skips_a_write_even_if_it_is_rolled_back() {
     simulate_seeds(2, |seed| {
-        let (scene, hosts @ [dies, next, _, last]) = Scene::of("--data");
+        let (scene, hosts @ [_, next, _, last]) = Scene::of("--data");
         let is_rolled_back = seed % 2 == 1;
         let (writer, _) = orphan(&scene, hosts);
         scene.set_disk(
@@ -165,9 +166,6 @@ fn a_plain_put_skips_a_write_even_if_it_is_rolled_back() {
             [Health::Good, Health::Full][usize::from(is_rolled_back)],
         );
         sleep(ms(3_000));
-        // No write is rolled back while the dead primary could be serving another side of a partition.
-        scene.declare_gone(dies);
-        sleep(ms(1_000));
         assert_eq!(scene.put(next), !is_rolled_back);
         scene.set_disk(last, Health::Good);
         scene.heal();

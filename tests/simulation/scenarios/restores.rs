@@ -97,7 +97,7 @@ fn every_directory_is_restored_although_the_restore_has_begun_without_one() {
             cluster.heal();
             cluster.split(&[2], NO_PULLS);
             sleep(ms(5_000));
-            cluster.kill_with_proof(&[2]);
+            cluster.give_up(2);
         });
     });
 }

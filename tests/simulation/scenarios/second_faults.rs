@@ -402,6 +402,26 @@ fn a_leaving_node_whose_last_peer_is_dead_hands_its_keys_to_the_tie_breaker() {
 }
 
 #[test]
+fn a_leaving_node_that_cannot_call_out_declares_no_member_down() {
+    simulate(4, || {
+        let (scene, [leaves, second, third]) = Scene::of("");
+        Defect::Network(NoOutgoing(Firewall::Drops)).inflict(&scene, leaves);
+        // This write cannot be replicated, so it holds up the handoff.
+        scene.begin(&[leaves], |judge, client, key| judge.put(client, key));
+        sleep(ms(100));
+        scene.interrupt(leaves);
+        assert!(eventually(ms(5_000), || hosts_that_logged("it left").len() == 2));
+        // Members do not probe a node that has left, but they may still gossip with it by chance.
+        let no_gossip = Link::DelaysCalls("exchange", ms(1_000_000));
+        scene.spoil(&[second, third], &[leaves], no_gossip);
+        scene.wait_for_end(leaves);
+        assert!(!has_logged(leaves, "it is down"));
+        scene.heal();
+        scene.finish();
+    });
+}
+
+#[test]
 fn a_leaving_node_that_cannot_call_out_exits_although_no_verdict_is_possible() {
     long_test!();
     simulate(amount(2, 12), || {
@@ -414,21 +434,6 @@ fn a_leaving_node_that_cannot_call_out_exits_although_no_verdict_is_possible() {
             .end(trial.bad)
             .is_some()));
         trial.cluster.declare_gone(trial.bad);
-        trial.finish();
-    });
-}
-
-#[test]
-fn a_leaving_node_that_cannot_call_out_exits_although_no_verdict_is_possible() {
-    long_test!();
-    simulate(amount(2, 12), || {
-        let mut trial = Trial::start(2, "");
-        trial.assert_recovery_from(|cluster, bad| {
-            Defect::Network(NoOutgoing(Firewall::Drops)).inflict(cluster, bad);
-            sleep(up_to(2_000));
-            cluster.interrupt(bad);
-        });
-        assert!(trial.cluster.end(trial.bad).is_some());
         trial.finish();
     });
 }

@@ -1,5 +1,6 @@
 //! Tests nodes that start without their keys while the other members are out of reach.
 
+use super::exits::assert_ends;
 use super::outages::{peers, serves, verdict};
 use super::standbys::{assert_stops, count};
 use crate::cluster::{Cluster, client, location, stats};
@@ -100,13 +101,28 @@ fn a_second_store_of_two_stops_as_a_whole_and_again_after_a_restart() {
         cluster.settle_among(&[1, 2]);
         client(1).put(b"mistake", b"").unwrap();
         cluster.heal();
-        assert_second_store_stops(1);
-        assert_stops(2);
+        (1..=2).for_each(assert_second_store_stops);
 
         cluster.kill(1);
         cluster.start_with(1, "");
         assert_stops(1);
         assert_second_store_stops(1);
+    });
+}
+
+#[test]
+fn a_second_store_in_memory_saves_its_keys_when_it_is_stopped() {
+    simulate(2, || {
+        let mut cluster = cluster_behind_first_node("");
+        cluster.cut_power(1);
+        cluster.split(&[1], Link::Drops);
+        cluster.start_with(1, "");
+        sleep(ms(8_000));
+        client(1).put(b"mistake", b"").unwrap();
+        cluster.heal();
+        assert_second_store_stops(1);
+        cluster.interrupt(1);
+        assert_ends(&cluster, 1, 4, "saved 1 key to");
     });
 }
 

@@ -27,7 +27,7 @@ fn saved_files() -> Vec<String> {
 #[test]
 fn each_stopped_node_of_five_takes_one_from_the_margin() {
     simulate(2, || {
-        let cluster = Cluster::of(5, "--on-split stop --data --cluster-size 5");
+        let cluster = Cluster::of(5, "--data --cluster-size 5");
         assert_eq!(status().failures_tolerated(), 2);
         for (host, margin) in [(5, 1), (4, 0)] {
             cluster.leave(host);
@@ -49,7 +49,7 @@ fn each_stopped_node_of_five_takes_one_from_the_margin() {
 #[test]
 fn one_dead_host_of_three_is_no_split_but_leaves_no_margin() {
     simulate(2, || {
-        let cluster = Cluster::of(3, "--on-split stop");
+        let cluster = Cluster::of(3, "");
         assert_eq!(status().verdict(), "settled, 3 copies; tolerates 1 failure");
         cluster.cut_power(3);
         cluster.settle();
@@ -68,7 +68,7 @@ fn one_dead_host_of_three_is_no_split_but_leaves_no_margin() {
 #[test]
 fn nodes_that_cannot_reach_each_other_each_save_their_keys() {
     simulate(2, || {
-        let cluster = Cluster::of(3, "--on-split stop");
+        let cluster = Cluster::of(3, "");
         client(1).put(b"key", b"value").unwrap();
         cluster.spoil(&[1, 2, 3], &[1, 2, 3], Link::Drops);
         (1..=3).for_each(|host| cluster.interrupt(host));
@@ -84,7 +84,7 @@ fn nodes_that_cannot_reach_each_other_each_save_their_keys() {
 #[test]
 fn a_cluster_that_is_stopped_on_purpose_saves_no_file() {
     simulate(2, || {
-        let cluster = Cluster::of(3, "--on-split stop");
+        let cluster = Cluster::of(3, "");
         client(1).put(b"key", b"value").unwrap();
         (1..=3).for_each(|host| cluster.leave(host));
         assert_eq!(saved_files(), [""; 0]);
@@ -94,7 +94,7 @@ fn a_cluster_that_is_stopped_on_purpose_saves_no_file() {
 #[test]
 fn a_survivor_with_a_data_directory_saves_no_file() {
     simulate(1, || {
-        let cluster = Cluster::of(3, "--on-split stop --data");
+        let cluster = Cluster::of(3, "--data");
         client(1).put(b"key", b"value").unwrap();
         (2..=3).for_each(|host| cluster.cut_power(host));
         cluster.interrupt(1);
@@ -106,7 +106,7 @@ fn a_survivor_with_a_data_directory_saves_no_file() {
 #[test]
 fn a_node_that_is_out_of_service_saves_no_file_while_the_others_serve() {
     simulate(2, || {
-        let trial = Trial::start(3, "--on-split stop");
+        let trial = Trial::start(3, "");
         trial.take_out(CLOSED_PORT);
         sleep(ms(5_000));
         trial.cluster.leave(trial.bad);
@@ -117,7 +117,7 @@ fn a_node_that_is_out_of_service_saves_no_file_while_the_others_serve() {
 #[test]
 fn a_node_that_is_out_of_service_saves_its_keys_if_the_healthy_members_are_lost() {
     simulate_seeds(2, |seed| {
-        let trial = Trial::start([3, 5][seed as usize % 2], "--on-split stop");
+        let trial = Trial::start([3, 5][seed as usize % 2], "");
         (0..20).for_each(|key| client(trial.bad).put(&[key], b"value").unwrap());
         trial.take_out(CLOSED_PORT);
         trial

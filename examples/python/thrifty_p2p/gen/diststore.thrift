@@ -611,6 +611,8 @@ struct NodeStats {
     57: optional list<locator.Location> unreached_voters,
     /** True if all voters run on this node's host without a data directory. The node then needs no majority. */
     58: optional bool survives_alone,
+    /** True if the node has stopped serving because it has founded a second store by mistake. */
+    59: optional bool is_second_store,
 }
 
 /** What one node holds for a key. */

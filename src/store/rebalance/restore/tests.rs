@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use super::*;
 use crate::base::location::Location;
+use crate::protocol::placement::ProcessId;
 use crate::store::rebalance::{
     Authority, DiskState, MemberSnapshot, Phase, Reason, Rebalance, Reload,
 };
