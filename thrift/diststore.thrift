@@ -857,6 +857,8 @@ struct RebalanceStatus {
     24: optional i64 recurrences,
     /** The number of nodes that the sender needs to found or restore a store, or 0. */
     25: optional i32 cluster_size,
+    /** The cluster of the sender's data directory. It is set only while the sender checks whether it may join. */
+    26: optional string network,
 }
 
 /** How far a node has finished the writes that it coordinates. */

@@ -6135,10 +6135,12 @@ pub struct RebalanceStatus {
   pub recurrences: Option<i64>,
   /// The number of nodes that the sender needs to found or restore a store, or 0.
   pub cluster_size: Option<i32>,
+  /// The cluster of the sender's data directory. It is set only while the sender checks whether it may join.
+  pub network: Option<String>,
 }
 
 impl RebalanceStatus {
-  pub fn new<F1, F2, F3, F4, F5, F6, F7, F8, F9, F10, F12, F13, F14, F15, F16, F17, F19, F22, F24, F25>(sender: F1, placement_id: F2, phase: F3, admitted: F4, read_placement_id: F5, placement_ids: F6, seen_generation: F7, replicas: F8, sequence: F9, gave_up: F10, settlement: F12, saved: F13, is_forced: F14, saved_in_join: F15, protocol: F16, holds_store: F17, synced_as: F19, report: F22, recurrences: F24, cluster_size: F25) -> RebalanceStatus where F1: Into<Option<NodeId>>, F2: Into<Option<i64>>, F3: Into<Option<Phase>>, F4: Into<Option<bool>>, F5: Into<Option<i64>>, F6: Into<Option<Vec<i64>>>, F7: Into<Option<i64>>, F8: Into<Option<i32>>, F9: Into<Option<i64>>, F10: Into<Option<bool>>, F12: Into<Option<i64>>, F13: Into<Option<Saved>>, F14: Into<Option<bool>>, F15: Into<Option<Saved>>, F16: Into<Option<i32>>, F17: Into<Option<bool>>, F19: Into<Option<Vec<NodeId>>>, F22: Into<Option<LineageReport>>, F24: Into<Option<i64>>, F25: Into<Option<i32>> {
+  pub fn new<F1, F2, F3, F4, F5, F6, F7, F8, F9, F10, F12, F13, F14, F15, F16, F17, F19, F22, F24, F25, F26>(sender: F1, placement_id: F2, phase: F3, admitted: F4, read_placement_id: F5, placement_ids: F6, seen_generation: F7, replicas: F8, sequence: F9, gave_up: F10, settlement: F12, saved: F13, is_forced: F14, saved_in_join: F15, protocol: F16, holds_store: F17, synced_as: F19, report: F22, recurrences: F24, cluster_size: F25, network: F26) -> RebalanceStatus where F1: Into<Option<NodeId>>, F2: Into<Option<i64>>, F3: Into<Option<Phase>>, F4: Into<Option<bool>>, F5: Into<Option<i64>>, F6: Into<Option<Vec<i64>>>, F7: Into<Option<i64>>, F8: Into<Option<i32>>, F9: Into<Option<i64>>, F10: Into<Option<bool>>, F12: Into<Option<i64>>, F13: Into<Option<Saved>>, F14: Into<Option<bool>>, F15: Into<Option<Saved>>, F16: Into<Option<i32>>, F17: Into<Option<bool>>, F19: Into<Option<Vec<NodeId>>>, F22: Into<Option<LineageReport>>, F24: Into<Option<i64>>, F25: Into<Option<i32>>, F26: Into<Option<String>> {
     RebalanceStatus {
       sender: sender.into(),
       placement_id: placement_id.into(),
@@ -6160,6 +6162,7 @@ impl RebalanceStatus {
       report: report.into(),
       recurrences: recurrences.into(),
       cluster_size: cluster_size.into(),
+      network: network.into(),
     }
   }
 }
@@ -6187,6 +6190,7 @@ impl TSerializable for RebalanceStatus {
     let mut f_22: Option<LineageReport> = None;
     let mut f_24: Option<i64> = None;
     let mut f_25: Option<i32> = None;
+    let mut f_26: Option<String> = None;
     loop {
       let field_ident = i_prot.read_field_begin()?;
       if field_ident.field_type == TType::Stop {
@@ -6286,6 +6290,10 @@ impl TSerializable for RebalanceStatus {
           let val = i_prot.read_i32()?;
           f_25 = Some(val);
         },
+        26 => {
+          let val = i_prot.read_string()?;
+          f_26 = Some(val);
+        },
         _ => {
           i_prot.skip(field_ident.field_type)?;
         },
@@ -6314,6 +6322,7 @@ impl TSerializable for RebalanceStatus {
       report: f_22,
       recurrences: f_24,
       cluster_size: f_25,
+      network: f_26,
     };
     Ok(ret)
   }
@@ -6426,6 +6435,11 @@ impl TSerializable for RebalanceStatus {
     if let Some(fld_var) = self.cluster_size {
       o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I32, 25))?;
       o_prot.write_i32(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.network {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 26))?;
+      o_prot.write_string(fld_var)?;
       o_prot.write_field_end()?
     }
     o_prot.write_field_stop()?;

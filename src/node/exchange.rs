@@ -40,6 +40,10 @@ impl Node {
         self.shared.state.lock().heeds_foreign_callers = true;
     }
 
+    pub(crate) fn heeds_foreign_callers(&self) -> bool {
+        self.shared.state.lock().heeds_foreign_callers
+    }
+
     fn note_caller(&self, gossip: &Gossip) {
         let mut state = self.shared.state.lock();
         if state.heeds_foreign_callers && !state.membership.fits_network(&gossip.network) {

@@ -97,17 +97,18 @@ struct Options {
     /// Declare an unreachable member permanently gone
     ///
     /// Use this option only if the member will never return with its data, for example because its host
-    /// was removed. Until you declare the member gone, the cluster assumes that the member may still be
-    /// running on the other side of a network partition. A member that is `down` needs this only while the
-    /// last line names it, or if the store is to shrink for good. Separate several members with commas.
+    /// was removed. Writes that only this member holds are lost, so first start every member that you can. Until
+    /// you declare the member gone, the cluster assumes that the member may still be running on the other side of
+    /// a network partition. A member that is `down` needs this only while the last line names it, or if the store
+    /// is to shrink for good. Separate several members with commas.
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
     declare_gone: Vec<Location>,
 
-    /// Shrink the cluster by this node, and wait for its exit
+    /// Shrink the cluster by removing this node
     ///
     /// The node hands over its keys, gives up its vote and exits. It refuses if the others could not go on without
     /// it. The exit status is 0 once the others have settled, however few they are. Without TLS, a node only accepts
-    /// the request from its own host.
+    /// the request from its own host. For a dead node, use --declare-gone.
     #[arg(long, value_name = "HOST:PORT")]
     #[arg(conflicts_with_all = ["watch", "explain", "declare_gone", "forget_directories"])]
     retire: Option<Location>,
@@ -140,7 +141,7 @@ pub fn main() -> ExitCode {
         if let Some(node) = &options.retire {
             let status = retire(&options.client.dialer()?, node)?;
             cli::print_status(options.json, &status.json(), &status.table())?;
-            return Ok(ExitCode::from(u8::from(!status.is_whole())));
+            return Ok(ExitCode::from(u8::from(!status.is_settled())));
         }
         if !options.declare_gone.is_empty() {
             declare_gone(&options)?;
@@ -160,19 +161,27 @@ pub fn main() -> ExitCode {
 
 /// Retires a node, and returns the status of the others once they have settled without it or have failed to.
 fn retire(dialer: &Dialer, node: &Location) -> Result<StoreStatus, Error> {
-    let members = StoreStatus::ask_once(dialer, node, None)?.nodes;
+    // The node itself needs a few seconds to notice that a member has crashed.
+    let before = StoreStatus::ask(dialer, node)?;
+    if !before.is_settled() {
+        let verdict = before.verdict();
+        return Err(Error::Data(format!(
+            "{node} can retire only from a settled store ({verdict})"
+        )));
+    }
     call(dialer, node, |node| node.retire())?;
     cli::wait_for_exit(dialer, node)?;
     let deadline = Instant::now() + RETIREMENT_TIMEOUT;
     loop {
         // `node` may be an alias of one of the members, so this takes the first one that still answers.
-        let mut statuses = members
+        let mut statuses = before
+            .nodes
             .iter()
             .map(|it| StoreStatus::ask(dialer, &it.location));
         let status = statuses.find_map(Result::ok).ok_or_else(|| {
             Error::Data(format!("{node} has exited, but no other member answers"))
         })?;
-        if status.is_whole() || Instant::now() >= deadline {
+        if status.is_settled() || Instant::now() >= deadline {
             return Ok(status);
         }
         thread::sleep(PAUSE);

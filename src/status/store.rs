@@ -210,8 +210,7 @@ impl StoreStatus {
         self.is_whole() && self.copies_of_each() < self.replicas()
     }
 
-    /// Returns true if the store is settled, and waits for no member.
-    pub(crate) fn is_whole(&self) -> bool {
+    fn is_whole(&self) -> bool {
         self.is_settled() && self.silent().is_empty() && self.stalling().is_empty()
     }
 

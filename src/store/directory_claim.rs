@@ -25,6 +25,7 @@ use crate::base::parallel::parallel_map;
 use crate::diststore::{NodeStats, TStoreSyncClient};
 use crate::node::Node;
 use crate::protocol::placement::ProcessId;
+use crate::store::lineage::Absentees;
 use crate::sys::Instant;
 
 /// The number of nodes that are asked in parallel.
@@ -44,7 +45,7 @@ pub(crate) struct DirectoryClaim {
     origin: Origin,
     /// The address at which the directory was last used, if it records one.
     former_address: Option<Location>,
-    /// The members of the placement that the directory has saved.
+    /// The members of the placement that the directory has saved, and any others that its restore waits for.
     former_members: BTreeSet<Location>,
 }
 
@@ -54,11 +55,14 @@ impl DirectoryClaim {
     pub fn new(
         directory: &mut Directory,
         node: &Node,
+        absentees: &Absentees,
         new_id: impl FnOnce() -> u64,
     ) -> DirectoryClaim {
         let state = directory.state();
         let saved = state.map(|state| &state.saved);
         let members = saved.iter().flat_map(|saved| saved.members());
+        let needs_silent = saved.is_some_and(|it| it.may_have_served_alone);
+        let members = members.chain(absentees.silent.keys().filter(|_| needs_silent));
         let former_address = match directory.provenance() {
             Some(provenance) => Some(&provenance.address),
             None => saved.and_then(|saved| Some(&saved.processes.last()?.location)),
@@ -110,7 +114,11 @@ impl DirectoryClaim {
         let addresses = remembered.iter().chain(&named).cloned().collect();
         let mut answers = survey(node, &self.network, &addresses);
         for answer in answers.iter().filter(|it| named.contains(&it.address)) {
-            self.check_cluster(answer)?;
+            if let Err(e) = self.check_cluster(answer) {
+                // The call stops a peer that has founded a second store.
+                let _ = view.check_store_of(&answer.address);
+                return Err(e);
+            }
         }
         answers.retain(|answer| *answer.gossip.network == self.network);
         check_protocols(node, &answers)?;
@@ -162,8 +170,8 @@ impl DirectoryClaim {
             return Err(Error::Data(format!(
                 "the data directory {} belongs to the cluster {own}, but the peer {peer} is in the \
                  cluster {found}. The directory may have the only copies of its keys. Name a peer of its own cluster; \
-                 if {peer} was one and has started on an empty disk, stop it, move its new directory aside, and \
-                 start this node first",
+                 if {peer} was one and has started on an empty disk, save its keys with storedump --local, stop it, \
+                 move its new directory aside, and start this node first",
                 self.path.display()
             )));
         }

@@ -143,7 +143,12 @@ impl Restart {
         // that all copies of the directory get the same node id and can be recognized as copies.
         let voter = state.and_then(|state| promises.voter(&state.network));
         let new_id = || voter.unwrap_or_else(|| random_bits() as u64);
-        self.claim = Some(DirectoryClaim::new(&mut directory, &self.view.node, new_id));
+        self.claim = Some(DirectoryClaim::new(
+            &mut directory,
+            &self.view.node,
+            &lineage.absentees,
+            new_id,
+        ));
         // A sync makes the storage engine check its free space. On a full disk the engine then releases the
         // space that it holds in reserve, which makes room for the promise file.
         promises.on_full_disk(move || _ = storage.disk().sync());

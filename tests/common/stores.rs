@@ -10,7 +10,7 @@ use thrifty_p2p::status::store::StoreStatus;
 
 use super::checker::Nodes;
 use super::network::free_port;
-use super::{NodeProcess, eventually, kill_at_once};
+use super::{NodeProcess, SOON, eventually, kill_at_once};
 
 /// How long a store may take to settle on a busy machine. A rebalance yields to a load.
 pub const SETTLE_TIMEOUT: Duration = Duration::from_secs(90);
@@ -133,6 +133,19 @@ impl Stores {
             .for_each(|node| self.callable.expect_exit(&node.location));
         kill_at_once(&mut killed);
         killed
+    }
+
+    /// Leaves the first `survivors` nodes without a majority. The others hang until the leases have run out, because
+    /// the survivors would go on if they saw them exit before that.
+    pub fn lose_majority(&mut self, survivors: usize) {
+        let (survivors, lost) = self.nodes.split_at_mut(survivors);
+        lost.iter().for_each(|node| node.signal("STOP"));
+        let is_stopped =
+            |node: &NodeProcess| stats(&node.location).unwrap().is_stopped == Some(true);
+        eventually("the survivors stop", SOON, || {
+            survivors.iter().all(is_stopped)
+        });
+        kill_at_once(lost);
     }
 
     /// As [`settle`], of all nodes.

@@ -131,6 +131,7 @@ fn status() -> RebalanceStatus {
         saved_in_join: Some(saved()),
         protocol: Some(PROTOCOL),
         report: Some(LineageReport::new(true, 2, 3, 4, lineage(), true)),
+        network: Some(CLUSTER.to_owned()),
         ..RebalanceStatus::default()
     }
 }

@@ -94,14 +94,15 @@ fn a_host_that_is_out_of_reach_can_be_declared_gone() {
         &nodes[0],
         "degraded: 1 of 3 members down or out of reach since",
     );
-    assert!(one.get(b"no such key").is_err());
+    let lost = (0..KEYS).map(key).find(|key| one.get(key).is_err());
+    let lost = lost.expect("some key belongs to the third node");
     let (_, last) = verdict(&nodes[0]);
     let served = "; the store serves, but refuses keys that it may lack; ";
     assert!(last.contains(served), "{last}");
     let table = String::from_utf8_lossy(&declare().stdout).into_owned();
     let last = table.lines().last().unwrap_or_default();
     assert!(!last.contains("out of reach"), "{table}");
-    assert_eq!(one.get(b"no such key").unwrap(), None);
+    assert_eq!(one.get(&lost).unwrap(), None);
     nodes[1].wait_for(&format!("{gone} was declared gone by an operator"));
 }
 

@@ -126,7 +126,7 @@ fn a_node_without_a_quorum_asks_for_no_requests() {
     let mut stores = Stores::start(3, &HTTP);
     let at = http_of(&stores.nodes[0]);
     assert_eq!(get(&at, "/servingz").status, 200);
-    stores.kill_two(1, 1);
+    stores.lose_majority(1);
     eventually("it stops", SOON, || get(&at, "/servingz").status == 503);
     let why = "the node does not serve clients; its status page gives the reason\n";
     assert_eq!(get(&at, "/servingz").body, why);
@@ -141,7 +141,7 @@ fn the_nodes_of_a_side_without_a_quorum_count_each_of_their_keys_once() {
         client.put(format!("key{number}").as_bytes(), b"").unwrap();
     }
     // Each key has four replicas, so the two survivors hold every key, but neither holds all of them.
-    common::kill_at_once(&mut stores.nodes[2..]);
+    stores.lose_majority(2);
     let mut status = Value::Null;
     eventually("both miss the others", SOON, || {
         status = store_status(&stores.nodes[0]);

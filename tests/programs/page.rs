@@ -360,7 +360,7 @@ fn the_page_of_a_node_without_a_quorum_shows_its_keys_and_the_dead_members() {
     let now = Instant::now;
     browser.sees(&text("settled, 3 copies"), now(), SOON);
 
-    stores.kill_two(1, 1);
+    stores.lose_majority(1);
     let states = "[...document.querySelectorAll('#nodes [data-title=State]')]\
         .map(cell => cell.innerText).sort().join() === 'down,down,no quorum'";
     browser.sees(states, now(), SOON);

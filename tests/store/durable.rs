@@ -384,3 +384,14 @@ fn a_cluster_shrinks_to_one_node_that_keeps_all_keys_and_restarts_alone() {
         assert_eq!(client.get(key).unwrap().as_ref(), Some(key));
     }
 }
+
+#[test]
+fn a_node_does_not_retire_just_after_another_one_has_hung() {
+    let _machine = machine();
+    let stores = Durable::start(3);
+    stores.node(2).signal("STOP");
+    let (status, error) = ended(&run("storestatus", &["--retire", stores.node(1).at()]));
+    assert_eq!(status, Some(4), "{error}");
+    stores.node(2).signal("CONT");
+    stores.settle();
+}

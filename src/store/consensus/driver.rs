@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use log::{debug, info, warn};
+use log::{debug, warn};
 
 use super::agreement::Agreement;
 use super::configuration::ConfigurationId;
@@ -441,7 +441,7 @@ impl Consensus {
                 let ConfigurationId { era, epoch, .. } = configuration.id;
                 let members = counted(configuration.members.len(), "member");
                 // The simulator reads these two lines to check that all nodes make the same decisions.
-                info!("agreed on a configuration with {members} (era {era}, epoch {epoch})");
+                debug!("agreed on a configuration with {members} (era {era}, epoch {epoch})");
                 debug!("the new configuration is {configuration:?}");
             } else {
                 warn!(

@@ -71,10 +71,9 @@ pub struct LeaseStatus {
 }
 
 impl LeaseStatus {
-    /// Returns true if this node has started the current era, and at most one other node has a vote.
-    pub(crate) fn is_founder_of_small_store(&self) -> bool {
-        let configuration = &self.configuration;
-        let founder = configuration.member(configuration.id.founder);
-        founder.is_some_and(|it| it.node == self.me) && configuration.voters().count() < 3
+    /// Returns true if this node has started the current era.
+    pub(crate) fn is_founder(&self) -> bool {
+        let founder = self.configuration.member(self.configuration.id.founder);
+        founder.is_some_and(|it| it.node == self.me)
     }
 }

@@ -98,6 +98,7 @@ impl From<&RebalanceStatus> for wire::RebalanceStatus {
             cluster_size: Some(status.cluster_size as i32),
             report: Some((&status.report).into()),
             synced_as: Some(status.synced_as.iter().map(Into::into).collect()),
+            network: None,
         }
     }
 }

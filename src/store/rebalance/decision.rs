@@ -32,7 +32,7 @@
 //! * The vote shows that every write since the store last settled reached more nodes than are absent.
 //!
 //! Neither holds for the directories of `--on-split continue`, under which any one member could go on alone. Their
-//! restore therefore waits for all members.
+//! restore therefore waits for all members, including those that were out of reach.
 
 use std::collections::BTreeSet;
 
@@ -118,9 +118,7 @@ impl Facts<'_> {
         // Mutation: `it.have_every_key() && it.have_majority()` → `true` fails `serve_alone`.
         let is_complete = |it: &Holders<'_>| it.have_every_key() && it.have_majority();
         let is_complete = holders.as_ref().is_some_and(is_complete) || self.is_complete_by_vote();
-        // Mutation: `it.may_have_served_alone` → `false && it.may_have_served_alone` fails `that_served_alone`.
-        let needs_all = self.all_saved().any(|it| it.may_have_served_alone);
-        if !missing.is_empty() && (needs_all || !is_complete) {
+        if !missing.is_empty() && (self.needs_all_directories() || !is_complete) {
             return wait(Reason::Directories, missing.iter().chain(absent));
         }
         let current = self.current();
@@ -194,14 +192,28 @@ impl Facts<'_> {
         })
     }
 
+    fn needs_all_directories(&self) -> bool {
+        // Mutation: `it.may_have_served_alone` → `false && it.may_have_served_alone` fails `that_served_alone`.
+        self.all_saved().any(|it| it.may_have_served_alone)
+    }
+
     /// Returns the missing holders that a restore has to take into account.
     fn awaited_holders(&self) -> Vec<Location> {
         if self.is_any_forced() {
             return Vec::new();
         }
-        let missing = self.holders().into_iter().flat_map(|it| it.missing);
-        let expected = missing.filter(|member| self.declared_gone().all(|it| it != *member));
-        expected.map(|member| member.location.clone()).collect()
+        let mut missing = self.holders().map(|it| it.missing).unwrap_or_default();
+        if self.needs_all_directories() {
+            let silent = self
+                .lineages()
+                .flat_map(|(_, it)| it.absentees.silent.keys());
+            missing.extend(silent.filter(|member| self.former_processes().all(|it| it != *member)));
+        }
+        missing.retain(|member| self.declared_gone().all(|it| it != *member));
+        missing
+            .iter()
+            .map(|member| member.location.clone())
+            .collect()
     }
 
     /// Returns true if every write since the store last settled has reached a node that is at hand.

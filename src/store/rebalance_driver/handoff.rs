@@ -136,8 +136,8 @@ impl Handoff<'_> {
                 && self.storage.disk().is_durable()
             {
                 return warn!(
-                    "skipping the handoff, because too few nodes are in reach (see --cluster-size); the data \
-                     directory keeps its keys, and the cluster may need it to serve again"
+                    "skipping the handoff, because too few nodes are in reach; the data directory keeps its keys, \
+                     and the cluster may need it to serve again"
                 );
             }
             if self.is_last_node() {
@@ -205,6 +205,10 @@ impl Handoff<'_> {
     /// cluster whose nodes cannot reach each other would lose all keys without reporting a failure.
     fn may_have_only_copy(&self) -> bool {
         let routing = self.view.routing().clone();
+        // All nodes of a second store are about to be stopped.
+        if routing.is_second_store {
+            return true;
+        }
         let replicas = routing.replicas().unwrap_or(1);
         let is_other = |node: &&ProcessId| node.location != routing.me().location;
         let others: Vec<&ProcessId> = self.holders.members().filter(is_other).collect();

@@ -98,19 +98,6 @@ impl Members {
         }
     }
 
-    /// Stops serving if a member of another cluster has called, and this node has founded its own store by mistake.
-    ///
-    /// That cannot be so once the store has three voters. They must not stop merely because one of them has got an
-    /// address that another cluster still remembers.
-    pub fn check_foreign_caller(&self) {
-        if let Some(caller) = self.view.node.take_foreign_caller()
-            && let Some(status) = self.view.agreement.lease_status()
-            && status.is_founder_of_small_store()
-        {
-            self.view.is_rival(&caller);
-        }
-    }
-
     /// Stops serving if this node has been isolated, and applies the members from gossip if they have
     /// changed.
     fn follow_gossip(&self, rebalance: &mut Rebalance, has_changed: bool) {

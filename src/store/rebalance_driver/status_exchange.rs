@@ -66,7 +66,7 @@ impl StatusExchange {
         let mut polled_at = Instant::now();
         while self.view.wait_until_in_service() {
             let changes = self.view.changes();
-            self.members.check_foreign_caller();
+            self.view.check_foreign_caller();
             self.members.update_rebalance();
             let rebalance = self.view.rebalance();
             let placement_id = rebalance.current().id();
@@ -100,10 +100,14 @@ impl StatusExchange {
     /// Processes a status that a peer has sent, and returns this node's status as the reply.
     pub fn reply(
         &self,
-        status: wire::RebalanceStatus,
+        mut status: wire::RebalanceStatus,
         wants_history: bool,
     ) -> thrift::Result<wire::StatusReply> {
+        let network = status.network.take();
         let status = self.decode(status).map_err(invalid)?;
+        if let Some(network) = network {
+            self.view.on_returning_directory(&status, &network);
+        }
         let sender = status.sender.clone();
         self.view.node.report_call(&sender.location);
         // The rebalance must first catch up with the latest membership changes. Otherwise the reply could

@@ -33,8 +33,8 @@
 //! | any | `into_ticket` | The writes stay pending, and the replicas replay them. |
 //!
 //! A rollback is unsafe if another process may have written the key too, because restoring the previous
-//! value would overwrite that write. During a rebalance, another process may replay a write of the key. If a rollback is
-//! unsafe, the writes continue past their deadline, and their callers are told that the outcome is unknown.
+//! value would overwrite that write. During a rebalance, another process may replay a write of the key. If a rollback
+//! is unsafe, the writes continue past their deadline, and their callers are told that the outcome is unknown.
 //!
 //! # Newcomers
 //!

@@ -146,7 +146,7 @@ pub(super) fn node_stats(store: &Store, count_primary: bool) -> wire::NodeStats 
     };
     // While a restarted node waits for other members, its keys are still on its disk.
     let (keys, bytes) = match store.storage.recovered.load_full() {
-        Some(recovered) if store.guard.wait().is_some() => {
+        Some(recovered) if store.guard.wait().is_some() && recovered.totals.keys > 0 => {
             (recovered.totals.keys, recovered.totals.bytes)
         }
         _ => (store.storage.table.keys(), store.storage.table.bytes()),

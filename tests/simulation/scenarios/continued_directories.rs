@@ -8,8 +8,8 @@ use serde_json::Value;
 use super::outages::verdict;
 use super::standbys::{assert_stops, count};
 use crate::cluster::{Cluster, client, location};
-use crate::kernel::{Host, any, ms, sleep};
-use crate::run::simulate;
+use crate::kernel::{Host, Link, any, ms, sleep};
+use crate::run::{simulate, simulate_seeds};
 
 /// Leaves the directory of a stopped node as `--on-split continue` would.
 pub fn mark_as_continued(cluster: &Cluster, host: Host) {
@@ -72,5 +72,31 @@ fn a_directory_that_was_declared_gone_brings_the_writes_that_it_took_alone() {
         for key in [b"alone", b"later"] {
             assert!(client(any(&[1, 2, 3])).get(key).unwrap().is_some());
         }
+    });
+}
+
+#[test]
+fn a_side_waits_for_a_directory_that_was_out_of_reach_when_it_stopped() {
+    simulate_seeds(4, |seed| {
+        let mut cluster = Cluster::of(3, "--data");
+        count(1, 0);
+        cluster.split(&[3], Link::Drops);
+        cluster.settle_among(&[1, 2]);
+        count(1, 1);
+        sleep(ms(10_000));
+        (1..=3).for_each(|host| cluster.cut_power(host));
+        (1..=3).for_each(|host| mark_as_continued(&cluster, host));
+        cluster.heal();
+        (1..=2).for_each(|host| cluster.start(host));
+        for _ in 0..4 {
+            assert_stops(1);
+        }
+        assert!(verdict(1).contains(location(3).name()), "{}", verdict(1));
+        match seed % 2 {
+            0 => cluster.start(3),
+            _ => cluster.declare_gone(3),
+        }
+        cluster.settle();
+        count(2, 2);
     });
 }

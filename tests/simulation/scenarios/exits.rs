@@ -1,6 +1,5 @@
 //! Tests how a node exits and what it reports: after one or two signals, as the last member, and when it cannot join.
 
-use super::outages::UNSIZED;
 use crate::cluster::{Cluster, client, location, stats};
 use crate::kernel::{Health, Host, Link, any, ms, now, sleep, up_to};
 use crate::run::{simulate, simulate_seeds};
@@ -81,15 +80,34 @@ fn a_leaving_node_whose_only_successor_has_died_lets_nobody_join() {
 #[test]
 fn nodes_that_cannot_reach_each_other_do_not_exit_with_success() {
     simulate_seeds(4, |seed| {
-        let data = ["", UNSIZED][seed as usize % 2];
-        let (scene, hosts) = Scene::of::<3>(data);
+        let (scene, hosts) = Scene::of::<3>("");
         scene.spoil(&hosts, &hosts, Link::Drops);
         // The first signal comes either before or after the nodes have declared each other down.
-        sleep(ms([0, 20_000][seed as usize / 2 % 2]));
+        sleep(ms([0, 20_000][seed as usize % 2]));
         for host in hosts {
             scene.interrupt(host);
             assert_ends(&scene, host, 4, "the handoff of 2 keys is not complete");
         }
+    });
+}
+
+#[test]
+fn nodes_with_directories_that_cannot_reach_each_other_exit_and_keep_their_keys() {
+    simulate_seeds(4, |seed| {
+        let (mut scene, hosts) = Scene::of::<3>("--data");
+        scene.spoil(&hosts, &hosts, Link::Drops);
+        sleep(ms([0, 20_000][seed as usize % 2]));
+        for host in hosts {
+            scene.interrupt(host);
+            let words = match scene.wait_for_end(host) {
+                0 => "the cluster may need it to serve again",
+                _ => "the handoff of 2 keys is not complete",
+            };
+            assert!(has_logged(host, words), ".{host} does not say: {words}");
+        }
+        scene.heal();
+        hosts.into_iter().for_each(|host| scene.start(host));
+        scene.finish();
     });
 }
 

@@ -45,16 +45,16 @@ fn no_member_reads_from_a_leaving_node_that_another_member_has_given_up() {
 }
 
 #[test]
-fn writes_soon_go_on_without_a_node_that_is_proven_dead_while_it_leaves() {
+fn writes_wait_only_for_the_lease_of_a_node_that_is_killed_while_it_leaves() {
     simulate(4, || {
         let (scene, hosts @ [leaver, next, _, last]) = Scene::of("");
         scene.spoil(&[last], &hosts, NO_PULLS);
         scene.interrupt(leaver);
         next_call("pull");
         let began = now();
-        scene.kill_with_proof(&[leaver]);
+        scene.kill(leaver);
         assert!(scene.put(next));
-        assert!(now() - began < ms(500), "{:?}", now() - began);
+        assert!(now() - began < ms(3_000), "{:?}", now() - began);
         scene.finish();
     });
 }

@@ -1,7 +1,7 @@
 //! Tests nodes without disks that lose the majority of their cluster at once, with proof that it is dead.
 
 use super::standbys::{assert_stops, count};
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, client};
 use crate::kernel::{below, sleep, up_to};
 use crate::run::{simulate, simulate_seeds};
 
@@ -29,6 +29,7 @@ fn a_node_that_slept_through_the_last_writes_waits_for_an_operator() {
         count(1, 0);
         cluster.stop(3);
         count(1, 1);
+        client(1).put(b"missed", b"").unwrap();
         cluster.kill(1);
         cluster.kill(2);
         cluster.resume(3);
@@ -37,6 +38,6 @@ fn a_node_that_slept_through_the_last_writes_waits_for_an_operator() {
         cluster.declare_gone(1);
         cluster.declare_gone(2);
         cluster.settle();
-        count(3, 1);
+        assert_eq!(client(3).get(b"missed").unwrap(), None);
     });
 }

@@ -1703,6 +1703,7 @@ class RebalanceStatus(TBase):
      - recurrences: A logical clock that advances when an earlier placement returns. A receiver whose clock is behind adopts this
     value and restarts its phases.
      - cluster_size: The number of nodes that the sender needs to found or restore a store, or 0.
+     - network: The cluster of the sender's data directory. It is set only while the sender checks whether it may join.
 
     """
     thrift_spec = None
@@ -1728,10 +1729,11 @@ class RebalanceStatus(TBase):
         'report',
         'recurrences',
         'cluster_size',
+        'network',
     )
 
 
-    def __init__(self, sender = None, placement_id = None, phase = None, admitted = None, read_placement_id = None, placement_ids = None, seen_generation = None, replicas = None, sequence = None, gave_up = None, settlement = None, saved = None, is_forced = None, saved_in_join = None, protocol = None, holds_store = None, synced_as = None, report = None, recurrences = None, cluster_size = None,):
+    def __init__(self, sender = None, placement_id = None, phase = None, admitted = None, read_placement_id = None, placement_ids = None, seen_generation = None, replicas = None, sequence = None, gave_up = None, settlement = None, saved = None, is_forced = None, saved_in_join = None, protocol = None, holds_store = None, synced_as = None, report = None, recurrences = None, cluster_size = None, network = None,):
         self.sender = sender
         self.placement_id = placement_id
         self.phase = phase
@@ -1752,6 +1754,7 @@ class RebalanceStatus(TBase):
         self.report = report
         self.recurrences = recurrences
         self.cluster_size = cluster_size
+        self.network = network
 
 
 class FinishedWrites(TBase):
@@ -2784,6 +2787,7 @@ RebalanceStatus.thrift_spec = (
     None,  # 23
     (24, TType.I64, 'recurrences', None, None, ),  # 24
     (25, TType.I32, 'cluster_size', None, None, ),  # 25
+    (26, TType.STRING, 'network', 'UTF8', None, ),  # 26
 )
 all_structs.append(FinishedWrites)
 FinishedWrites.thrift_spec = (
