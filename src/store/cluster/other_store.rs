@@ -41,7 +41,9 @@ impl View {
             .and_then(|it| it.base.as_ref());
         let mut members = base.iter().flat_map(|base| &base.members);
         let may_stop = match network == self.node.network() {
-            true => self.is_small_store(),
+            // The operator merges the two stores.
+            true if theirs.is_forced => return self.rebalance().set_second_store(false),
+            true => self.has_cluster_id() && self.is_small_store(),
             false => self.may_yield_to_foreigner(),
         };
         if may_stop && members.any(|member| member.location == *self.node.location()) {
@@ -63,6 +65,9 @@ impl View {
     /// Returns true if `peer`, whose cluster has the same name, may run another store than this node does. If this
     /// node's store is the second one, it stops serving. Blocks for one call.
     pub fn is_rival(&self, peer: &Location) -> bool {
+        if !self.has_cluster_id() {
+            return false;
+        }
         let Some(theirs) = self.ask_as_stranger(peer, None) else {
             return true;
         };
@@ -79,7 +84,7 @@ impl View {
         if order == Some(Ordering::Less) && !self.routing().is_second_store {
             let peer = &theirs.sender.location;
             warn!("{peer} is a member of another store, to which this node's address belongs");
-            self.rebalance().on_second_store();
+            self.rebalance().set_second_store(true);
         }
     }
 
@@ -91,6 +96,12 @@ impl View {
             .lease_status()
             .is_some_and(|it| it.is_founder());
         is_founder && self.is_small_store() && self.node.heeds_foreign_callers()
+    }
+
+    /// Returns false if a legacy node has founded the cluster. Nodes that join it at the same time each start a store,
+    /// and those must merge.
+    fn has_cluster_id(&self) -> bool {
+        self.node.network().contains('/')
     }
 
     fn is_small_store(&self) -> bool {

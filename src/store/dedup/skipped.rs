@@ -79,7 +79,7 @@ impl Deduplicator {
         // have missed a write that skipped `held` (left it without effect). Until it has copied the key
         // again, it must treat every earlier pending write as possibly skipped, as `on_missed` does.
         let has_gap = !routing.is_settled()
-            && (started()..routing.me().generation).contains(&written_at(held))
+            && (started()..routing.joined_at).contains(&written_at(held))
             && !routing.holds(key);
         // Mutation: `has_gap` → `false` fails `does_not_vouch`.
         let replaces = if has_gap { Some(0) } else { replaces };

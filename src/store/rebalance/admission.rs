@@ -80,6 +80,7 @@ impl Rebalance {
 
     /// Rejoins the cluster as the new process `me`, after the other members have declared this node down.
     pub(super) fn rejoin_as(&mut self, me: ProcessId) {
+        self.routing.joined_at = self.now;
         self.participants.have_given_up = false;
         self.record.vetted_by.clear();
         // This node may hold writes that the other members never received, so it will send all its keys to

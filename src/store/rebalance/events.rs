@@ -76,9 +76,9 @@ impl Rebalance {
         }
     }
 
-    /// Records that this node's store was founded by mistake. The node refuses all requests from now on.
-    pub(crate) fn on_second_store(&mut self) {
-        self.routing.is_second_store = true;
+    /// Records whether this node's store was founded by mistake. If so, the node refuses all requests.
+    pub(crate) fn set_second_store(&mut self, is_second_store: bool) {
+        self.routing.is_second_store = is_second_store;
         self.advance();
     }
 

@@ -84,15 +84,17 @@ impl Facts<'_> {
         let (own, theirs) = (&self.record.lineage, status.report.lineage.as_ref()?);
         // `--force-bootstrap` merges two stores on purpose.
         let is_forced = self.own.is_forced || status.is_forced;
-        if is_forced || own.is_related_to(theirs) || own.is_of_same_store(theirs) {
+        // Lineages that were made up for the directories of one store have nothing in common.
+        let are_made_up = own.has_unrecorded_past() && theirs.has_unrecorded_past();
+        if is_forced || are_made_up || own.is_related_to(theirs) || own.is_of_same_store(theirs) {
             return None;
         }
         let rank = |lineage: &Lineage| {
             let members = &lineage.base.as_ref()?.members;
-            Some((
-                members.len(),
-                Reverse(members.iter().map(|it| it.generation).min()),
-            ))
+            let eldest = members
+                .iter()
+                .map(|it| (it.generation, it.location.clone()));
+            Some((members.len(), Reverse(eldest.min())))
         };
         Some(rank(own)?.cmp(&rank(theirs)?))
     }

@@ -71,6 +71,8 @@ pub struct Routing {
     pub(crate) awaits_verdict: bool,
     /// Whether this node has rejoined or restarted, and has not merged its keys since.
     pub(super) has_returned: bool,
+    /// The cluster time at which this node took its generation. Under consensus, the generation does not show that.
+    pub(crate) joined_at: i64,
     /// The cluster time at which the current placement was installed.
     pub(crate) term_began_at: i64,
     /// The writes of the current term that the saved lineage includes.
@@ -100,6 +102,7 @@ impl Routing {
         let alone = Arc::new(Placement::new([me.clone()]));
         Routing {
             sequence: Arc::new(WriteSequence::new(me.clone())),
+            joined_at: me.generation,
             term_began_at: me.generation,
             is_vetted: false,
             awaits_verdict: false,

@@ -252,7 +252,11 @@ impl Handoff<'_> {
             return alone_for >= RECALL_TIMEOUT;
         }
         let mut successors = self.successors.members();
-        let have_died = successors.any(|node| rebalance.participants.is_down(node));
+        // The vote can remove a member before the rebalance has heard of its death.
+        let has_died = |node: &ProcessId| {
+            rebalance.participants.is_down(node) || self.view.node.is_down(&node.location)
+        };
+        let have_died = successors.any(has_died);
         !have_died || alone_for >= LAST_NODE_GRACE
     }
 

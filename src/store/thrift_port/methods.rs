@@ -720,7 +720,7 @@ impl StoreSyncHandler for StoreHandler {
 
     fn handle_retire(&self) -> thrift::Result<()> {
         let retired = self.consensus.retire();
-        retired.map_err(|why| refused(&format!("this node cannot retire: {why}")))
+        retired.map_err(|why| refused(format!("this node cannot retire: {why}")))
     }
 
     fn handle_held_copy(&self, key: Vec<u8>) -> thrift::Result<wire::HeldCopy> {

@@ -237,8 +237,11 @@ impl LocatorHandler for StoreHandler {
         self.view.stop();
         self.coordinator.notices.stop();
         self.peers.cancel_pulls();
-        self.consensus.say_goodbye();
-        self.threads.join();
+        // A thread that is saving a vote may never return from a failed disk.
+        if self.storage.disk().failure().is_none() {
+            self.consensus.say_goodbye();
+            self.threads.join();
+        }
         self.storage.disk().close();
     }
 }

@@ -111,7 +111,7 @@ fn the_survivor_of_two_waits_until_the_other_is_restarted_or_declared_gone() {
 fn after_the_loss_of_a_majority_only_an_operator_can_make_the_cluster_continue() {
     let mut cluster = Cluster::serving(1, 3, false);
     // The survivor's lease runs out before it learns of the exits.
-    cluster.cut_off(&[0]);
+    (0..3).for_each(|at| cluster.cut_off(&[at]));
     cluster.run(RECOVERY);
     (1..3).for_each(|at| cluster.restart(at));
     cluster.cuts.clear();

@@ -63,9 +63,13 @@ fn a_key_whose_owners_have_all_died_returns_with_their_disks() {
 #[test]
 fn a_key_that_has_moved_is_on_the_disk_of_its_new_owner() {
     simulate(2, || {
-        let (mut scene, [leaves, _]) = Scene::of("--data --replicas 1");
+        let (mut scene, [leaves, stays]) = Scene::of("--data --replicas 1");
         scene.leave(leaves);
-        scene.black_out();
+        scene.cut_power(stays);
+        scene.start(stays);
+        // The power may have failed before the vote has dropped the node that left.
+        sleep(ms(3_000));
+        scene.declare_gone(leaves);
         scene.finish();
     });
 }

@@ -117,6 +117,10 @@ fn a_key_is_not_missing_while_its_replicas_may_have_handed_it_to_another_lost_me
 fn one_replica_that_returns_with_its_keys_ends_the_refusals() {
     simulate_seeds(2, |seed| {
         let (mut scene, [returns, two, three, stays, _]) = Scene::of("--data");
+        // Only a vote after the store has settled records that every write reaches three nodes.
+        scene.leave(stays);
+        scene.start(stays);
+        scene.settle();
         let before = scene.read(stays);
         scene.kill(two);
         scene.kill(three);

@@ -417,6 +417,20 @@ fn an_empty_put_replaces_no_value_before_the_store_has_heard_of_the_first_origin
 }
 
 #[test]
+fn stores_that_join_a_network_of_the_original_at_the_same_time_become_one() {
+    simulate(12, || {
+        let (mut cluster, _original) = (Cluster::new(""), Original::start(3, None));
+        (1..=2).for_each(|host| cluster.start_with(host, &format!("-h {}", location(3))));
+        sleep(ms(4_000));
+        client(1).put(b"key", b"value").unwrap();
+        for host in 1..=2 {
+            let held = call(host, |node| node.held_copy(b"key".to_vec())).unwrap();
+            assert_eq!(held.bytes, Some(5));
+        }
+    });
+}
+
+#[test]
 fn stores_that_return_apart_to_a_network_that_the_original_has_founded_become_one() {
     simulate(1, || {
         let (mut cluster, original) = (Cluster::new("--data"), Original::start(3, None));

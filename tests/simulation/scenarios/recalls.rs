@@ -7,6 +7,7 @@ use thrifty_p2p::locator::TLocatorSyncClient;
 use thrifty_p2p::rpc::dialer::{Dialer, Timeouts};
 use thrifty_p2p::testing::sys::simulated::net::TcpStream;
 
+use super::outages::UNSIZED;
 use super::outages::verdict;
 use crate::cluster::{Cluster, client, location, stats};
 use crate::defect::Defect;
@@ -80,7 +81,7 @@ fn balanced_hosts(cluster: &Cluster) -> Vec<Host> {
 #[test]
 fn the_last_members_to_leave_hand_their_keys_to_a_node_on_probation() {
     simulate_seeds(4, |seed| {
-        let disk = ["", "--data"][seed as usize / 2 % 2];
+        let disk = ["", UNSIZED][seed as usize / 2 % 2];
         let mut cluster = with_outdated_node(disk, 3);
         Defect::repair(&cluster, OUT);
         if seed % 2 == 0 {
@@ -148,7 +149,7 @@ fn a_node_that_has_missed_writes_serves_them_to_nobody_until_an_operator_decides
 fn no_node_asks_for_requests_while_the_only_keys_are_outdated() {
     simulate(2, || {
         let options = "--http 0.0.0.0:8800";
-        let mut cluster = with_outdated_node(&options, 3);
+        let mut cluster = with_outdated_node(options, 3);
         cluster.kill(1);
         cluster.kill(2);
         Defect::repair(&cluster, OUT);

@@ -2,6 +2,7 @@
 
 use log::info;
 
+use super::outages::UNSIZED;
 use crate::cluster::{Cluster, client};
 use crate::defect::Defect;
 use crate::kernel::NetworkFault::{ClosedPort, LostAddress, NoOutgoing, PacketSize};
@@ -35,8 +36,7 @@ fn with_node_out_of_service(nodes: Host, options: &str, defect: Defect) -> Trial
 #[test]
 fn a_node_that_is_out_of_service_bridges_a_cut_link() {
     simulate(amount(2, 6), || {
-        let options = "--data";
-        let mut trial = with_node_out_of_service(3, &options, SLOW_DISK);
+        let mut trial = with_node_out_of_service(3, "--data", SLOW_DISK);
         let [one, other] = trial.healthy[..].try_into().unwrap();
         trial.assert_recovery_from(|cluster, _| cut_link(cluster, one, other));
         trial.finish();
@@ -131,7 +131,7 @@ fn a_node_that_is_out_of_service_breaks_the_tie_when_one_of_the_others_crashes()
     long_test!();
     simulate_seeds(amount(4, 12), |seed| {
         let defect = [CLOSED_PORT, SLOW_DISK][seed as usize % 2];
-        let mut trial = with_node_out_of_service(3, "--data", defect);
+        let mut trial = with_node_out_of_service(3, UNSIZED, defect);
         let crashed = trial.healthy.swap_remove(below(2));
         trial.assert_recovery_from(|cluster, bad| {
             if seed / 2 % 2 == 0 {
@@ -371,7 +371,7 @@ fn a_faulty_node_that_is_told_to_leave_before_its_verdict_stalls_nobody() {
 fn a_leaving_node_that_has_closed_its_port_does_not_remove_the_member_that_stays() {
     simulate(amount(2, 12), || {
         let options = "--data";
-        let trial = with_node_out_of_service(3, &options, Defect::SlowDisk(ms(60)));
+        let trial = with_node_out_of_service(3, options, Defect::SlowDisk(ms(60)));
         let [leaver, stayer] = trial.healthy[..].try_into().unwrap();
         // Unfinished calls keep the process running after it has closed its port.
         let no_forwarding = Link::DelaysCalls("write_as_primary", ms(1_000_000));
