@@ -100,6 +100,18 @@ struct State {
     resting_targets: BTreeSet<Location>,
     /// The addresses of the nodes whose caller threads have ended. `run` still has to join those threads.
     finished_callers: Vec<Location>,
+    /// The core while it must neither vote nor grant a lease.
+    paused_core: Option<Core>,
+}
+
+impl State {
+    fn set_paused(&mut self, is_paused: bool) {
+        let core = self.core.take().or(self.paused_core.take());
+        match is_paused {
+            true => self.paused_core = core,
+            false => self.core = core,
+        }
+    }
 }
 
 impl Consensus {
@@ -302,11 +314,10 @@ impl Consensus {
 
     /// Ticks the core and returns the nodes to call. Returns `None` if consensus is not running on this node.
     fn tick(&self) -> Option<BTreeSet<Location>> {
-        let Some(view) = self.host.local_view() else {
-            // Without this node's grants, the other member of a second store stops too.
-            self.state.lock().core = None;
-            return None;
-        };
+        let view = self.host.local_view();
+        // Without this node's grants, the other member of a second store stops too.
+        self.state.lock().set_paused(view.is_none());
+        let view = view?;
         let patience = self.node.patience();
         let (targets, resting_targets) = self.step(|core, now| {
             core.set_patience(patience);

@@ -252,11 +252,7 @@ impl Handoff<'_> {
             return alone_for >= RECALL_TIMEOUT;
         }
         let mut successors = self.successors.members();
-        // The vote can remove a member before the rebalance has heard of its death.
-        let has_died = |node: &ProcessId| {
-            rebalance.participants.is_down(node) || self.view.node.is_down(&node.location)
-        };
-        let have_died = successors.any(has_died);
+        let have_died = successors.any(|node| rebalance.participants.is_down(node));
         !have_died || alone_for >= LAST_NODE_GRACE
     }
 

@@ -1,7 +1,7 @@
 //! Tests how a node exits and what it reports: after one or two signals, as the last member, and when it cannot join.
 
 use crate::cluster::{Cluster, client, location, stats};
-use crate::kernel::{Health, Host, Link, any, ms, now, sleep, up_to};
+use crate::kernel::{Health, Host, Link, any, eventually, ms, now, sleep, up_to};
 use crate::run::{simulate, simulate_seeds};
 use crate::scene::{NO_PULLS, Scene};
 use crate::story::{has_logged, hosts_that_logged};
@@ -68,6 +68,10 @@ fn the_last_node_says_how_many_keys_end_with_it() {
 fn a_leaving_node_whose_only_successor_has_died_lets_nobody_join() {
     simulate(1, || {
         let (mut scene, [leaves, dies]) = stalled_handoff();
+        assert!(eventually(ms(3_000), || has_logged(
+            leaves,
+            "handoff: 0 of 2"
+        )));
         scene.kill_with_proof(&[dies]);
         sleep(ms(1_500));
         scene.start(3);

@@ -7,7 +7,6 @@ use thrifty_p2p::locator::TLocatorSyncClient;
 use thrifty_p2p::rpc::dialer::{Dialer, Timeouts};
 use thrifty_p2p::testing::sys::simulated::net::TcpStream;
 
-use super::outages::UNSIZED;
 use super::outages::verdict;
 use crate::cluster::{Cluster, client, location, stats};
 use crate::defect::Defect;
@@ -81,7 +80,7 @@ fn balanced_hosts(cluster: &Cluster) -> Vec<Host> {
 #[test]
 fn the_last_members_to_leave_hand_their_keys_to_a_node_on_probation() {
     simulate_seeds(4, |seed| {
-        let disk = ["", UNSIZED][seed as usize / 2 % 2];
+        let disk = ["", "--data"][seed as usize / 2 % 2];
         let mut cluster = with_outdated_node(disk, 3);
         Defect::repair(&cluster, OUT);
         if seed % 2 == 0 {
@@ -92,8 +91,14 @@ fn the_last_members_to_leave_hand_their_keys_to_a_node_on_probation() {
         }
         cluster.leave(2);
         assert_eq!(cluster.wait_for_end(1), 0);
-        cluster.settle();
-        assert_current(OUT);
+        // With directories, the members keep their keys, and one disk never serves alone.
+        if disk.is_empty() {
+            cluster.settle();
+            assert_current(OUT);
+        } else {
+            sleep(ms(10_000));
+            assert_nobody_serves(&cluster);
+        }
         cluster.start(1);
         cluster.start(2);
         cluster.settle();
