@@ -29,6 +29,8 @@ const ADMIN: usize = 3;
 /// How long each step may take. It is below HAProxy's idle timeouts, which would also end a hanging connection.
 const DEADLINE: Duration = Duration::from_mins(2);
 
+const SETTLED: &str = "settled, 3 copies; tolerates 1 failure";
+
 /// The files that the page needs from Debian's packages.
 const TOOLS: [&str; 6] = [
     "/usr/bin/curl",
@@ -249,7 +251,7 @@ impl Site {
     #[track_caller]
     fn settle(&self) {
         let [_, check] = blocks("Start the nodes");
-        self.wait_for(&check, "settled, 3 copies");
+        self.wait_for(&check, SETTLED);
     }
 }
 
@@ -357,7 +359,7 @@ fn restore(site: &mut Site) {
         }
     }
     let load = format!("DUMP=$(ls /var/backups/store/*.tsv)\n{load}");
-    site.wait_for(&load, "settled, 3 copies");
+    site.wait_for(&load, SETTLED);
     site.wait_for_reply("get fruit", "apple");
     site.wait_for_reply("exists newer", "0");
 }

@@ -135,6 +135,8 @@ impl Mixed {
                 let leaving = self.originals.drain(..count.min(self.originals.len()));
                 leaving.for_each(Original::leave);
             }
+            // The survivor of two needs proof of the exit.
+            Event::OursIsKilled if ours.len() == 2 => self.ours.kill_with_proof(&ours[..1]),
             Event::OursIsKilled => self.ours.kill(ours[0]),
             Event::OriginalIsKilled | Event::OriginalRestarts => {
                 let Original { host, process, .. } = self.originals.remove(0);
