@@ -239,19 +239,19 @@ fn a_network_waits_for_the_members_without_which_keys_may_be_missing() {
     let missing = format!("127.0.0.1:{}", stores.ports[4]);
     eventually("the missing member is named", SETTLE_TIMEOUT, || {
         let mut lines = stores.node(0).lines().into_iter();
-        lines.any(|line| line.contains("is waiting for more members") && line.contains(&missing))
+        lines.any(|line| line.contains("cannot reach a majority") && line.contains(&missing))
     });
+    stores.node(3).wait_for("cannot reach a majority");
     let refused = stores.client(3).get(b"key 1").unwrap_err().to_string();
-    assert!(refused.contains("is waiting for more members"), "{refused}");
+    assert!(refused.contains("cannot reach a majority"), "{refused}");
     let status = run("storestatus", &["-h", stores.node(0).at()]);
     let table = String::from_utf8_lossy(&status.stdout);
-    let waiting = table.lines().filter(|line| line.contains("  waiting  "));
-    let with_keys = waiting.filter(|line| line.split_whitespace().nth(4) != Some("0"));
+    let waiting = table.lines().filter(|line| line.contains("  no quorum  "));
+    let with_keys = waiting.filter(|line| line.split_whitespace().nth(5) != Some("0"));
     assert_eq!(with_keys.count(), 2, "{table}");
     let verdict = table.lines().last().unwrap();
     assert!(
-        verdict.starts_with("waiting for members to restart from disk: start 127.0.0.1:")
-            && verdict.contains(&missing),
+        verdict.starts_with("split: ") && verdict.contains(&missing),
         "{verdict}"
     );
     let says = |text| stores.node(0).says(text);
@@ -308,43 +308,39 @@ fn no_key_counts_as_missing_while_all_its_replicas_on_this_host_have_crashed() {
     let crash = |stores: &mut Durable| {
         kill_at_once(stores.nodes[2..].iter_mut().flatten());
         stores.nodes[2..].fill_with(|| None);
-        stores.settle();
+        let is_stopped =
+            |index| stats(&stores.node(index).location).unwrap().is_stopped == Some(true);
+        eventually("the survivors stop", SETTLE_TIMEOUT, || {
+            (0..2).all(is_stopped)
+        });
     };
 
     crash(&mut stores);
-    let increment = |key: &String| client.increment(key.as_bytes(), 1, None).ok();
-    let results: Vec<Option<i64>> = keys.iter().map(increment).collect();
-    let hidden = results.iter().position(Option::is_none).unwrap();
-    let hidden = keys[hidden].as_bytes();
+    assert!(client.increment(keys[0].as_bytes(), 1, None).is_err());
     let first = stores.node(0).at().to_owned();
     let status = String::from_utf8(run("storestatus", &["-h", &first]).stdout).unwrap();
     assert!(status.contains("3 of 5 members out of reach"), "{status}");
     (2..5).for_each(|index| stores.spawn(index, &[]));
     stores.settle();
-    for (key, result) in keys.iter().zip(results) {
-        assert!(matches!(result, None | Some(1001)), "{key}: {result:?}");
-        let value = client.get(key.as_bytes()).unwrap().unwrap();
-        assert_eq!(value, result.unwrap_or(1000).to_string().as_bytes());
+    for key in &keys {
+        assert_eq!(client.get(key.as_bytes()).unwrap().unwrap(), b"1000");
     }
 
     crash(&mut stores);
-    let mut ports = stores.ports[2..].to_vec();
-    ports.sort();
-    let declare = |indexes: [usize; 2]| {
-        assert!(client.get(hidden).is_err());
-        let gone = indexes.map(|index| format!("127.0.0.1:{}", ports[index]));
-        run(
+    let declare = |ports: &[u16]| {
+        let gone = Vec::from_iter(ports.iter().map(|port| format!("127.0.0.1:{port}")));
+        let output = run(
             "storestatus",
             &["-h", &first, "--declare-gone", &gone.join(",")],
-        )
+        );
+        output.status.code()
     };
-    assert_eq!(declare([0, 0]).status.code(), Some(1));
-    // A member that has been declared before is an error, which does not hold up the next one.
-    assert_eq!(declare([0, 1]).status.code(), Some(2));
-    let status = String::from_utf8(declare([2, 2]).stdout).unwrap();
-    assert!(status.contains("\nsettled, but 2 of 3 copies;"), "{status}");
-    // The key has a value if a survivor has not swept its copy from the first crash yet.
-    assert!(client.get(hidden).is_ok());
+    assert_eq!(declare(&stores.ports[2..4]), Some(1));
+    stores.node(0).wait_for("refuses requests for those keys");
+    // An address without a member is an error, which does not hold up the next one.
+    assert_eq!(declare(&[1, stores.ports[4]]), Some(2));
+    stores.settle();
+    assert!(keys.iter().all(|key| client.get(key.as_bytes()).is_ok()));
 }
 
 #[test]

@@ -176,7 +176,7 @@ fn a_member_that_hangs_delays_a_listing_or_makes_it_fail_and_leaves_out_no_key()
             );
             assert_eq!(client.list(b"", b"", 1000).unwrap().keys.len(), 900);
         } else {
-            let reason = "keys may be on the other side of a network partition, because this node cannot reach 1 member";
+            let reason = "all replicas of some keys may be unreachable";
             assert_eq!(
                 (status, &printed.stdout[..]),
                 (Some(4), &b""[..]),

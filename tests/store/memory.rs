@@ -90,7 +90,7 @@ fn a_restart_takes_the_memory_of_one_table_even_if_all_keys_have_been_replaced()
     const OLD: Range<usize> = 0..2_000;
     const NEW: Range<usize> = 2_000..4_000;
     let _machine = machine();
-    let mut stores = Durable::start(2);
+    let mut stores = Durable::start(3);
     let bound = resident(stores.node(1)) + NEW.len() * LEN + 90 * MIB;
     let check = |stores: &Durable| {
         stores.settle();
@@ -108,6 +108,6 @@ fn a_restart_takes_the_memory_of_one_table_even_if_all_keys_have_been_replaced()
     stores.spawn(1, &[]);
     check(&stores);
     stores.kill_all();
-    (0..2).for_each(|index| stores.spawn(index, &[]));
+    (0..3).for_each(|index| stores.spawn(index, &[]));
     check(&stores);
 }

@@ -28,7 +28,7 @@ use crate::store::cluster::throttle::Throttle;
 use crate::store::cluster::view::View;
 use crate::store::intents::resolver::{Held, Resolver};
 use crate::store::partitions::guard::PartitionGuard;
-use crate::store::rebalance::Routing;
+use crate::store::rebalance::{Reason, Routing};
 use crate::store::replica_reads::{Lookup, Purpose};
 use crate::store::storage::Storage;
 use crate::store::table::{Listed, Page, Row, Span};
@@ -422,10 +422,14 @@ impl Scanner {
     /// Checks that this node may answer a scan in the given placement, and returns the routing snapshot.
     ///
     /// # Errors
-    /// Fails if this node is not settled in that placement, or if keys may be on the other side of a network
-    /// partition.
+    /// Fails if this node is not settled in that placement, or if all replicas of some keys are out of reach.
     fn settled_in(&self, placement_id: u64) -> thrift::Result<Arc<Routing>> {
         let routing = self.view.routing().clone();
+        // The store does not settle without the missing keys. Callers give up at an application exception, whereas
+        // they would keep retrying a `Refused`.
+        if let Some(wait) = routing.wait.as_ref().filter(|it| it.reason == Reason::Keys) {
+            return Err(wait.to_string().into());
+        }
         // During a rebalance, a new primary may not have copied its keys yet, and the scan would miss them.
         // Mutation: `routing.is_settled()` → `true` fails `still_lacks`.
         let is_settled = routing.is_settled() && routing.is_serving();
@@ -436,8 +440,7 @@ impl Scanner {
                  members than the caller; try again when the cluster has settled",
             ));
         }
-        // A listing that omits a key reports that key as missing, so it needs the same check as a read. The error
-        // is sent as an application exception, at which callers give up. They would keep retrying a `Refused`.
+        // A listing that omits a key reports that key as missing, so it needs the same check as a read.
         self.guard.hidden.check_all_keys().map_err(String::from)?;
         Ok(routing)
     }

@@ -177,15 +177,26 @@ impl Deduplicator {
             None => {
                 // No running node knows the write. If it started before the cluster was restored from disk,
                 // an earlier attempt may have taken effect, and the restart may have lost its result.
-                let predates_restore = Some(request.started) <= *self.restored_at.lock();
-                // Mutation: `request.is_retry && predates_restore` → `false` fails `again_after_a_power_cut`.
-                if request.is_retry && predates_restore {
+                // Mutation: `self.predates_restore(request)` → `false` fails `again_after_a_power_cut`.
+                if request.is_retry && self.predates_restore(request) {
                     Some(WriteReply::Pending)
                 } else {
                     None
                 }
             }
         }
+    }
+
+    /// Returns true if the first attempt of a write may have started before the cluster was restored from disk.
+    fn predates_restore(&self, request: &WriteRequest) -> bool {
+        // A new replica learns the exact time only when it copies the results. Until then it has an upper bound.
+        let has_results = self.has_all_results(request.key());
+        let restored_at = *self.restored_at.lock();
+        if restored_at.is_some() || has_results {
+            return Some(request.started) <= restored_at;
+        }
+        let started = self.view.node.time() - request.started.elapsed().as_millis() as i64;
+        Some(started) <= self.view.rebalance().facts().restored_at()
     }
 
     /// Looks up the status of a write in this node's result cache.

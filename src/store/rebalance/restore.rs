@@ -77,6 +77,11 @@ impl Facts<'_> {
         })
     }
 
+    /// Returns a cluster time that follows all writes from before the last restore, if there was one.
+    pub fn restored_at(&self) -> Option<i64> {
+        self.restored.map(|from| from.at)
+    }
+
     /// Returns true if the cluster has been restored from disk since this directory last held its keys.
     pub fn is_restored(&self) -> bool {
         self.restored

@@ -135,8 +135,8 @@ fn a_write_is_not_run_again_after_a_power_cut() {
 
 #[test]
 fn a_node_that_restarts_soon_after_a_power_cut_runs_only_the_retries_that_began_after_it() {
-    simulate(4, || {
-        let (mut scene, [primary, ..]) = Scene::of::<3>("--data");
+    simulate_seeds(4, |seed| {
+        let (mut scene, hosts @ [primary, ..]) = Scene::of::<3>("--data");
         let before_the_cut = now();
         sleep(ms(500));
         scene.black_out();
@@ -145,8 +145,16 @@ fn a_node_that_restarts_soon_after_a_power_cut_runs_only_the_retries_that_began_
         sleep(ms(500));
         scene.kill(primary);
         let restart = now();
+        // The node becomes the primary before it has copied the results.
+        let is_copying = seed % 2 == 0;
+        if is_copying {
+            scene.spoil(&[primary], &hosts, NO_PULLS);
+        }
         scene.start(primary);
-        scene.settle();
+        match is_copying {
+            true => sleep(ms(1_000)),
+            false => scene.settle(),
+        }
 
         let key = (0..)
             .map(|nth| format!("retried{nth}"))
@@ -170,6 +178,7 @@ fn a_node_that_restarts_soon_after_a_power_cut_runs_only_the_retries_that_began_
             retry(2, after_the_cut) > Some(0),
             "the later write has not run"
         );
+        scene.heal();
         scene.finish();
     });
 }
