@@ -50,9 +50,7 @@ def main() -> None:
     )
     options = choices.parse_args()
     with ExitStack() as stack:
-        node = start_store(
-            stack, options.commands, 3, "--data", "data", "--sync", "always"
-        )[0]
+        node = start_store(stack, options.commands, 3, "--data", "data", "--sync", "always")[0]
         locks = {"storelock": [str(options.commands / "storelock"), "-h", node.thrift, "l"]}
         if not options.alone:
             leader = start_etcd(stack, 3)[0]
