@@ -314,7 +314,7 @@ fn the_others_recover_from_a_second_fault_at_every_stage_of_a_verdict() {
     simulate_seeds(amount(4, 48), |seed| {
         let stage = STAGES[seed as usize % 6];
         let fault = SECOND_FAULTS[seed as usize / 6 % 8];
-        let disk = any(&["", "--data"]);
+        let disk = any(&["", UNSIZED]);
         let nodes = any(&[3, 3, 4, 5]);
         let mut trial = Trial::start(nodes, disk);
         let load = Meter::start(&trial.workload, &trial.healthy);
