@@ -15,7 +15,7 @@ use super::commit_notices::CommitNotices;
 use super::execution::{Appended, Execution};
 use super::full_replicas::FullReplicas;
 use super::key_writes::KeyWrites;
-use super::replay::{end_replay, on_superseded};
+use super::replay::{end_replay, is_outdated_replay, on_superseded};
 use super::sender::{Failure, Shipment, send_writes};
 use super::stragglers::{Audience, Stragglers};
 use crate::diststore::ReplicateResult;
@@ -254,8 +254,10 @@ impl Coordinator {
         // This is the latest snapshot, so it includes the replicas that were added during the round.
         let (time, routing) = (self.view.node.time(), self.view.routing().clone());
         let mut complete = std::mem::take(executions);
-        for execution in complete.extract_if(.., |execution| !self.is_complete(execution, &routing))
-        {
+        let is_open = |it: &mut Execution| {
+            !self.is_complete(it, &routing) || is_outdated_replay(it, &routing)
+        };
+        for execution in complete.extract_if(.., is_open) {
             if !routing.coordinates(execution.writes.ticket()) {
                 self.leave_to_replicas(execution);
             } else if execution.writes.is_superseded() && execution.writes.are_replicated(&routing)

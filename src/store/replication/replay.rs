@@ -13,7 +13,6 @@ use std::collections::BTreeSet;
 use super::execution::Execution;
 use super::key_writes::KeyWrites;
 use crate::protocol::placement::ProcessId;
-use crate::protocol::transactions::has_links;
 use crate::store::cluster::view::View;
 use crate::store::dedup::deduplicator::Deduplicator;
 use crate::store::rebalance::Routing;
@@ -63,16 +62,19 @@ pub(super) fn start_replays(view: &View, storage: &Storage, executions: &mut Vec
     }
 }
 
-/// Starts the replays of large values again if a rebalance waits for them, because a replica may need seconds to copy
-/// such a value. A replay may begin at any time.
-pub(super) fn restart_slow_replays(view: &View, executions: &mut [Execution]) {
-    for replay in executions.iter_mut().filter(|it| it.replay_of.is_some()) {
-        let writes = &mut replay.writes;
-        if writes.entries().any(|(_, entry)| has_links(entry))
-            && view.routing().is_later_than(writes.ticket())
-        {
+/// Returns true for a replay that began in an earlier placement. It must not commit, because a primary that has gone
+/// without answering may have skipped the write, at a replica that had acknowledged it before.
+pub(super) fn is_outdated_replay(execution: &Execution, routing: &Routing) -> bool {
+    execution.replay_of.is_some() && routing.is_later_than(execution.writes.ticket())
+}
+
+/// Starts the outdated replays again. The rebalance then need not wait for them either, which matters because a replica
+/// may need seconds to copy a large value.
+pub(super) fn restart_outdated_replays(view: &View, executions: &mut [Execution]) {
+    for replay in executions {
+        if is_outdated_replay(replay, &view.routing()) {
             let (ticket, _) = view.take_ticket();
-            view.return_tickets([writes.replay_again(ticket, None)]);
+            view.return_tickets([replay.writes.replay_again(ticket, None)]);
         }
     }
 }
