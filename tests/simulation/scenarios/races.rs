@@ -107,10 +107,15 @@ fn a_joiner_waits_for_a_write_that_begins_just_before_its_placement_is_published
     simulate(2, || {
         let (mut scene, [joins, primary, other]) = Scene::before_join("");
         let unaware = Trap::set(other, "", "::Rebalance");
-        let others = ["status", "connection"].map(|it| Trap::set(primary, it, "::Rebalance"));
+        let others = ["status", "connection", "voter", "consensus"];
+        let others = others.map(|it| Trap::set(primary, it, "::Rebalance"));
         let installing = Trap::set(primary, "events", "::Rebalance");
         scene.start(joins);
         installing.catch();
+        // The thread installs a placement only if the members have voted for the joiner.
+        let is_voted_in = || has_logged(joins, "a configuration with 3 members");
+        assert!(eventually(ms(1_000), is_voted_in));
+        sleep(ms(100));
         let publishing = Trap::set(primary, "events", "routing::Routing");
         drop(installing);
         publishing.catch();
