@@ -4865,15 +4865,18 @@ pub struct ReplicateResult {
   pub is_fenced: Option<bool>,
   /// True if the replica is above its memory limit and is making room. Writes that need memory should wait.
   pub is_making_room: Option<bool>,
+  /// If the call may contain a replay: the processes from which the replica accepted writes when the call arrived.
+  pub peers: Option<Vec<NodeId>>,
 }
 
 impl ReplicateResult {
-  pub fn new<F1, F2, F3, F4>(placement_id: F1, rejections: F2, is_fenced: F3, is_making_room: F4) -> ReplicateResult where F1: Into<Option<i64>>, F2: Into<Option<Vec<Rejection>>>, F3: Into<Option<bool>>, F4: Into<Option<bool>> {
+  pub fn new<F1, F2, F3, F4, F5>(placement_id: F1, rejections: F2, is_fenced: F3, is_making_room: F4, peers: F5) -> ReplicateResult where F1: Into<Option<i64>>, F2: Into<Option<Vec<Rejection>>>, F3: Into<Option<bool>>, F4: Into<Option<bool>>, F5: Into<Option<Vec<NodeId>>> {
     ReplicateResult {
       placement_id: placement_id.into(),
       rejections: rejections.into(),
       is_fenced: is_fenced.into(),
       is_making_room: is_making_room.into(),
+      peers: peers.into(),
     }
   }
 }
@@ -4885,6 +4888,7 @@ impl TSerializable for ReplicateResult {
     let mut f_2: Option<Vec<Rejection>> = Some(Vec::new());
     let mut f_3: Option<bool> = Some(false);
     let mut f_4: Option<bool> = None;
+    let mut f_5: Option<Vec<NodeId>> = None;
     loop {
       let field_ident = i_prot.read_field_begin()?;
       if field_ident.field_type == TType::Stop {
@@ -4914,6 +4918,16 @@ impl TSerializable for ReplicateResult {
           let val = i_prot.read_bool()?;
           f_4 = Some(val);
         },
+        5 => {
+          let list_ident = i_prot.read_list_begin()?;
+          let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
+          for _ in 0..list_ident.size {
+            let list_elem_25 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_25);
+          }
+          i_prot.read_list_end()?;
+          f_5 = Some(val);
+        },
         _ => {
           i_prot.skip(field_ident.field_type)?;
         },
@@ -4926,6 +4940,7 @@ impl TSerializable for ReplicateResult {
       rejections: f_2,
       is_fenced: f_3,
       is_making_room: f_4,
+      peers: f_5,
     };
     Ok(ret)
   }
@@ -4954,6 +4969,15 @@ impl TSerializable for ReplicateResult {
     if let Some(fld_var) = self.is_making_room {
       o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 4))?;
       o_prot.write_bool(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.peers {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 5))?;
+      o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, fld_var.len() as i32))?;
+      for e in fld_var {
+        e.write_to_out_protocol(o_prot)?;
+      }
+      o_prot.write_list_end()?;
       o_prot.write_field_end()?
     }
     o_prot.write_field_stop()?;
@@ -5007,8 +5031,8 @@ impl TSerializable for Saved {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_25 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_25);
+            let list_elem_26 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_26);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -5017,8 +5041,8 @@ impl TSerializable for Saved {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_26 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_26);
+            let list_elem_27 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_27);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -5130,8 +5154,8 @@ impl TSerializable for Gap {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_27 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_27);
+            let list_elem_28 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_28);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -5140,8 +5164,8 @@ impl TSerializable for Gap {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_28 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_28);
+            let list_elem_29 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_29);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -5150,8 +5174,8 @@ impl TSerializable for Gap {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_29 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_29);
+            let list_elem_30 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_30);
           }
           i_prot.read_list_end()?;
           f_3 = Some(val);
@@ -5480,8 +5504,8 @@ impl TSerializable for BaseTerm {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_30 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_30);
+            let list_elem_31 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_31);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -5648,8 +5672,8 @@ impl TSerializable for Branch {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Term> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_31 = Term::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_31);
+            let list_elem_32 = Term::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_32);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -5658,8 +5682,8 @@ impl TSerializable for Branch {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Gap> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_32 = Gap::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_32);
+            let list_elem_33 = Gap::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_33);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -5771,8 +5795,8 @@ impl TSerializable for Lineage {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Term> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_33 = Term::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_33);
+            let list_elem_34 = Term::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_34);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -5781,8 +5805,8 @@ impl TSerializable for Lineage {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Gap> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_34 = Gap::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_34);
+            let list_elem_35 = Gap::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_35);
           }
           i_prot.read_list_end()?;
           f_3 = Some(val);
@@ -5791,8 +5815,8 @@ impl TSerializable for Lineage {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<AbsentMember> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_35 = AbsentMember::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_35);
+            let list_elem_36 = AbsentMember::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_36);
           }
           i_prot.read_list_end()?;
           f_4 = Some(val);
@@ -5801,8 +5825,8 @@ impl TSerializable for Lineage {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_36 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_36);
+            let list_elem_37 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_37);
           }
           i_prot.read_list_end()?;
           f_5 = Some(val);
@@ -5811,8 +5835,8 @@ impl TSerializable for Lineage {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Branch> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_37 = Branch::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_37);
+            let list_elem_38 = Branch::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_38);
           }
           i_prot.read_list_end()?;
           f_6 = Some(val);
@@ -5825,8 +5849,8 @@ impl TSerializable for Lineage {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<TermId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_38 = TermId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_38);
+            let list_elem_39 = TermId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_39);
           }
           i_prot.read_list_end()?;
           f_8 = Some(val);
@@ -5835,8 +5859,8 @@ impl TSerializable for Lineage {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_39 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_39);
+            let list_elem_40 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_40);
           }
           i_prot.read_list_end()?;
           f_9 = Some(val);
@@ -5845,8 +5869,8 @@ impl TSerializable for Lineage {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_40 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_40);
+            let list_elem_41 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_41);
           }
           i_prot.read_list_end()?;
           f_10 = Some(val);
@@ -6222,8 +6246,8 @@ impl TSerializable for RebalanceStatus {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_41 = i_prot.read_i64()?;
-            val.push(list_elem_41);
+            let list_elem_42 = i_prot.read_i64()?;
+            val.push(list_elem_42);
           }
           i_prot.read_list_end()?;
           f_6 = Some(val);
@@ -6272,8 +6296,8 @@ impl TSerializable for RebalanceStatus {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_42 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_42);
+            let list_elem_43 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_43);
           }
           i_prot.read_list_end()?;
           f_19 = Some(val);
@@ -6583,13 +6607,13 @@ impl TSerializable for PlacementHistory {
           let mut val: Vec<Vec<NodeId>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
             let list_ident = i_prot.read_list_begin()?;
-            let mut list_elem_43: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
+            let mut list_elem_44: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
             for _ in 0..list_ident.size {
-              let list_elem_44 = NodeId::read_from_in_protocol(i_prot)?;
-              list_elem_43.push(list_elem_44);
+              let list_elem_45 = NodeId::read_from_in_protocol(i_prot)?;
+              list_elem_44.push(list_elem_45);
             }
             i_prot.read_list_end()?;
-            val.push(list_elem_43);
+            val.push(list_elem_44);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -6610,8 +6634,8 @@ impl TSerializable for PlacementHistory {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_45 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_45);
+            let list_elem_46 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_46);
           }
           i_prot.read_list_end()?;
           f_6 = Some(val);
@@ -6628,8 +6652,8 @@ impl TSerializable for PlacementHistory {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Gap> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_46 = Gap::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_46);
+            let list_elem_47 = Gap::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_47);
           }
           i_prot.read_list_end()?;
           f_9 = Some(val);
@@ -6939,9 +6963,9 @@ impl TSerializable for RangeDigests {
           let map_ident = i_prot.read_map_begin()?;
           let mut val: BTreeMap<i32, i64> = BTreeMap::new();
           for _ in 0..map_ident.size {
-            let map_key_47 = i_prot.read_i32()?;
-            let map_val_48 = i_prot.read_i64()?;
-            val.insert(map_key_47, map_val_48);
+            let map_key_48 = i_prot.read_i32()?;
+            let map_val_49 = i_prot.read_i64()?;
+            val.insert(map_key_48, map_val_49);
           }
           i_prot.read_map_end()?;
           f_2 = Some(val);
@@ -7045,8 +7069,8 @@ impl TSerializable for Pull {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_49 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_49);
+            let list_elem_50 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_50);
           }
           i_prot.read_list_end()?;
           f_4 = Some(val);
@@ -7163,8 +7187,8 @@ impl TSerializable for Page {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<KeyValue> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_50 = KeyValue::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_50);
+            let list_elem_51 = KeyValue::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_51);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -7181,8 +7205,8 @@ impl TSerializable for Page {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i32> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_51 = i_prot.read_i32()?;
-            val.push(list_elem_51);
+            let list_elem_52 = i_prot.read_i32()?;
+            val.push(list_elem_52);
           }
           i_prot.read_list_end()?;
           f_5 = Some(val);
@@ -7440,8 +7464,8 @@ impl TSerializable for RecentWrites {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<RecentWrite> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_52 = RecentWrite::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_52);
+            let list_elem_53 = RecentWrite::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_53);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -7553,8 +7577,8 @@ impl TSerializable for CommittedKeys {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_53 = i_prot.read_bytes()?;
-            val.push(list_elem_53);
+            let list_elem_54 = i_prot.read_bytes()?;
+            val.push(list_elem_54);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -7882,8 +7906,8 @@ impl TSerializable for Configuration {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Seat> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_54 = Seat::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_54);
+            let list_elem_55 = Seat::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_55);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -7892,8 +7916,8 @@ impl TSerializable for Configuration {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Seat> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_55 = Seat::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_55);
+            let list_elem_56 = Seat::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_56);
           }
           i_prot.read_list_end()?;
           f_3 = Some(val);
@@ -7906,8 +7930,8 @@ impl TSerializable for Configuration {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Seat> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_56 = Seat::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_56);
+            let list_elem_57 = Seat::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_57);
           }
           i_prot.read_list_end()?;
           f_5 = Some(val);
@@ -8190,8 +8214,8 @@ impl TSerializable for Relayed {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_57 = i_prot.read_i64()?;
-            val.push(list_elem_57);
+            let list_elem_58 = i_prot.read_i64()?;
+            val.push(list_elem_58);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -8393,8 +8417,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_58 = i_prot.read_i64()?;
-            val.push(list_elem_58);
+            let list_elem_59 = i_prot.read_i64()?;
+            val.push(list_elem_59);
           }
           i_prot.read_list_end()?;
           f_9 = Some(val);
@@ -8403,8 +8427,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_59 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_59);
+            let list_elem_60 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_60);
           }
           i_prot.read_list_end()?;
           f_10 = Some(val);
@@ -8413,8 +8437,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_60 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_60);
+            let list_elem_61 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_61);
           }
           i_prot.read_list_end()?;
           f_11 = Some(val);
@@ -8423,8 +8447,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_61 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_61);
+            let list_elem_62 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_62);
           }
           i_prot.read_list_end()?;
           f_12 = Some(val);
@@ -8433,8 +8457,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_62 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_62);
+            let list_elem_63 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_63);
           }
           i_prot.read_list_end()?;
           f_13 = Some(val);
@@ -8475,8 +8499,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_63 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_63);
+            let list_elem_64 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_64);
           }
           i_prot.read_list_end()?;
           f_22 = Some(val);
@@ -8725,8 +8749,8 @@ impl TSerializable for Promises {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_64 = i_prot.read_i64()?;
-            val.push(list_elem_64);
+            let list_elem_65 = i_prot.read_i64()?;
+            val.push(list_elem_65);
           }
           i_prot.read_list_end()?;
           f_6 = Some(val);
@@ -15656,8 +15680,8 @@ impl StoreWriteManyArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Write> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_65 = Write::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_65);
+            let list_elem_66 = Write::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_66);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -15732,8 +15756,8 @@ impl StoreWriteManyResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_66 = WriteResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_66);
+            let list_elem_67 = WriteResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_67);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -15801,8 +15825,8 @@ impl StoreUpdateManyArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Update> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_67 = Update::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_67);
+            let list_elem_68 = Update::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_68);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -15877,8 +15901,8 @@ impl StoreUpdateManyResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_68 = WriteResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_68);
+            let list_elem_69 = WriteResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_69);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -15946,8 +15970,8 @@ impl StoreFetchManyArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_69 = i_prot.read_bytes()?;
-            val.push(list_elem_69);
+            let list_elem_70 = i_prot.read_bytes()?;
+            val.push(list_elem_70);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -16022,8 +16046,8 @@ impl StoreFetchManyResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<ReadResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_70 = ReadResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_70);
+            let list_elem_71 = ReadResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_71);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -16095,8 +16119,8 @@ impl StoreWriteAtomicallyArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Comparison> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_71 = Comparison::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_71);
+            let list_elem_72 = Comparison::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_72);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -16105,8 +16129,8 @@ impl StoreWriteAtomicallyArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Write> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_72 = Write::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_72);
+            let list_elem_73 = Write::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_73);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -16258,8 +16282,8 @@ impl StoreFetchAtomicallyArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_73 = i_prot.read_bytes()?;
-            val.push(list_elem_73);
+            let list_elem_74 = i_prot.read_bytes()?;
+            val.push(list_elem_74);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -16334,8 +16358,8 @@ impl StoreFetchAtomicallyResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<ReadResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_74 = ReadResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_74);
+            let list_elem_75 = ReadResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_75);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -18099,8 +18123,8 @@ impl StoreWriteAsPrimaryArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Write> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_75 = Write::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_75);
+            let list_elem_76 = Write::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_76);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -18245,8 +18269,8 @@ impl StoreUpdateAsPrimaryArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Update> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_76 = Update::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_76);
+            let list_elem_77 = Update::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_77);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -18795,8 +18819,8 @@ impl StoreReplicateArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Copy> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_77 = Copy::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_77);
+            let list_elem_78 = Copy::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_78);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -19075,8 +19099,8 @@ impl StoreRecallWritesArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_78 = WriteId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_78);
+            let list_elem_79 = WriteId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_79);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -19151,8 +19175,8 @@ impl StoreRecallWritesResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_79 = WriteResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_79);
+            let list_elem_80 = WriteResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_80);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -19222,8 +19246,8 @@ impl StoreFetchAsOwnerArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_80 = i_prot.read_bytes()?;
-            val.push(list_elem_80);
+            let list_elem_81 = i_prot.read_bytes()?;
+            val.push(list_elem_81);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -19307,8 +19331,8 @@ impl StoreFetchAsOwnerResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<ReadResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_81 = ReadResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_81);
+            let list_elem_82 = ReadResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_82);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -20427,8 +20451,8 @@ impl StoreCountKeysResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<KeyCount> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_82 = KeyCount::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_82);
+            let list_elem_83 = KeyCount::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_83);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -20922,8 +20946,8 @@ impl StoreTakeTurnsArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_83 = i_prot.read_bytes()?;
-            val.push(list_elem_83);
+            let list_elem_84 = i_prot.read_bytes()?;
+            val.push(list_elem_84);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -21065,8 +21089,8 @@ impl StoreEndTurnsArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_84 = i_prot.read_bytes()?;
-            val.push(list_elem_84);
+            let list_elem_85 = i_prot.read_bytes()?;
+            val.push(list_elem_85);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -21184,8 +21208,8 @@ impl StoreDeliverArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<BusMessage> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_85 = BusMessage::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_85);
+            let list_elem_86 = BusMessage::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_86);
           }
           i_prot.read_list_end()?;
           f_4 = Some(val);
@@ -21271,8 +21295,8 @@ impl StoreDeliverResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<BusAnswer> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_86 = BusAnswer::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_86);
+            let list_elem_87 = BusAnswer::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_87);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -21461,8 +21485,8 @@ impl StoreClearTombstonesArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_87 = i_prot.read_i64()?;
-            val.push(list_elem_87);
+            let list_elem_88 = i_prot.read_i64()?;
+            val.push(list_elem_88);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -21592,8 +21616,8 @@ impl StoreVetArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<KeyValue> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_88 = KeyValue::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_88);
+            let list_elem_89 = KeyValue::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_89);
           }
           i_prot.read_list_end()?;
           f_3 = Some(val);
@@ -21678,8 +21702,8 @@ impl StoreVetResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i32> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_89 = i_prot.read_i32()?;
-            val.push(list_elem_89);
+            let list_elem_90 = i_prot.read_i32()?;
+            val.push(list_elem_90);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -21869,8 +21893,8 @@ impl StoreIdleTimesArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_90 = i_prot.read_bytes()?;
-            val.push(list_elem_90);
+            let list_elem_91 = i_prot.read_bytes()?;
+            val.push(list_elem_91);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -21941,8 +21965,8 @@ impl StoreIdleTimesResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_91 = i_prot.read_i64()?;
-            val.push(list_elem_91);
+            let list_elem_92 = i_prot.read_i64()?;
+            val.push(list_elem_92);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);

@@ -625,6 +625,7 @@ fn replies() -> Vec<Seed> {
         ],
         false,
         None,
+        None,
     );
     let time = NetworkTime::new(
         CLUSTER.to_owned(),

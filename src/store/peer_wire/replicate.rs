@@ -290,7 +290,7 @@ mod tests {
             let sender = ProcessId { location: Location::new("::1", port).unwrap(), generation, zone };
             let copies = Vec::from_iter(writes.iter().map(|(key, write)| to_copy(key.clone(), write)));
             let rejection = Rejection { index: Some(1), reason: Some("no".into()), newer: Some(5), ..Rejection::default() };
-            let result = ReplicateResult::new(7, vec![rejection], false, None);
+            let result = ReplicateResult::new(7, vec![rejection], false, None, None);
             let (mut generated, mut reply) = (Vec::new(), Vec::new());
             put_reply(METHOD, 1i32.to_be_bytes(), &result, &mut reply);
             let output = TBinaryOutputProtocol::new(&mut generated, true);

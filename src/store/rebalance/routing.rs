@@ -56,6 +56,8 @@ pub struct Routing {
     /// The other processes that take part in the store. Any other process counts as gone, even a member of a
     /// discarded placement that a long-running write still refers to.
     pub(super) active_peers: BTreeSet<ProcessId>,
+    /// How many processes have ceased to be active peers.
+    pub(super) lost_peers: usize,
     /// The active peers that are drained: all writes that they started before the current placement have
     /// ended.
     pub(super) drained_peers: BTreeSet<ProcessId>,
@@ -118,6 +120,7 @@ impl Routing {
             reconfirmed_by: None,
             isolations: 0,
             active_peers: BTreeSet::new(),
+            lost_peers: 0,
             drained_peers: BTreeSet::new(),
             has_unknown_writer: false,
             gaps: Vec::new(),
@@ -421,6 +424,7 @@ impl Routing {
             write_counter: self.write_counter.clone(),
             sequence: self.sequence.clone(),
             placements: self.placements.clone(),
+            lost_peers: self.lost_peers,
         });
         let acked_by = SmallVec::new();
         WriteTicket { batch, acked_by }
@@ -530,6 +534,11 @@ impl Routing {
     /// rebalance may then be waiting for the write to end.
     pub fn is_later_than(&self, write: &WriteTicket) -> bool {
         !Arc::ptr_eq(&write.batch.write_counter, &self.write_counter)
+    }
+
+    /// Returns true if a peer has gone since the write began. If that peer was leaving, no placement has changed.
+    pub(crate) fn has_lost_peer_since(&self, write: &WriteTicket) -> bool {
+        self.lost_peers != write.batch.lost_peers
     }
 
     /// Returns true if this process still coordinates the write. After this node has rejoined as a new

@@ -42,7 +42,9 @@ impl Rebalance {
     pub fn advance(&mut self) {
         let before = (self.phase, self.is_serving());
         // This comes first, because the transitions depend on which processes are gone.
-        self.routing.active_peers = self.peers().into_iter().collect();
+        let peers = self.peers().into_iter().collect();
+        self.routing.lost_peers += self.active_peers.difference(&peers).count();
+        self.routing.active_peers = peers;
         // The losses must be recorded before the switch to a placement without those members.
         self.routing.gaps = self.facts().gaps_with_losses();
         self.record.add_process(&self.routing.me);

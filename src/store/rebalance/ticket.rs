@@ -65,6 +65,8 @@ pub(super) struct CountedBatch {
     pub sequence: Arc<WriteSequence>,
     /// The placement list at the time when the writes started.
     pub placements: Arc<Vec<Arc<Placement>>>,
+    /// How many peers had gone by then.
+    pub lost_peers: usize,
 }
 
 impl WriteTicket {

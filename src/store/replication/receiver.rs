@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
 
+use super::replay::finish_calls_of_gone_peers;
 use crate::base::refusal::{RefusalKind, StoreError};
 use crate::diststore::{Rejection, ReplicateResult};
 use crate::protocol::placement::{Key, KeyBytes, ProcessId};
@@ -123,6 +124,8 @@ impl ReplicaReceiver {
         if is_fenced() || self.view.routing().awaits_verdict {
             return fenced_reply(self.view.routing().current().id());
         }
+        let may_have_replay = writes.iter().flatten().any(|(_, write)| write.must_keep);
+        let peers = may_have_replay.then(|| finish_calls_of_gone_peers(&self.view, &self.storage));
         let lacking = self.add_contents(primary, placement_id, &mut writes);
         let pending = self.storage.pending.of(primary);
         let current = self.view.routing().current().id();
@@ -202,8 +205,13 @@ impl ReplicaReceiver {
         // The placement is read again, so that the coordinator learns of a placement that was installed
         // while the writes were being stored, and sends the writes to the new replicas too.
         let current = self.view.routing().current().id();
-        let is_making_room = self.storage.is_making_room().then_some(true);
-        ReplicateResult::new(current as i64, rejections, !is_durable, is_making_room)
+        ReplicateResult {
+            placement_id: Some(current as i64),
+            rejections: Some(rejections),
+            is_fenced: Some(!is_durable),
+            is_making_room: self.storage.is_making_room().then_some(true),
+            peers: peers.map(|peers| peers.iter().map(Into::into).collect()),
+        }
     }
 
     /// Marks the writes of `primary` with sequence numbers below `committed_before` as committed. The writes of a
@@ -472,7 +480,7 @@ fn check_own_write(own_version: i64, version: i64) -> Result<(), Box<Rejection>>
 /// Returns the reply to a coordinator that this node considers gone. `placement_id` is this node's placement.
 fn fenced_reply(placement_id: u64) -> ReplicateResult {
     let is_fenced = true;
-    ReplicateResult::new(placement_id as i64, Vec::new(), is_fenced, None)
+    ReplicateResult::new(placement_id as i64, Vec::new(), is_fenced, None, None)
 }
 
 /// Returns the rejection of a write that this replica refuses to keep. The caller fills in the index.

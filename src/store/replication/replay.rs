@@ -7,6 +7,10 @@
 //!
 //! A replay is *superseded* if some replica has a newer entry, such as the rollback of the replayed write.
 //! The replayed write must then never become readable.
+//!
+//! The next primary may write the key without having seen the replayed write, and die too. Its write *skips* the
+//! replayed one, and can still be on its way to a replica. An acknowledgement of the replay therefore counts only if the
+//! replica was already rejecting every process that is gone, and the replay starts again whenever another one goes.
 
 use std::collections::BTreeSet;
 
@@ -62,10 +66,25 @@ pub(super) fn start_replays(view: &View, storage: &Storage, executions: &mut Vec
     }
 }
 
-/// Returns true for a replay that began in an earlier placement. It must not commit, because a primary that has gone
-/// without answering may have skipped the write, at a replica that had acknowledged it before.
+/// Waits for the `replicate` calls of processes that are gone, and returns all other members. Only those can still add
+/// writes to this node's table.
+pub(super) fn finish_calls_of_gone_peers(view: &View, storage: &Storage) -> Vec<ProcessId> {
+    let routing = view.routing().clone();
+    for coordinator in storage.pending.coordinators() {
+        if routing.is_gone(&coordinator) {
+            // A call holds this lock from its last check of the sender until its writes are in the table.
+            drop(storage.pending.of(&coordinator));
+        }
+    }
+    routing.active_members().cloned().collect()
+}
+
+/// Returns true for a replay that must not commit, because the members have changed since it began.
 pub(super) fn is_outdated_replay(execution: &Execution, routing: &Routing) -> bool {
-    execution.replay_of.is_some() && routing.is_later_than(execution.writes.ticket())
+    let ticket = execution.writes.ticket();
+    execution.replay_of.is_some()
+        // Mutation: `routing.has_lost_peer_since(ticket)` → `false` fails `until_every_replica_rejects`.
+        && (routing.is_later_than(ticket) || routing.has_lost_peer_since(ticket))
 }
 
 /// Starts the outdated replays again. The rebalance then need not wait for them either, which matters because a replica

@@ -64,7 +64,7 @@ pub(super) enum Failure {
     /// was a replay or was otherwise marked `must_keep`, the second field is the replica's committed entry.
     Newer(i64, Option<Entry>),
     /// The two nodes disagree about the members: the replica considers this process gone, or has stored the write
-    /// under a placement that does not count here. A replica whose disk has failed gives this response too.
+    /// while it had members that this node does not have. A replica whose disk has failed gives this response too.
     OutOfStep,
     /// The replica has refused to store the write, for example because it has no room.
     Rejected(StoreError),
@@ -146,7 +146,11 @@ impl Shipment {
                 rejected.insert(nth, decode_rejection(rejection));
             }
         }
-        let is_ack = routing.counts_ack_from(reply.placement_id.unwrap_or(0) as u64);
+        let is_gone = |peer| ProcessId::try_from(peer).is_ok_and(|peer| routing.is_gone(&peer));
+        // Mutation: `reply.peers.into_iter().flatten().any(is_gone)` → `false` fails `until_every_replica_rejects`.
+        let accepts_gone_peer = reply.peers.into_iter().flatten().any(is_gone);
+        let is_ack =
+            !accepts_gone_peer && routing.counts_ack_from(reply.placement_id.unwrap_or(0) as u64);
         for (nth, write) in self.writes[message].iter().enumerate() {
             let failure = match rejected.remove(&nth) {
                 Some(failure) => failure,

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use super::coordinator::Coordinator;
 use super::execution::Execution;
-use super::replay::{restart_outdated_replays, start_replays};
+use super::replay::{finish_calls_of_gone_peers, restart_outdated_replays, start_replays};
 use crate::base::refusal::{NOT_IN_TIME, RefusalKind};
 use crate::store::cluster::view::View;
 use crate::store::rebalance::Routing;
@@ -34,6 +34,8 @@ pub(crate) fn resend_stalled_writes(view: &View, storage: &Storage, coordinator:
             continue;
         }
         restart_outdated_replays(view, &mut executions);
+        // This node is a replica too, and checks its own table before it commits a replay.
+        finish_calls_of_gone_peers(view, storage);
         coordinator.replicate_round(&mut executions, 0);
         // A round can end long after a deadline, when the client has already checked that its write had no effect.
         let mut rollbacks = roll_back_overdue(&mut executions, &view.routing(), Instant::now());

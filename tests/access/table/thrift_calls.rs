@@ -196,7 +196,7 @@ impl<'a> Calls<'a> {
             "replicate" => {
                 let (key, value, version) = (Some("copy".into()), Some(NEW.into()), Some(version));
                 let copy = Copy { key, value, version, sequence: Some(SEQUENCE), expires_at: None, ..Copy::default() };
-                node.replicate(peer, vec![copy], placement, 0)? == ReplicateResult::new(placement, vec![], false, None)
+                node.replicate(peer, vec![copy], placement, 0)? == ReplicateResult::new(placement, vec![], false, None, None)
             }
             // This commits the copy from `replicate`, which comes earlier in the table.
             "mark_committed" => done(node.mark_committed(peer, SEQUENCE + 1))?,

@@ -71,6 +71,39 @@ fn a_replay_skips_the_writes_that_its_primary_has_skipped() {
 }
 
 #[test]
+fn a_replay_waits_until_every_replica_rejects_the_writes_of_a_dead_primary() {
+    simulate_seeds(4, |seed| {
+        let (scene, hosts @ [_, next, has_it, late, ..]) = Scene::of::<7>("");
+        let (writer, before) = orphan(&scene, hosts);
+        sleep(ms(500));
+        // The write that skips the orphan reaches one replica, a second after the vote has removed its primary.
+        scene.spoil(&[next], &[has_it], NO_REPLICATION);
+        scene.spoil(&[next], &[late], DelaysCalls("replicate", ms(3_900)));
+        scene.begin(&[next, has_it], move |judge, at, key| {
+            judge.swap(at, key, Some(&before))
+        });
+        sleep(ms(200));
+        // The death of a leaving node changes no placement.
+        if seed % 2 == 0 {
+            scene.interrupt(next);
+        }
+        sleep(ms(500));
+        scene.kill(next);
+        sleep(ms(2_100));
+        // That replica hears of the vote even later.
+        let (mut others, no_reports) = (scene.running(), DelaysCalls("report", ms(1_400)));
+        others.retain(|host| *host != late);
+        scene.spoil(&others, &[late], no_reports);
+        scene.spoil(&[late], &others, no_reports);
+        sleep(ms(1_400));
+        scene.heal();
+        scene.settle();
+        kernel::resume(writer);
+        scene.finish();
+    });
+}
+
+#[test]
 fn an_owner_that_has_hung_does_not_vouch_for_a_write_that_was_skipped() {
     simulate_seeds(4, |seed| {
         let (scene, hosts @ [_, next, has_it, _, _]) = Scene::of("");

@@ -708,6 +708,8 @@ struct ReplicateResult {
     3: bool is_fenced,
     /** True if the replica is above its memory limit and is making room. Writes that need memory should wait. */
     4: optional bool is_making_room,
+    /** If the call may contain a replay: the processes from which the replica accepted writes when the call arrived. */
+    5: optional list<NodeId> peers,
 }
 
 /** What a node has saved about itself in its data directory. */

@@ -1387,6 +1387,7 @@ class ReplicateResult(TBase):
      - rejections: The writes that the replica did not keep.
      - is_fenced: True if the replica kept nothing, because it does not know the sender or considers it gone.
      - is_making_room: True if the replica is above its memory limit and is making room. Writes that need memory should wait.
+     - peers: If the call may contain a replay: the processes from which the replica accepted writes when the call arrived.
 
     """
     thrift_spec = None
@@ -1396,14 +1397,16 @@ class ReplicateResult(TBase):
         'rejections',
         'is_fenced',
         'is_making_room',
+        'peers',
     )
 
 
-    def __init__(self, placement_id = None, rejections = None, is_fenced = None, is_making_room = None,):
+    def __init__(self, placement_id = None, rejections = None, is_fenced = None, is_making_room = None, peers = None,):
         self.placement_id = placement_id
         self.rejections = rejections
         self.is_fenced = is_fenced
         self.is_making_room = is_making_room
+        self.peers = peers
 
 
 class Saved(TBase):
@@ -2680,6 +2683,7 @@ ReplicateResult.thrift_spec = (
     (2, TType.LIST, 'rejections', (TType.STRUCT, [Rejection, None], False), None, ),  # 2
     (3, TType.BOOL, 'is_fenced', None, None, ),  # 3
     (4, TType.BOOL, 'is_making_room', None, None, ),  # 4
+    (5, TType.LIST, 'peers', (TType.STRUCT, [NodeId, None], False), None, ),  # 5
 )
 all_structs.append(Saved)
 Saved.thrift_spec = (
