@@ -136,9 +136,14 @@ impl Membership {
 
     /// Returns true if there are other live members, all of them are legacy nodes, and no candidate is
     /// waiting to be probed that could turn out not to be a legacy node.
+    ///
+    /// Each legacy node must also have listed this node. Of two nodes that join together, the one that is added second
+    /// finds the other in that list, so this is never true for both.
     pub fn has_only_legacy_peers(&self) -> bool {
-        let ours = self.live().filter(|(_, generation)| *generation != 0);
-        self.ring.len() > 1 && ours.count() < 2 && self.candidates.is_empty()
+        // Mutation: `self.listed_by.contains(peer)` → `true` fails `at_the_same_time_become_one`.
+        let lists_me = |peer: &Location| self.is_legacy(peer) && self.listed_by.contains(peer);
+        let mut peers = self.ring.iter().filter(|peer| **peer != self.me);
+        self.ring.len() > 1 && peers.all(lists_me) && self.candidates.is_empty()
     }
 
     /// Returns the time left until the record of a member that is off the ring is dropped.

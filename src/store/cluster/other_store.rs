@@ -98,8 +98,8 @@ impl View {
         is_founder && self.is_small_store() && self.node.heeds_foreign_callers()
     }
 
-    /// Returns false if a legacy node has founded the cluster. Nodes that join it at the same time each start a store,
-    /// and those must merge.
+    /// Returns false if a legacy node has founded the cluster. Nodes that join it while they cannot reach each other
+    /// each start a store, and those stores must merge.
     fn has_cluster_id(&self) -> bool {
         self.node.network().contains('/')
     }

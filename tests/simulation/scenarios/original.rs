@@ -20,7 +20,7 @@ use crate::kernel::{
 use crate::legacy_handler::{Handler, STORE};
 use crate::run::{simulate, simulate_seeds};
 use crate::scene::{Scene, owners};
-use crate::story::{allow_forks, has_logged};
+use crate::story::has_logged;
 
 /// A store of the original.
 pub struct Original {
@@ -419,8 +419,6 @@ fn an_empty_put_replaces_no_value_before_the_store_has_heard_of_the_first_origin
 #[test]
 fn stores_that_join_a_network_of_the_original_at_the_same_time_become_one() {
     simulate(12, || {
-        // Each may found a store before it learns of the other.
-        allow_forks();
         let (mut cluster, _original) = (Cluster::new(""), Original::start(3, None));
         (1..=2).for_each(|host| cluster.start_with(host, &format!("-h {}", location(3))));
         sleep(ms(4_000));
@@ -436,10 +434,8 @@ fn stores_that_join_a_network_of_the_original_at_the_same_time_become_one() {
 fn stores_that_return_apart_to_a_network_that_the_original_has_founded_become_one() {
     simulate(1, || {
         let (mut cluster, original) = (Cluster::new("--data"), Original::start(3, None));
-        for host in 1..=2 {
-            cluster.start_with(host, &format!("-h {}", location(3)));
-            sleep(ms(2_000));
-        }
+        (1..=2).for_each(|host| cluster.start_with(host, &format!("-h {}", location(3))));
+        sleep(ms(4_000));
         kernel::kill(original.process);
         (1..=2).for_each(|host| cluster.kill(host));
         cluster.split(&[1], Rejects);
