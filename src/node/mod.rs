@@ -311,14 +311,21 @@ impl Node {
         self.decide(|membership, now| membership.process_ended(now, location, generation));
     }
 
-    /// Returns the location and generation of each down member whose process is proven to have exited.
+    /// Returns the location and generation of each other member whose process is proven to have exited.
     pub(crate) fn ended(&self) -> Vec<(Location, i64)> {
         self.read(|membership| {
-            let is_down =
-                |it: &&Member| it.status == Status::Down && it.location != *self.location();
-            let down = membership.members().filter(is_down);
-            let ended =
-                down.filter(|it| membership.out_of_reach().all(|(at, _)| *at != it.location));
+            let has_ended = |member: &&Member| match member.status {
+                _ if member.location == *self.location() => false,
+                Status::Down => membership
+                    .out_of_reach()
+                    .all(|(at, _)| *at != member.location),
+                // The record of a leave is final, so only a node on the same host can tell.
+                Status::Left => {
+                    self.shared.local_peers.ended(&member.location) == Some(member.generation)
+                }
+                Status::Alive | Status::Suspect => false,
+            };
+            let ended = membership.members().filter(has_ended);
             ended
                 .map(|it| (it.location.clone(), it.generation))
                 .collect()
