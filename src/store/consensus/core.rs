@@ -236,10 +236,11 @@ impl Core {
             self.reaches(now, member, CONTACT_MS)
                 && self.current_report_of(member).is_some_and(wants_no_change)
         };
-        // A restart would wait for an absent member until the next decision has dropped it.
-        !self.is_deciding()
-            && self.configuration.absent.is_empty()
-            && self.configuration.members.iter().all(is_steady)
+        // The store tolerates fewer failures until a decision has recorded that it has settled.
+        let configuration = &self.configuration;
+        let is_recorded = configuration.absent.is_empty()
+            && configuration.smallest_placement >= configuration.placement().len();
+        !self.is_deciding() && is_recorded && configuration.members.iter().all(is_steady)
     }
 
     /// Returns true if this node wants a next configuration, or has accepted one.

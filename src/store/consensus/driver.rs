@@ -58,7 +58,7 @@ const PARALLEL: usize = 32;
 /// What the consensus needs from the store that it belongs to. The methods are called from any thread, with
 /// no lock held, and may block briefly.
 pub trait Host: Send + Sync {
-    /// Returns what gossip and the store currently know, or `None` if the store has stopped serving for good.
+    /// Returns what gossip and the store currently know, or `None` while this node belongs to a second store.
     fn local_view(&self) -> Option<LocalView>;
     /// Fails if the node at `peer` belongs to a store that this node must not join. May block for one call.
     fn check_store_of(&self, peer: &Location) -> Result<(), Error>;
@@ -292,16 +292,16 @@ impl Consensus {
             .map(|member| &member.node.location)
             .filter(|at| **at != status.me.location)
             .collect();
-        // The others may need this node's vote to remove it, for example in a cluster of two. If the
-        // placement is empty, all members are leaving, and there is no removal to wait for.
-        let must_vote = |status: Arc<LeaseStatus>| {
-            let is_member = status.configuration.contains(&status.me);
+        // The others may need this node's vote to remove it, for example in a cluster of two. Until they have dropped
+        // it from the absent members too, their restart would wait for its directory. If the placement is empty, all
+        // members are leaving, and there is no removal to wait for.
+        let must_wait = |status: Arc<LeaseStatus>| {
             let stays = status.is_irreplaceable || status.configuration.placement().is_empty();
-            is_member && !stays && Instant::now() < deadline
+            status.is_needed && !stays && Instant::now() < deadline
         };
         parallel_map(&others, PARALLEL, |to| {
             self.exchange(to);
-            while self.agreement.lease_status().is_some_and(must_vote) {
+            while self.agreement.lease_status().is_some_and(must_wait) {
                 thread::sleep(TICK / 5);
                 let is_urgent = self.step(|core, now| core.is_urgent(now, to)) != Some(false);
                 if !is_urgent {

@@ -79,8 +79,8 @@
 //! becomes a standby whenever the cluster would otherwise have two voters, or fewer than its size. It loses that vote
 //! when another node joins in its place, or when an operator declares it gone. A node that *retires* keeps no vote.
 //!
-//! The size comes from `--cluster-size`, or else becomes three once the cluster has three data directories. Keys are
-//! never placed on half of that many voters or fewer. The last members therefore exit without being removed, and every
+//! The size comes from `--cluster-size`, or else becomes three once the cluster has three data directories. A placement
+//! must have more than half as many nodes as the size. The last members therefore exit without being removed, and every
 //! majority includes one of them.
 //!
 //! # Voter ids and process ids

@@ -109,11 +109,11 @@ impl Plan<'_> {
             ..current.clone()
         };
         next.standbys = self.standbys(&next);
+        next.smallest_placement = self.smallest_placement(&next);
         if next == *current || next.is_too_few(next.placement().len()) {
             return None;
         }
         next.id = self.next_id();
-        next.smallest_placement = self.smallest_placement(&next);
         Some(next)
     }
 

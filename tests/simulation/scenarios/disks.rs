@@ -67,9 +67,6 @@ fn a_key_that_has_moved_is_on_the_disk_of_its_new_owner() {
         scene.leave(leaves);
         scene.cut_power(stays);
         scene.start(stays);
-        // The power may have failed before the vote has dropped the node that left.
-        sleep(ms(3_000));
-        scene.declare_gone(leaves);
         scene.finish();
     });
 }

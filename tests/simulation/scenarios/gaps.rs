@@ -117,10 +117,6 @@ fn a_key_is_not_missing_while_its_replicas_may_have_handed_it_to_another_lost_me
 fn one_replica_that_returns_with_its_keys_ends_the_refusals() {
     simulate_seeds(2, |seed| {
         let (mut scene, [returns, two, three, stays, _]) = Scene::of("--data");
-        // Only a vote after the store has settled records that every write reaches three nodes.
-        scene.leave(stays);
-        scene.start(stays);
-        scene.settle();
         let before = scene.read(stays);
         scene.kill(two);
         scene.kill(three);
@@ -328,7 +324,6 @@ fn a_former_replicas_copy_is_not_taken_for_the_value_while_all_replicas_are_away
         sleep(DETECTION);
         assert_eq!(scene.read(former), None);
         assert!(client(former).touch(scene.key.as_bytes(), None).is_err());
-
         scene.finish();
     });
 }
@@ -354,7 +349,6 @@ fn a_key_is_not_refused_once_the_exit_of_its_only_replica_is_proven() {
             sleep(DETECTION);
             let (client, key) = (client(reader), scene.key.as_bytes());
             assert!(client.get(key).is_err());
-
             scene.kill_with_proof(&[replica]);
             scene.settle();
             assert_eq!(client.get(key).unwrap(), None);

@@ -9,7 +9,7 @@ use crate::kernel::Link::{Delays, DelaysCalls, Drops, Rejects};
 use crate::kernel::{self, Trap, any, below, eventually, ms, sleep, up_to};
 use crate::run::{simulate, simulate_seeds};
 use crate::scene::{CLIENT, NO_PULLS, Scene, next_call};
-use crate::story::has_logged;
+use crate::story::{has_logged, hosts_that_logged};
 
 /// What the lock guards that tells which version of a key is being written.
 const PENDING: &str = "key_locks::LockedKeys";
@@ -59,6 +59,27 @@ fn a_key_that_moves_comes_to_disk_although_a_write_of_it_has_begun() {
         drop(committer);
         sleep(ms(3_000));
         scene.black_out();
+        scene.finish();
+    });
+}
+
+#[test]
+fn a_tombstone_of_a_long_split_stays_until_the_store_knows_who_has_returned() {
+    simulate(1, || {
+        let (scene, [deletes, away, _]) = Scene::of("");
+        scene.split(&[away], Rejects);
+        sleep(ms(8_000));
+        scene.stop(away);
+        scene.delete(deletes);
+        scene.skip(ms(3_720_000));
+        sleep(ms(10_000));
+        let traps =
+            ["events", "status", "connection"].map(|it| Trap::set(deletes, it, "::Rebalance"));
+        scene.heal();
+        scene.resume(away);
+        sleep(ms(63_000));
+        assert!(traps[0].has_caught());
+        drop(traps);
         scene.finish();
     });
 }
@@ -216,9 +237,14 @@ fn a_returning_primary_does_not_repeat_a_write_about_which_it_could_ask_nobody()
         sleep(ms(100));
         scene.split(&[primary], Drops);
         sleep(ms(3_000));
+        let decisions = || {
+            let hosts = hosts_that_logged("agreed on a configuration");
+            hosts.iter().filter(|host| **host == primary).count()
+        };
+        let known = decisions();
         scene.heal();
         scene.spoil(&[primary], &[one, two], Delays(ms(100)));
-        assert!(eventually(ms(4_000), || has_logged(primary, "epoch 4")));
+        assert!(eventually(ms(4_000), || decisions() > known));
         // The primary knows that it was removed, and has no peers until it is a member again.
         scene.split(&[primary], Rejects);
         let asking = Trap::set(primary, "sender", "state::Rebalance");
