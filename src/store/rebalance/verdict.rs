@@ -8,9 +8,9 @@
 //! | has writes that one of them has not seen | remember one of its bases | merge |
 //! | has no such writes | remember one of its bases | give way |
 //! | has no values, or has never been synced | | give way |
-//! | has never served alone | are of its store, and have folded its terms away | give way |
+//! | shared all its keys with them | are of its store, and have folded its terms away | give way |
 //! | is older than lineages, and shared all its keys with them | were upgraded too | give way |
-//! | is as in the two rows above, but may have served alone | | refuse |
+//! | may have served alone, or kept some keys to itself | are as in the two rows above | refuse |
 //! | any other | are of its store, but have never got its keys | merge |
 //! | any other | are of another store | refuse |
 
@@ -76,7 +76,12 @@ impl Contents {
         if witnesses().any(|witness| witness.has_outlived(own)) {
             // Version 0.1.3 folds the founding away too, so a different one does not prove that this is another store.
             let is_same_store = witnesses().any(|witness| witness.is_of_same_store(own));
-            if is_same_store && (!self.may_have_served_alone || own.absentees.silent.is_empty()) {
+            let was_in_touch = !self.may_have_served_alone || own.absentees.silent.is_empty();
+            // The gap that an operator has given up is folded away too, so its absence proves nothing.
+            if is_same_store
+                && was_in_touch
+                && (self.is_missed(evidence) || self.has_heirs(evidence))
+            {
                 return Standing::GiveWay(Proof::Outlived);
             }
             return Standing::Refuse(Doubt::Forgotten);
@@ -130,7 +135,10 @@ impl Contents {
         };
         let is_heir = |member: &ProcessId| {
             let mut processes = evidence.witnesses.iter().flat_map(|it| &it.processes);
-            *member != base.holder && processes.any(|it| it.location == member.location)
+            let mut declared = evidence.witnesses.iter().flat_map(|it| &it.absentees.gone);
+            *member != base.holder
+                && processes.any(|it| it.location == member.location)
+                && declared.all(|gone| gone != member)
         };
         !base.members.contains(&base.holder) || base.gap(|it| !is_heir(it), 0).is_none()
     }

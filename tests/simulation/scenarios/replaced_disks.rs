@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use super::exits::assert_ends;
 use super::outages::peers;
 use super::recalls::{OUT, assert_current, with_outdated_node};
 use super::sides::HOUR;
@@ -187,6 +188,12 @@ fn a_volume_that_returns_long_after_its_replacement_brings_the_only_copies() {
         scene.settle();
         fold_terms(&mut scene);
         scene.start(9);
+        sleep(ms(3_000));
+        // A cluster that no longer remembers which keys it has given up leaves the choice to the operator.
+        if scene.end(9).is_some() {
+            assert_ends(&scene, 9, 4, "may have the only copies");
+            scene.start_with(9, &format!("--force-bootstrap {}", peers(2)));
+        }
         scene.finish();
     });
 }
