@@ -188,7 +188,9 @@ impl LocatorHandler for StoreHandler {
     fn joined(&self, bootstrapped: bool) {
         let has_called = self.restart.call_members_if_forced();
         // The generation also changes if the node has adopted a different time since the store was created.
-        if has_called || self.view.routing().me().generation != self.view.node.generation() {
+        let has_new_generation = self.view.routing().me().generation != self.view.node.generation();
+        // A joining node that seemed to be alone could start a store beside the one that it joins.
+        if !bootstrapped || has_called || has_new_generation {
             self.view.node.wait_until_published(Duration::from_secs(10));
             self.members.update_rebalance();
         }
