@@ -70,21 +70,10 @@ impl<'a> Calls<'a> {
         }
     }
 
-    /// Adds one attempt to read `keys`. `on_done` gets them back if only [`Store::read_some`] can tell.
+    /// Adds one attempt to read `keys`. The result of a key is None if only a blocking read can tell.
     ///
     /// `has_room` gets the length of each value that may be a copy. If it returns false, the value is dropped at once.
     pub fn read(
-        &mut self,
-        keys: Vec<KeyBytes>,
-        purpose: Purpose,
-        has_room: impl HasRoom,
-        on_done: impl FnOnce(Result<Vec<Found>, Vec<KeyBytes>>) + Send + 'static,
-    ) {
-        let found = self.add_reads(&keys, purpose, has_room);
-        found.then(|found| on_done(Option::from_iter(found).ok_or(keys)));
-    }
-
-    fn add_reads(
         &mut self,
         keys: &[KeyBytes],
         purpose: Purpose,
@@ -279,7 +268,7 @@ impl Store {
         has_room: impl HasRoom,
     ) -> Vec<Option<Found>> {
         let mut calls = Calls::new(self);
-        let found = calls.add_reads(keys, purpose, has_room);
+        let found = calls.read(keys, purpose, has_room);
         self.lookup.start_reads(calls.reads, SendMode::MayBlock);
         found.wait()
     }
@@ -327,11 +316,6 @@ impl Store {
         has_room: impl HasRoom,
         deadline: Instant,
     ) -> Result<Vec<Found>, StoreError> {
-        if let [key] = keys {
-            return Ok(vec![Found::Entry(
-                self.fetcher.fetch_until(key, deadline, purpose)?,
-            )]);
-        }
         let mut found = self.try_read(keys, purpose, has_room.clone());
         let mut open = Vec::from_iter((0..keys.len()).filter(|index| found[*index].is_none()));
         while !open.is_empty() {
@@ -344,7 +328,7 @@ impl Store {
         Ok(found.into_iter().flatten().collect())
     }
 
-    /// Waits for a turn to write `key`, and reads it. Returns None if only [`read_some`](Store::read_some) can tell.
+    /// Waits for a turn to write `key`, and reads it. Returns None if only [`read`](Store::read) can tell.
     pub(crate) fn read_in_turn(&self, key: &[u8], turn: Turn) -> Option<Option<Entry>> {
         self.turn_taker.take(key, turn)
     }

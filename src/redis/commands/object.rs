@@ -16,7 +16,7 @@ use crate::redis::pubsub::broadcast;
 use crate::redis::state::client::Client;
 use crate::redis::wire::arguments::stored_key;
 use crate::redis::wire::reply::{Outcome, Reply};
-use crate::store::access::{Found, OPERATION_TIMEOUT, Purpose};
+use crate::store::access::{OPERATION_TIMEOUT, Purpose};
 use crate::sys::Instant;
 
 const TO_READ: Requirement = |rights, arguments| rights.need_keys(Names::Exactly(arguments[1]));
@@ -102,10 +102,8 @@ fn idle_time(survey: &mut Survey<'_>, arguments: &[&[u8]]) -> Outcome {
     }
     // The replicas may be nodes that have no Redis port.
     let deadline = Instant::now() + OPERATION_TIMEOUT;
-    Ok(
-        match &store.read_some(&[key], Purpose::Value, |_| true, deadline)?[..] {
-            [Found::Entry(Some(entry))] if !entry.is_tombstone() => Reply::Integer(0),
-            _ => Reply::Nil,
-        },
-    )
+    Ok(match store.read(&key, Purpose::Value, deadline)? {
+        Some(entry) if !entry.is_tombstone() => Reply::Integer(0),
+        _ => Reply::Nil,
+    })
 }

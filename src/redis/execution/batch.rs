@@ -185,10 +185,10 @@ impl Batch {
     /// Takes the answer to the last need.
     pub fn accept(&mut self, service: &Service, answer: Answer, effort: Effort) {
         match answer {
-            Answer::Read(Ok(mut found)) => {
+            Answer::Read(Ok(found)) => {
                 // From here on, only the values that replies keep take memory.
                 self.memory.begin_step();
-                match found.swap_remove(0) {
+                match found {
                     Found::Entry(entry) => {
                         let state = KeyState::new(entry, service.store.date(), &service.store);
                         self.finish_read(service, state, effort);

@@ -149,7 +149,7 @@ impl Group {
     /// Returns the read with which a round on one key begins. The jobs pay for the value when they are applied.
     pub fn read(&self) -> StoreCall {
         StoreCall::Read {
-            keys: vec![self.key.clone()],
+            key: self.key.clone(),
             purpose: self.purpose(),
             deadline: self.deadline(),
             memory: None,

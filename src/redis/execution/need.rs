@@ -4,6 +4,7 @@
 //! thread that serves many connections or keys starts their calls together. A thread that serves only one waits for its
 //! call, which saves the hand-overs, and can retry through a failover.
 
+use std::slice;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -38,10 +39,10 @@ pub(crate) enum Need {
 
 pub(crate) enum StoreCall {
     Read {
-        keys: Vec<KeyBytes>,
+        key: KeyBytes,
         purpose: Purpose,
         deadline: Instant,
-        /// Pays for the values. Without it, no value is dropped for lack of memory.
+        /// Pays for the value. Without it, the value is not dropped for lack of memory.
         memory: Option<Arc<StepMemory>>,
     },
     Write(Vec<WriteRequest>),
@@ -50,7 +51,7 @@ pub(crate) enum StoreCall {
 
 /// The result of a call or an update.
 pub(crate) enum Answer {
-    Read(Result<Vec<Found>, StoreError>),
+    Read(Result<Found, StoreError>),
     Written(Vec<Result<Executed, StoreError>>),
     /// The job has no progress if its group has panicked.
     Updated(Option<Progress>),
@@ -66,21 +67,19 @@ impl StoreCall {
     ) {
         match self {
             StoreCall::Read {
-                keys,
+                ref key,
                 purpose,
-                deadline,
-                memory,
-            } => calls.read(keys, purpose, has_room(memory.clone()), move |found| {
-                on_done(match found {
-                    Ok(found) => Ok(Answer::Read(Ok(found))),
-                    Err(keys) => Err(StoreCall::Read {
-                        keys,
-                        purpose,
-                        deadline,
-                        memory,
-                    }),
+                ref memory,
+                ..
+            } => {
+                let found = calls.read(slice::from_ref(key), purpose, has_room(memory.clone()));
+                found.then(move |mut found| {
+                    on_done(match found.swap_remove(0) {
+                        Some(found) => Ok(Answer::Read(Ok(found))),
+                        None => Err(self),
+                    });
                 });
-            }),
+            }
             StoreCall::Write(writes) if calls.store.accepts_at_once(&writes) => {
                 calls.write(writes, |results| on_done(Ok(Answer::Written(results))));
             }
@@ -96,7 +95,7 @@ impl StoreCall {
     pub fn wait(self, store: &Store) -> Answer {
         match self {
             StoreCall::Read {
-                keys,
+                key,
                 purpose,
                 deadline,
                 memory,
@@ -104,7 +103,7 @@ impl StoreCall {
                 if let Some(memory) = &memory {
                     memory.restart();
                 }
-                Answer::Read(store.read_some(&keys, purpose, has_room(memory), deadline))
+                Answer::Read(store.read(&key, purpose, deadline).map(Found::Entry))
             }
             StoreCall::Write(writes) => Answer::Written(store.write_all(writes)),
             StoreCall::Publish(messages) => Answer::Published(store.bus.send(&messages)),

@@ -285,10 +285,8 @@ impl Updater {
     /// Takes the answer to a round's read or write. Blocks only in a round with unlimited effort.
     fn accept(&self, group: &mut Group, answer: Answer) -> Step {
         match answer {
-            Answer::Read(Ok(mut found)) => match found.swap_remove(0) {
-                Found::Entry(entry) => return Step::Apply(entry),
-                Found::Dropped(_) => unreachable!("a round's read drops no value"),
-            },
+            Answer::Read(Ok(Found::Entry(entry))) => return Step::Apply(entry),
+            Answer::Read(Ok(Found::Dropped(_))) => unreachable!("a round's read drops no value"),
             Answer::Read(Err(error)) => group.fail(&error.into()),
             Answer::Written(mut results) => {
                 if let (Some(_), Ok(executed)) = (group.turn, &results[0]) {

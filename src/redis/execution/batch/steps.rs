@@ -64,7 +64,7 @@ impl Batch {
     pub(super) fn read(&self) -> StoreCall {
         let (key, task) = &self.waiting()[0];
         StoreCall::Read {
-            keys: vec![key.clone()],
+            key: key.clone(),
             purpose: match task {
                 Task::Plain(Operation::Version) => Purpose::Transaction,
                 _ => Purpose::Value,
