@@ -28,6 +28,7 @@ class Status:
     is_safe: bool  # the store is settled and fully replicated, with no unreachable member and no full node
     is_settled: bool  # all nodes respond and have finished rebalancing
     safe_deaths: int  # how many nodes can fail at the same time without losing a key
+    failures_tolerated: int  # how many of those failures also leave the majority that the store needs to serve
     copies: int  # how many replicas each key has once the store is settled
     replicas: int  # the configured number of replicas for each key
     keys: int  # the number of keys, which is an estimate in a large store
@@ -45,6 +46,13 @@ class Status:
         if self.full_memories:
             text += f"; full memory at {', '.join(self.full_memories)}"
         return f"{text}; no answer from {', '.join(missing)}" if missing else text
+
+
+def _spare_votes(stats: NodeStats) -> int | None:
+    """Return how many more voters can fail before this node lacks a majority, or None if it needs no majority."""
+    if not stats.voters or stats.voters == 1 or stats.survives_alone:
+        return None
+    return max(stats.voters - len(stats.unreached_voters or []) - (stats.voters // 2 + 1), 0)
 
 
 def ask(peers: Peers, members: Collection[str]) -> Status:
@@ -74,10 +82,14 @@ def ask(peers: Peers, members: Collection[str]) -> Status:
     is_settled = all(node and node.is_settled for node in nodes.values())
     is_whole = is_settled and not out_of_reach
     has_all_keys = is_settled and not any(stats.is_stopped or stats.lacks_keys for stats in answers)
+    safe_deaths = max(copies - 1, 0) if has_all_keys else 0
+    # A voter that any node reaches is running, so the best connected node decides.
+    spare_votes = [votes for votes in map(_spare_votes, answers) if votes is not None]
     return Status(
         is_safe=is_whole and copies == replicas and not full_disks and not full_memories,
         is_settled=is_settled,
-        safe_deaths=max(copies - 1, 0) if has_all_keys else 0,
+        safe_deaths=safe_deaths,
+        failures_tolerated=min(safe_deaths, max(spare_votes, default=safe_deaths)),
         copies=copies,
         replicas=replicas,
         keys=sum(stats.primary_keys or 0 for stats in answers),

@@ -124,6 +124,10 @@ class FailureTest(Case):
         with patch.object(Client, "stats", return_value=joining):
             self.assertFalse(store.status().is_safe)
 
+    def test_the_status_counts_spare_votes_as_well_as_spare_copies(self) -> None:
+        status = Store(self.three()[0]).status()
+        self.assertEqual((status.safe_deaths, status.failures_tolerated), (2, 1))
+
     def test_a_silent_peer_is_given_up(self) -> None:
         with socket.create_server(("127.0.0.1", 0)) as silent:
             peer = f"127.0.0.1:{silent.getsockname()[1]}"
