@@ -17,6 +17,7 @@ use crate::status::key::KeyStatus;
 use crate::status::store::StoreStatus;
 use crate::sys::Instant;
 use clap::Parser;
+use log::warn;
 
 /// The `--help` paragraph about exit statuses.
 const STATUSES: &str = cli::client_statuses!(
@@ -162,7 +163,13 @@ pub fn main() -> ExitCode {
 /// Retires a node, and returns the status of the others once they have settled without it or have failed to.
 fn retire(dialer: &Dialer, node: &Location) -> Result<StoreStatus, Error> {
     // The node itself needs a few seconds to notice that a member has crashed.
-    let before = StoreStatus::ask(dialer, node)?;
+    let before = StoreStatus::ask(dialer, node).inspect_err(|e| {
+        if matches!(e, Error::Refused(..) | Error::Unreachable(..)) {
+            warn!(
+                "only a running node can retire; for one that will never return, use --declare-gone"
+            );
+        }
+    })?;
     if !before.is_settled() {
         let verdict = before.verdict();
         return Err(Error::Data(format!(

@@ -374,7 +374,10 @@ fn a_cluster_shrinks_to_one_node_that_keeps_all_keys_and_restarts_alone() {
     assert_eq!(status, Some(4), "{error}");
     assert!(error.contains("no other member could take over"), "{error}");
 
-    stores.nodes[2].take().unwrap().kill();
+    let mut last = stores.nodes[2].take().unwrap();
+    last.kill();
+    let (_, error) = ended(&run("storestatus", &["--retire", last.at()]));
+    assert!(error.contains("use --declare-gone"), "{error}");
     stores.spawn(2, &[]);
     for key in &keys {
         assert_eq!(client.get(key).unwrap().as_ref(), Some(key));
