@@ -327,7 +327,7 @@ impl NodeOptions {
         self.bootstrap && self.network.is_some() && self.port != Some(0)
     }
 
-    /// Returns true if the options ask for a cluster of its own, whoever has used this address before.
+    /// Returns true if the options ask for a separate cluster, even if another one remembers this address.
     pub(crate) fn asks_for_own_cluster(&self) -> bool {
         self.bootstrap || self.network.is_some() || self.port == Some(0)
     }

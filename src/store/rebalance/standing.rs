@@ -164,8 +164,8 @@ impl From<Doubt> for Error {
             }
             Doubt::OtherStore => {
                 "The running cluster has the same name, but was started without them, probably on empty disks. To \
-                 get the keys back, save those of the running nodes with storedump --local, stop them, and move their \
-                 new directories aside. Then start the nodes with intact directories, and let the others join with -h \
+                 get the keys back, first save each running node with storedump --local, stop it, and move its new \
+                 directory aside. Then start the nodes with intact directories, and let the others join with -h \
                  instead of --bootstrap"
             }
         };

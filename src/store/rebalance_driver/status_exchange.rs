@@ -196,7 +196,8 @@ impl StatusExchange {
             );
             self.members.update_rebalance();
         }
-        // A store that several nodes found together gets its id with its first list. This node must have the id before the list.
+        // A store that several nodes found together gets its id with its first placement list. This node must have
+        // the id before it adopts the list.
         let is_sized = routing.required_size().max(status.cluster_size) > 0;
         if is_sized
             && history.is_some()
