@@ -29,7 +29,7 @@ fn serves(node: &NodeProcess) -> bool {
 }
 
 #[test]
-fn with_stop_one_side_of_a_split_by_rejecting_serves_and_nothing_acknowledged_is_lost() {
+fn one_side_of_a_split_by_rejecting_serves_and_nothing_acknowledged_is_lost() {
     long_test!();
     let Some(hosts) = Hosts::with_firewalls_or_skip(5) else {
         return;
@@ -105,8 +105,7 @@ fn no_key_behind_a_firewall_that_rejects_is_called_missing() {
 }
 
 #[test]
-fn with_stop_a_process_that_was_killed_on_another_host_counts_until_it_returns_or_is_declared_gone()
-{
+fn a_process_that_was_killed_on_another_host_counts_until_it_returns_or_is_declared_gone() {
     long_test!();
     let Some(hosts) = Hosts::create_or_skip(4) else {
         return;

@@ -16,8 +16,6 @@ use crate::{REDIS, connect, is_installed, port_of, start};
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
-const DEFAULT: &[&str] = &[];
-
 #[track_caller]
 fn succeed(command: &mut Command, input: &str) -> String {
     let output = pipe(command, input.as_bytes());
@@ -51,9 +49,9 @@ fn script(file: &str, package: &str) -> Option<Command> {
 }
 
 /// Runs one function of a script against a new cluster of two nodes, if `package` is installed.
-fn run(file: &str, package: &str, function: &str, options: &[&str]) {
+fn run(file: &str, package: &str, function: &str) {
     if let Some(mut script) = script(file, package) {
-        let stores = Stores::start(2, &[&REDIS, options].concat());
+        let stores = Stores::start(2, &REDIS);
         let ports = stores.nodes.iter().map(|node| port_of(node).to_string());
         succeed(script.arg(function).args(ports), "");
     }
@@ -222,213 +220,168 @@ fn redis_py_and_ioredis_log_in_over_tls_with_just_a_url() {
 
 #[test]
 fn redis_py_works() {
-    run("clients.py", "redis", "plain", DEFAULT);
+    run("clients.py", "redis", "plain");
 }
 
 #[test]
 fn redis_py_sends_transactions_on_several_keys() {
-    run("clients.py", "redis", "batches", DEFAULT);
+    run("clients.py", "redis", "batches");
 }
 
 #[test]
 fn a_refused_watch_does_not_break_the_next_user_of_a_pool() {
-    run("clients.py", "redis", "refused_watch", DEFAULT);
+    run("clients.py", "redis", "refused_watch");
 }
 
 #[test]
 fn the_lock_of_redis_py_excludes_clients_of_other_nodes() {
-    run("clients.py", "redis", "lock", DEFAULT);
+    run("clients.py", "redis", "lock");
 }
 
 #[test]
 fn a_script_that_redis_py_has_registered_runs_at_any_node() {
-    run("clients.py", "redis", "scripts", DEFAULT);
+    run("clients.py", "redis", "scripts");
 }
 
 #[test]
 fn redis_py_receives_messages_from_another_node_in_both_protocols() {
-    run("clients.py", "redis", "pubsub", DEFAULT);
+    run("clients.py", "redis", "pubsub");
 }
 
 #[test]
 fn the_cache_of_django_works() {
-    run("applications.py", "django", "django_cache", DEFAULT);
-    run("applications.py", "django", "django_cache_batches", DEFAULT);
+    run("applications.py", "django", "django_cache");
+    run("applications.py", "django", "django_cache_batches");
 }
 
 #[test]
 fn django_shares_sessions_between_nodes() {
-    run("applications.py", "django", "django_sessions", DEFAULT);
+    run("applications.py", "django", "django_sessions");
 }
 
 #[test]
 fn django_redis_works_and_leaves_database_0_alone() {
-    run("applications.py", "django_redis", "django_redis", DEFAULT);
-    run(
-        "applications.py",
-        "django_redis",
-        "django_redis_batches",
-        DEFAULT,
-    );
+    run("applications.py", "django_redis", "django_redis");
+    run("applications.py", "django_redis", "django_redis_batches");
 }
 
 #[test]
 fn flask_shares_sessions_between_nodes() {
-    run("applications.py", "flask_session", "flask_session", DEFAULT);
+    run("applications.py", "flask_session", "flask_session");
 }
 
 #[test]
 fn flask_serves_a_page_that_was_cached_at_another_node() {
-    run("applications.py", "flask_caching", "flask_caching", DEFAULT);
+    run("applications.py", "flask_caching", "flask_caching");
 }
 
 #[test]
 fn flask_limiter_trips_at_its_limit() {
-    run("applications.py", "flask_limiter", "flask_limiter", DEFAULT);
+    run("applications.py", "flask_limiter", "flask_limiter");
 }
 
 #[test]
 fn the_moving_window_of_limits_trips_at_its_limit() {
-    run("applications.py", "limits", "limits_moving_window", DEFAULT);
+    run("applications.py", "limits", "limits_moving_window");
 }
 
 #[test]
 fn the_token_bucket_of_throttled_trips_at_its_limit() {
-    run(
-        "applications.py",
-        "throttled",
-        "throttled_token_bucket",
-        DEFAULT,
-    );
+    run("applications.py", "throttled", "throttled_token_bucket");
 }
 
 #[test]
 fn pyrate_limiter_trips_at_its_limit() {
-    run(
-        "applications.py",
-        "pyrate_limiter",
-        "pyrate_limiter",
-        DEFAULT,
-    );
+    run("applications.py", "pyrate_limiter", "pyrate_limiter");
 }
 
 #[test]
 fn requests_cache_shares_responses_and_redirects_between_nodes() {
-    run(
-        "applications.py",
-        "requests_cache",
-        "requests_cache",
-        DEFAULT,
-    );
+    run("applications.py", "requests_cache", "requests_cache");
 }
 
 #[test]
 fn dogpile_caches_and_locks() {
-    run("applications.py", "dogpile.cache", "dogpile", DEFAULT);
-    run(
-        "applications.py",
-        "dogpile.cache",
-        "dogpile_batches",
-        DEFAULT,
-    );
+    run("applications.py", "dogpile.cache", "dogpile");
+    run("applications.py", "dogpile.cache", "dogpile_batches");
 }
 
 #[test]
 fn aiocache_caches_and_locks() {
-    run("applications.py", "aiocache", "aiocache", DEFAULT);
-    run("applications.py", "aiocache", "aiocache_batches", DEFAULT);
+    run("applications.py", "aiocache", "aiocache");
+    run("applications.py", "aiocache", "aiocache_batches");
 }
 
 #[test]
 fn a_result_of_celery_reaches_a_caller_at_another_node() {
-    run("applications.py", "celery", "celery", DEFAULT);
+    run("applications.py", "celery", "celery");
 }
 
 #[test]
 fn the_sliding_counters_of_limits_and_throttled_trip_at_their_limits() {
-    run(
-        "applications.py",
-        "limits",
-        "limits_sliding_counter",
-        DEFAULT,
-    );
-    run(
-        "applications.py",
-        "throttled",
-        "throttled_sliding_window",
-        DEFAULT,
-    );
+    run("applications.py", "limits", "limits_sliding_counter");
+    run("applications.py", "throttled", "throttled_sliding_window");
 }
 
 #[test]
 fn apscheduler_runs_a_job_that_was_added_at_another_node() {
-    run("applications.py", "apscheduler", "apscheduler", DEFAULT);
+    run("applications.py", "apscheduler", "apscheduler");
 }
 
 #[test]
 fn cacheops_drops_the_queries_that_a_change_affects() {
     // The package itself cannot be imported before Django has its settings.
-    run("applications.py", "django", "cacheops", DEFAULT);
+    run("applications.py", "django", "cacheops");
 }
 
 #[test]
 fn fastapi_cache_clears_a_namespace() {
-    run("applications.py", "fastapi_cache", "fastapi_cache", DEFAULT);
+    run("applications.py", "fastapi_cache", "fastapi_cache");
 }
 
 #[test]
 fn the_store_of_langchain_works() {
-    run(
-        "applications.py",
-        "langchain_community",
-        "langchain",
-        DEFAULT,
-    );
+    run("applications.py", "langchain_community", "langchain");
 }
 
 #[test]
 fn two_workers_of_arq_run_each_job_once() {
-    run("applications.py", "arq", "arq", DEFAULT);
+    run("applications.py", "arq", "arq");
 }
 
 #[test]
 fn celery_retries_delays_and_recovers_jobs() {
-    run("job_queues.py", "celery", "celery", DEFAULT);
+    run("job_queues.py", "celery", "celery");
 }
 
 #[test]
 fn rq_retries_delays_and_recovers_jobs() {
-    run("job_queues.py", "rq", "rq", DEFAULT);
+    run("job_queues.py", "rq", "rq");
 }
 
 #[test]
 fn bullmq_retries_delays_orders_and_recovers_jobs() {
-    run("job_queues.js", "bullmq", "bullmq", DEFAULT);
+    run("job_queues.js", "bullmq", "bullmq");
 }
 
 #[test]
 fn ioredis_and_node_redis_work() {
-    run("clients.js", "ioredis", "plain", DEFAULT);
+    run("clients.js", "ioredis", "plain");
 }
 
 #[test]
 fn express_shares_sessions_between_nodes() {
-    run("clients.js", "express-session", "connectRedis", DEFAULT);
+    run("clients.js", "express-session", "connectRedis");
 }
 
 #[test]
 fn rate_limit_redis_trips_at_its_limit() {
-    run("clients.js", "rate-limit-redis", "rateLimitRedis", DEFAULT);
+    run("clients.js", "rate-limit-redis", "rateLimitRedis");
 }
 
 #[test]
 fn rate_limiter_flexible_trips_at_its_limit() {
-    run(
-        "clients.js",
-        "rate-limiter-flexible",
-        "rateLimiterFlexible",
-        DEFAULT,
-    );
+    run("clients.js", "rate-limiter-flexible", "rateLimiterFlexible");
 }
 
 #[test]
@@ -437,18 +390,17 @@ fn the_throttler_of_nestjs_trips_at_its_limit() {
         "clients.js",
         "@nest-lab/throttler-storage-redis",
         "nestThrottler",
-        DEFAULT,
     );
 }
 
 #[test]
 fn redlock_excludes_clients_of_other_nodes() {
-    run("clients.js", "redlock", "redlock", DEFAULT);
+    run("clients.js", "redlock", "redlock");
 }
 
 #[test]
 fn redis_semaphore_admits_as_many_holders_as_its_limit() {
-    run("clients.js", "redis-semaphore", "redisSemaphore", DEFAULT);
+    run("clients.js", "redis-semaphore", "redisSemaphore");
 }
 
 #[test]
@@ -457,17 +409,16 @@ fn the_cache_handler_for_next_js_drops_only_the_pages_with_a_tag() {
         "clients.js",
         "@fortedigital/nextjs-cache-handler/redis-strings",
         "nextCacheHandler",
-        DEFAULT,
     );
 }
 
 #[test]
 fn keyv_works() {
-    run("clients.js", "@keyv/redis", "keyv", DEFAULT);
-    run("clients.js", "@keyv/redis", "keyvBatches", DEFAULT);
+    run("clients.js", "@keyv/redis", "keyv");
+    run("clients.js", "@keyv/redis", "keyvBatches");
 }
 
 #[test]
 fn socket_io_reaches_the_sockets_of_another_server() {
-    run("clients.js", "socket.io", "socketIo", DEFAULT);
+    run("clients.js", "socket.io", "socketIo");
 }

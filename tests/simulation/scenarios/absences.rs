@@ -6,7 +6,7 @@ use thrifty_p2p::status::store::StoreStatus;
 use super::sides::{DETECTION, HOUR};
 use super::tombstones::holders;
 use crate::churn::{CACHE, forget_deletions};
-use crate::cluster::{Cluster, client, location};
+use crate::cluster::{Cluster, client, location, stats};
 use crate::kernel::{Host, Link, eventually, ms, sleep, up_to};
 use crate::run::{simulate, simulate_seeds};
 use crate::scene::{Scene, hold_notices, next_call};
@@ -96,7 +96,7 @@ fn a_node_that_is_cut_off_refuses_the_same_keys_after_a_restart() {
         );
         let status = StoreStatus::ask(&Dialer::default(), &location(lone)).unwrap();
         assert!(
-            status.verdict().starts_with("split: "),
+            status.verdict().starts_with("split: 2 of 3"),
             "{}",
             status.verdict()
         );
@@ -113,7 +113,10 @@ fn a_node_that_lost_its_network_before_it_died_brings_no_deleted_key_back() {
         scene.kill(lone);
         scene.delete(one);
         scene.black_out();
-
+        assert_eq!(
+            stats(one).unwrap().unreached_voters,
+            Some(vec![(&location(lone)).into()])
+        );
         forget_deletions(&scene, &[&[one, two]], 4 * HOUR);
         scene.heal();
         scene.start(lone);
@@ -201,7 +204,6 @@ fn a_deleted_key_stays_deleted_if_a_partition_heals_too_briefly_for_vetting() {
         sleep(DETECTION);
         scene.delete(one);
         forget_deletions(&scene, &[&[one, two]], HOUR);
-
         sleep(ms(3_000));
         scene.spoil(&hosts, &hosts, Link::DelaysCalls("vet", HOUR));
         next_call("vet");

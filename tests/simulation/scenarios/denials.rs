@@ -34,7 +34,7 @@ fn request(name: &str) -> (CertificateParams, KeyPair) {
 }
 
 impl Site {
-    /// Starts three nodes. Those of odd seeds have a disk.
+    /// Starts three nodes. They have disks if the seed is odd.
     fn new(seed: u64, usages: &[ExtendedKeyUsagePurpose], users: Option<&str>) -> Site {
         let data = ["", "--data"][seed as usize % 2];
         Site::with_options(data, usages, users)

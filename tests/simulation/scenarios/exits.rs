@@ -103,11 +103,7 @@ fn nodes_with_directories_that_cannot_reach_each_other_exit_and_keep_their_keys(
         sleep(ms([0, 20_000][seed as usize % 2]));
         for host in hosts {
             scene.interrupt(host);
-            let words = match scene.wait_for_end(host) {
-                0 => "the cluster may need it to serve again",
-                _ => "the handoff of 2 keys is not complete",
-            };
-            assert!(has_logged(host, words), ".{host} does not say: {words}");
+            assert_ends(&scene, host, 0, "the cluster may need it to serve again");
         }
         scene.heal();
         hosts.into_iter().for_each(|host| scene.start(host));
@@ -283,7 +279,6 @@ fn a_leaving_node_reports_as_many_keys_as_the_others_have_gained() {
 fn without_consensus() -> (Scene, [Host; 4]) {
     let (mut scene, hosts) = Scene::of("--data");
     scene.suspend_consensus();
-
     assert!(scene.put(hosts[0]));
     (scene, hosts)
 }

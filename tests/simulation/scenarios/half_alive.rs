@@ -243,7 +243,6 @@ fn the_others_go_on_when_a_node_has_little_bandwidth() {
 #[test]
 fn the_others_go_on_when_a_node_has_almost_no_bandwidth() {
     long_test!();
-    // Such a link acts as a network partition, so keys stay linearizable in only one of the modes.
     at_each_size(|nodes| {
         let mut trial = Trial::start(nodes, "");
         let defect = Defect::Network(Bandwidth(10_000));

@@ -5,7 +5,7 @@
 //! replication of a write or a rebalance.
 //!
 //! In liveness mode, the last episode never repairs the faults of one node. The other nodes must recover
-//! anyway. `second_faults` has a liveness storage that aims its faults at the stages of a verdict.
+//! anyway. `second_faults` has a liveness mode that aims its faults at the stages of a verdict.
 
 mod episodes;
 

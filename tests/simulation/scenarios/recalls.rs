@@ -153,8 +153,7 @@ fn a_node_that_has_missed_writes_serves_them_to_nobody_until_an_operator_decides
 #[test]
 fn no_node_asks_for_requests_while_the_only_keys_are_outdated() {
     simulate(2, || {
-        let options = "--http 0.0.0.0:8800";
-        let mut cluster = with_outdated_node(options, 3);
+        let mut cluster = with_outdated_node("--http 0.0.0.0:8800", 3);
         cluster.kill(1);
         cluster.kill(2);
         Defect::repair(&cluster, OUT);

@@ -251,7 +251,6 @@ fn locks_and_subscribers_see_the_right_order_under_random_faults() {
                 for _ in 0..3 {
                     let (host, before) = (any(&[1, 2, 3]), load.progress());
                     assert!(eventually(ms(60_000), || load.progress() > before + 5));
-                    // With `continue`, both sides of a partition would count.
                     match below(6) {
                         0 => cluster.kill(host),
                         1 => cluster.leave(host),

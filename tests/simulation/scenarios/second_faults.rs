@@ -370,8 +370,7 @@ fn a_faulty_node_that_is_told_to_leave_before_its_verdict_stalls_nobody() {
 #[test]
 fn a_leaving_node_that_has_closed_its_port_does_not_remove_the_member_that_stays() {
     simulate(amount(2, 12), || {
-        let options = "--data";
-        let trial = with_node_out_of_service(3, options, Defect::SlowDisk(ms(60)));
+        let trial = with_node_out_of_service(3, "--data", Defect::SlowDisk(ms(60)));
         let [leaver, stayer] = trial.healthy[..].try_into().unwrap();
         // Unfinished calls keep the process running after it has closed its port.
         let no_forwarding = Link::DelaysCalls("write_as_primary", ms(1_000_000));
@@ -429,10 +428,8 @@ fn a_leaving_node_that_cannot_call_out_exits_although_no_verdict_is_possible() {
         Defect::Network(NoOutgoing(Firewall::Drops)).inflict(&trial.cluster, trial.bad);
         sleep(up_to(2_000));
         trial.cluster.interrupt(trial.bad);
-        assert!(eventually(RECOVERY_TIME, || trial
-            .cluster
-            .end(trial.bad)
-            .is_some()));
+        let has_ended = || trial.cluster.end(trial.bad).is_some();
+        assert!(eventually(RECOVERY_TIME, has_ended));
         trial.cluster.declare_gone(trial.bad);
         trial.finish();
     });

@@ -330,7 +330,6 @@ impl Sides {
 #[test]
 fn promises_hold_while_the_clients_are_on_one_side_of_a_partition() {
     long_test!();
-
     simulate_seeds(amount(2, 8), |seed| {
         let (nodes, replicas) = (any(&[3, 4, 5]), any(&[2, 3]));
         let options = format!(

@@ -127,6 +127,8 @@ fn the_messages_for_a_slow_replica_stay_small_after_it_has_answered_one() {
 #[test]
 fn a_command_with_many_keys_may_take_longer_than_a_write_lives() {
     simulate(2, || {
+        // A message that is late would be sent again, and the intents of the first keys would expire meanwhile.
+        kernel::end_random_delays();
         cluster_of(2, "");
         kernel::set_interface(2, Some(Bandwidth(250_000)));
         let start = now();

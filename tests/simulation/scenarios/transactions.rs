@@ -512,6 +512,32 @@ fn the_transactions_of_one_node_wait_for_each_other_instead_of_competing() {
 }
 
 #[test]
+fn a_pending_commit_on_a_replica_that_has_hung_does_not_replace_an_abort() {
+    simulate_seeds(2, |seed| {
+        let mut cluster = cluster_of(5, ["", "--data"][seed as usize % 2]);
+        let (one, other) = (key_of("a", [2, 3, 1, 4, 5]), key_of("b", [3, 2, 1, 4, 5]));
+        assert_eq!(call(1, &format!("MSET {one} old {other} old")), "+OK");
+        let _stream = begin_locking(&cluster, &one, &other, ms(25));
+        // Only host 3 gets the commit.
+        cluster.spoil(&[1], &[2, 4, 5], Link::DelaysCalls("replicate", FOREVER));
+        while next_call("replicate").0 != 1 {}
+        sleep(ms(100));
+        cluster.stop(3);
+        cluster.cut_power(1);
+        assert_eq!(call(2, &format!("SET {one} between")), "+OK");
+        assert_eq!(call(2, &format!("GET {other}")), "\"old");
+        cluster.heal();
+        cluster.resume(3);
+        cluster.start(1);
+        cluster.settle();
+        assert_eq!(
+            call(3, &format!("MGET {one} {other}")),
+            "[\"between, \"old]"
+        );
+    });
+}
+
+#[test]
 fn a_transaction_that_waits_for_memory_repeats_its_reads_only_once() {
     simulate_timed(2, || {
         let options = "--replicas 2 --max-work-memory 67108864 --max-value 2097152";

@@ -263,31 +263,26 @@ fn a_job_outlasts_a_power_cut_of_all_nodes() {
     });
 }
 
-/// Cuts one node and one of two workers off from the rest for a while, and lets the job finish.
-fn work_through_partition() -> Workers {
-    let cluster = Cluster::of(3, "");
-    let workers = Workers::new(ms(9_000), ms(1_000));
-    let processes = [101, 102].map(|host| workers.start_busy(host, 0..40));
-    sleep(up_to(2_000));
-    let mut large = vec![1, 2, 3, 102];
-    let (small, link) = (
-        [large.remove(below(3)), 101],
-        any(&[Link::Drops, Link::Rejects]),
-    );
-    cluster.spoil(&small, &large, link);
-    cluster.spoil(&large, &small, link);
-    sleep(ms(5_000) + up_to(30_000));
-    cluster.heal();
-    wait_for_exits(&processes);
-    cluster.settle();
-    assert_eq!(job(1).status().unwrap().done, 40);
-    workers
-}
-
 #[test]
-fn with_stop_a_partition_repeats_only_running_tasks() {
+fn a_partition_repeats_only_running_tasks() {
     simulate(2, || {
-        assert!(work_through_partition().check_exclusion() <= 40 + 2 * SLOTS)
+        let cluster = Cluster::of(3, "");
+        let workers = Workers::new(ms(9_000), ms(1_000));
+        let processes = [101, 102].map(|host| workers.start_busy(host, 0..40));
+        sleep(up_to(2_000));
+        let mut large = vec![1, 2, 3, 102];
+        let (small, link) = (
+            [large.remove(below(3)), 101],
+            any(&[Link::Drops, Link::Rejects]),
+        );
+        cluster.spoil(&small, &large, link);
+        cluster.spoil(&large, &small, link);
+        sleep(ms(5_000) + up_to(30_000));
+        cluster.heal();
+        wait_for_exits(&processes);
+        cluster.settle();
+        assert_eq!(job(1).status().unwrap().done, 40);
+        assert!(workers.check_exclusion() <= 40 + 2 * SLOTS);
     });
 }
 
