@@ -49,7 +49,7 @@ const SLOW_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a caller thread sleeps at a time while its target needs no regular calls. Any change wakes the thread.
 const REST: Duration = Duration::from_mins(1);
 
-/// The longest time for which an exiting process keeps voting so that the other members can remove it.
+/// The longest time for which an exiting process keeps voting, and waits for the others to drop it.
 const GOODBYE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The number of members that an exiting process calls in parallel to announce its exit.
@@ -277,8 +277,8 @@ impl Consensus {
         Ok(())
     }
 
-    /// Announces to the other members that this process is exiting, and keeps voting until they have removed
-    /// it. The node must have stopped serving before this is called. Blocks for a few seconds at most.
+    /// Announces to the other members that this process is exiting, and waits until they need neither its vote
+    /// nor its directory. The node must have stopped serving before this is called. Blocks for a few seconds at most.
     pub fn say_goodbye(&self) {
         let deadline = Instant::now() + GOODBYE_TIMEOUT;
         self.step(|core, _| core.say_goodbye());
@@ -297,7 +297,9 @@ impl Consensus {
         // members are leaving, and there is no removal to wait for.
         let must_wait = |status: Arc<LeaseStatus>| {
             let stays = status.is_irreplaceable || status.configuration.placement().is_empty();
-            status.is_needed && !stays && Instant::now() < deadline
+            let is_member = status.configuration.contains(&status.me);
+            let may_be_dropped = status.is_needed && status.awaited.is_empty();
+            (is_member || may_be_dropped) && !stays && Instant::now() < deadline
         };
         parallel_map(&others, PARALLEL, |to| {
             self.exchange(to);

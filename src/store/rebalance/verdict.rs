@@ -8,11 +8,13 @@
 //! | has writes that one of them has not seen | remember one of its bases | merge |
 //! | has no such writes | remember one of its bases | give way |
 //! | has no values, or has never been synced | | give way |
-//! | shared all its keys with them | are of its store, and have folded its terms away | give way |
-//! | is older than lineages, and shared all its keys with them | were upgraded too | give way |
-//! | may have served alone, or kept some keys to itself | are as in the two rows above | refuse |
+//! | is accounted for, and has not served apart | are of its store, and have folded its terms away | give way |
+//! | is accounted for, and is older than lineages | were upgraded too | give way |
+//! | any other | are as in the two rows above | refuse |
 //! | any other | are of its store, but have never got its keys | merge |
 //! | any other | are of another store | refuse |
+//!
+//! A directory *is accounted for* if the cluster has got each of its keys from another replica, or lists it in a gap.
 
 use std::sync::Arc;
 
@@ -65,10 +67,10 @@ impl Contents {
             }
             return Standing::GiveWay(Proof::NeverSynced);
         }
-        // Under consensus, every write has reached the members that went on. Only the directory's own past counts here,
-        // and not how the cluster runs today.
+        // A gap that an operator has given up is folded away in time, so the keys need heirs if no gap is listed.
+        let is_accounted_for = self.is_missed(evidence) || self.has_heirs(evidence);
         if self.predates_lineages && witnesses().any(|witness| self.is_continued_by(witness)) {
-            if !self.may_have_served_alone || self.is_missed(evidence) || self.has_heirs(evidence) {
+            if is_accounted_for {
                 return Standing::GiveWay(Proof::Upgraded);
             }
             return Standing::Refuse(Doubt::Forgotten);
@@ -77,11 +79,7 @@ impl Contents {
             // Version 0.1.3 folds the founding away too, so a different one does not prove that this is another store.
             let is_same_store = witnesses().any(|witness| witness.is_of_same_store(own));
             let was_in_touch = !self.may_have_served_alone || own.absentees.silent.is_empty();
-            // The gap that an operator has given up is folded away too, so its absence proves nothing.
-            if is_same_store
-                && was_in_touch
-                && (self.is_missed(evidence) || self.has_heirs(evidence))
-            {
+            if is_same_store && was_in_touch && is_accounted_for {
                 return Standing::GiveWay(Proof::Outlived);
             }
             return Standing::Refuse(Doubt::Forgotten);
@@ -128,7 +126,8 @@ impl Contents {
         lost.any(|node| self.processes.contains(node))
     }
 
-    /// Returns true if the node has handed its keys over, or if each of them had a replica that is now a witness.
+    /// Returns true if the node has handed its keys over, or if each of them had a replica that is now a witness and
+    /// was never declared gone.
     fn has_heirs(&self, evidence: &Evidence<'_>) -> bool {
         let Some(base) = &self.lineage.base else {
             return true;

@@ -9,8 +9,8 @@
 //! The replayed write must then never become readable.
 //!
 //! The next primary may write the key without having seen the replayed write, and die too. Its write *skips* the
-//! replayed one, and can still be on its way to a replica. An acknowledgement of the replay therefore counts only if the
-//! replica was already rejecting every process that is gone, and the replay starts again whenever another one goes.
+//! replayed one, and can still be on its way to a replica. An acknowledgement of the replay therefore counts only if
+//! the replica was already rejecting every process that is gone. When a further process dies, the replay starts again.
 
 use std::collections::BTreeSet;
 
@@ -66,8 +66,8 @@ pub(super) fn start_replays(view: &View, storage: &Storage, executions: &mut Vec
     }
 }
 
-/// Waits for the `replicate` calls of processes that are gone, and returns all other members. Only those can still add
-/// writes to this node's table.
+/// Waits for the `replicate` calls of the processes that are gone. Returns the remaining members, including this node.
+/// Only they can still add writes to this node's table.
 pub(super) fn finish_calls_of_gone_peers(view: &View, storage: &Storage) -> Vec<ProcessId> {
     let routing = view.routing().clone();
     for coordinator in storage.pending.coordinators() {
