@@ -312,7 +312,6 @@ impl Shard {
     fn forget_if(&mut self, id: WriteId, status: WriteStatus) {
         if let Some((number, record)) = self.records.find(id)
             && record.status == status
-            // Mutation: `!record.is_confirmed` → `true` fails `source_has_confirmed`.
             && !record.is_confirmed
         {
             self.records.remove(number);

@@ -131,7 +131,7 @@ impl NodeFile {
         // Mutation: `sync_all(&file)` → `io::Result::Ok(())` fails `gone_on_alone`.
         sync_all(&file)?;
         fs::rename(&new, self.directory.join(STATE))?;
-        // Mutation: `sync_directory(&self.directory)` → `Ok(())` fails `gone_on_alone`.
+        // Mutation: `sync_directory(&self.directory)` → `Ok(())` fails `any_step_of_a_join`.
         sync_directory(&self.directory)
     }
 }

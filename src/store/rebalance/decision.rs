@@ -115,7 +115,7 @@ impl Facts<'_> {
 
     fn standing_without_list(&self) -> Standing {
         let (holders, missing, absent) = (self.holders(), self.awaited_holders(), self.absent());
-        // Mutation: `it.have_every_key() && it.have_majority()` → `true` fails `serve_alone`.
+        // Mutation: `it.have_every_key() && it.have_majority()` → `true` fails `most_members_do_not`.
         let is_complete = |it: &Holders<'_>| it.have_every_key() && it.have_majority();
         let is_complete = holders.as_ref().is_some_and(is_complete) || self.is_complete_by_vote();
         if !missing.is_empty() && (self.needs_all_directories() || !is_complete) {
@@ -140,7 +140,6 @@ impl Facts<'_> {
             return wait(Reason::FirstJoin, []);
         }
         let faulty = &self.participants.liveness.out_of_service;
-        // Mutation: `!faulty.is_empty()` → `false` fails `until_an_operator_decides`.
         if !faulty.is_empty() && !self.is_store_held() {
             return wait(Reason::OutOfService, faulty);
         }

@@ -306,7 +306,6 @@ impl Routing {
     /// replicas one after another. That node hands out nothing until it is vetted, for which every member must have
     /// heard of it and restarted its phases. No member is settled then.
     pub(crate) fn reads_at_any_replica(&self) -> bool {
-        // Mutation: `self.is_serving()` → `true` fails `later_replica_that_was_paused`.
         // Mutation: `self.is_settled()` → `true` fails `has_yet_to_copy`.
         self.is_settled() && self.is_serving()
     }

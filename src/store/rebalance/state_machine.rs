@@ -189,7 +189,6 @@ impl Rebalance {
                 self.attempt.sources.is_empty()
                     && self.read_placement.is_some()
                     && !(self.is_agreed() && self.wait.is_some())
-                    // Mutation: `self.facts().is_outdated()` → `false` fails `until_an_operator_decides`.
                     && !self.facts().is_outdated()
                     && self.is_vetted
             }

@@ -206,7 +206,6 @@ impl Rebalance {
         // If the other members may have continued without this node, its keys may be stale.
         if self.reconfirmed_by.is_some()
             || self.participants.have_given_up
-            // Mutation: `self.facts().is_outdated()` → `false` fails `until_an_operator_decides`.
             || self.facts().is_outdated()
         {
             return None;

@@ -110,7 +110,7 @@ impl Contents {
         let witnesses = evidence.witnesses.iter();
         let mut unseen = witnesses.flat_map(|witness| own.writes_unseen_by(witness));
         (own.has_imported_keys && self.may_have_served_alone)
-            // Mutation: `!evidence.listed.contains(&term.placement)` → `false` fails `written_on_its_side`.
+            // Mutation: `!evidence.listed.contains(&term.placement)` → `false` fails `it_took_alone`.
             || unseen.any(|(term, _)| !evidence.listed.contains(&term.placement))
     }
 

@@ -120,7 +120,7 @@ impl Handoff<'_> {
                 .wait
                 .as_ref()
                 .is_some_and(|it| it.reason.precedes_start())
-                // Mutation: `routing.read_placement().is_none()` → `false` fails `waits_for_more_disks`.
+                // Mutation: `routing.read_placement().is_none()` → `false` fails `all_its_nodes_have_met`.
                 && routing.read_placement().is_none()
             {
                 return info!("skipping the handoff, because the store has not started yet");
@@ -280,7 +280,7 @@ impl Handoff<'_> {
             expected.extend(placement.members().map(|node| node.location.clone()));
         }
         let mut down = self.view.node.members();
-        // Mutation: `member.status == Status::Down` → `false` fails `do_not_exit_with_success`.
+        // Mutation: `member.status == Status::Down` → `false` fails `the_last_node_fails`.
         down.retain(|member| member.status == Status::Down && !member.is_legacy());
         down.retain(|member| expected.contains(&member.location));
         if let Some(first) = down.first() {

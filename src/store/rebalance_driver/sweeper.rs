@@ -214,7 +214,7 @@ impl Sweeper {
         for stripe in 0..STRIPES {
             let keep = |key: Key<'_>, tombstone: Option<Deletion>| {
                 // Nobody here has seen the value that a tombstone in a gap deletes, so vetting could not remove it.
-                // Mutation: `!routing.is_in_gap(key, None)` → `true` fails `has_never_had`.
+                // Mutation: `!routing.is_in_gap(key, None)` → `true` fails `deleted_in_a_gap`.
                 let is_spent = tombstone.is_some_and(&is_obsolete) && !routing.is_in_gap(key, None);
                 // Mutation: `routing.is_current_replica(key)` → `routing.current().is_primary(routing.me(), key)`
                 // fails `outlives_it`.

@@ -411,7 +411,6 @@ impl KeyWrites {
                 }
             }
             State::RollingBack { .. } => (),
-            // Mutation: `is_overtaken` → `false` fails `node_that_replays_it`.
             State::Replaying { is_superseded, .. } => *is_superseded |= is_overtaken,
         }
     }

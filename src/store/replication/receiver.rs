@@ -120,7 +120,6 @@ impl ReplicaReceiver {
         let is_fenced = || self.view.routing().is_gone(primary);
         // `pending.of` creates a list of pending writes for the sender if there is none. Checking the sender
         // first avoids creating lists for processes that were never members.
-        // Mutation: `self.view.routing().awaits_verdict` → `false` fails `neither_writes_nor_votes`.
         if is_fenced() || self.view.routing().awaits_verdict {
             return fenced_reply(self.view.routing().current().id());
         }

@@ -33,7 +33,6 @@ fn with_lone_writes() -> Cluster {
     count(3, 1);
     client(3).put(b"alone", b"").unwrap();
     cluster.cut_power(3);
-    (1..=3).for_each(|host| mark_as_continued(&cluster, host));
     cluster
 }
 
@@ -41,6 +40,7 @@ fn with_lone_writes() -> Cluster {
 fn a_majority_waits_for_a_directory_that_served_alone() {
     simulate(2, || {
         let mut cluster = with_lone_writes();
+        (1..=3).for_each(|host| mark_as_continued(&cluster, host));
         (1..=2).for_each(|host| cluster.start(host));
         for _ in 0..4 {
             assert_stops(1);
@@ -62,6 +62,7 @@ fn a_majority_waits_for_a_directory_that_served_alone() {
 fn a_directory_that_was_declared_gone_brings_the_writes_that_it_took_alone() {
     simulate(4, || {
         let mut cluster = with_lone_writes();
+        (1..=3).for_each(|host| mark_as_continued(&cluster, host));
         (1..=2).for_each(|host| cluster.start(host));
         assert_stops(1);
         cluster.declare_gone(3);
@@ -72,6 +73,22 @@ fn a_directory_that_was_declared_gone_brings_the_writes_that_it_took_alone() {
         for key in [b"alone", b"later"] {
             assert!(client(any(&[1, 2, 3])).get(key).unwrap().is_some());
         }
+    });
+}
+
+#[test]
+fn a_directory_brings_the_writes_that_it_took_alone_to_the_members_that_it_had_given_up() {
+    simulate(2, || {
+        let mut cluster = with_lone_writes();
+        (1..=3).for_each(|host| cluster.forget_votes(host));
+        (1..=2).for_each(|host| cluster.start(host));
+        cluster.settle();
+        // A directory that returned sooner would still take part in the restore.
+        cluster.skip(ms(3_600_000));
+        sleep(ms(3_000));
+        cluster.start(3);
+        cluster.settle();
+        assert!(client(1).get(b"alone").unwrap().is_some());
     });
 }
 

@@ -7,6 +7,7 @@ use thrifty_p2p::error::Error;
 use thrifty_p2p::locator::TLocatorSyncClient;
 
 use super::sides::{DETECTION, HOUR};
+use crate::churn::{CACHE, forget_deletions};
 use crate::cluster::{call, client, location};
 use crate::judge::Judge;
 use crate::kernel::{Host, Link, eventually, ms, sleep, up_to};
@@ -232,6 +233,20 @@ fn an_awaited_directory_brings_its_keys_back_after_hours_but_no_deleted_key() {
         scene.settle();
         assert_eq!(scene.read(stays), before);
         assert_eq!(client(stays).get(&deleted).unwrap(), None);
+    });
+}
+
+#[test]
+fn a_key_that_is_deleted_in_a_gap_stays_deleted_when_its_replica_returns() {
+    simulate(1, || {
+        let (mut scene, [owner, stays]) = Scene::of(&format!("--data --replicas 1 {CACHE}"));
+        scene.leave_gap(&[owner]);
+        client(stays).delete(scene.key.as_bytes()).unwrap();
+        forget_deletions(&scene, &[&[stays]], HOUR);
+        sleep(ms(20_000));
+        scene.start(owner);
+        scene.settle();
+        assert_eq!(client(stays).get(scene.key.as_bytes()).unwrap(), None);
     });
 }
 

@@ -93,6 +93,23 @@ fn a_write_in_progress_reaches_a_joining_node() {
 }
 
 #[test]
+fn the_keys_of_a_leaving_node_that_dies_before_any_vote_come_from_the_next_owner() {
+    simulate(2, || {
+        let (mut scene, [leaves, next, new]) = Scene::of("--data --replicas 2");
+        scene.suspend_consensus();
+        scene.spoil(&[new], &[leaves], NO_PULLS);
+        scene.interrupt(leaves);
+        sleep(ms(1_500));
+        scene.kill(leaves);
+        sleep(ms(20_000));
+        scene.heal();
+        scene.settle();
+        scene.give_up(next);
+        scene.finish();
+    });
+}
+
+#[test]
 fn the_keys_of_a_leaving_node_that_dies_come_from_the_next_owner() {
     simulate(8, || {
         let (scene, [leaves, next, new]) = Scene::of("--replicas 2");
@@ -191,6 +208,19 @@ fn a_node_that_joins_while_one_host_is_dead_knows_that_a_key_is_missing() {
         scene.start(4);
         scene.settle();
         (0..8).for_each(|key| assert_eq!(client(4).get(&[key]).unwrap(), None));
+    });
+}
+
+#[test]
+fn a_node_that_joins_a_single_one_and_sees_it_die_before_any_vote_calls_no_key_missing() {
+    simulate(2, || {
+        let (mut scene, hosts @ [joins, old]) = Scene::before_join("--data");
+        scene.spoil(&hosts, &hosts, DelaysCalls("report", ms(60_000)));
+        scene.start(joins);
+        sleep(ms(500));
+        scene.kill_with_proof(&[old]);
+        sleep(ms(3_000));
+        assert_eq!(scene.read(joins), None);
     });
 }
 

@@ -16,7 +16,8 @@ fn a_last_page_from_before_the_death_of_another_source_does_not_count() {
     simulate(1, || {
         let (scene, [leaves, stays, pulls]) = Scene::of("--replicas 2");
         scene.spoil(&[pulls], &[leaves], NO_PULLS);
-        scene.spoil(&[pulls], &[stays], DelaysCalls("pull_writes", ms(900)));
+        // The reply arrives after the vote has removed the dead node.
+        scene.spoil(&[pulls], &[stays], DelaysCalls("pull_writes", ms(2_900)));
         scene.interrupt(leaves);
         while next_call("pull_writes") != (pulls, stays) {}
         scene.kill(leaves);

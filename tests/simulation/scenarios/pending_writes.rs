@@ -127,7 +127,8 @@ fn a_rollback_is_remembered_by_a_replica_that_has_a_later_write() {
         while next_call("replicate").0 != last {}
         assert!(scene.put(next));
         sleep(ms(2_000));
-        scene.kill(last);
+        scene.declare_gone(dies);
+        scene.give_up(last);
         assert!(!are_acknowledged(next, &writes));
     });
 }
