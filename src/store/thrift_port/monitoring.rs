@@ -139,7 +139,7 @@ pub(super) fn node_stats(store: &Store, count_primary: bool) -> wire::NodeStats 
     // Without this wait, the node could report that it is settled before it has processed a ring change.
     store.view.wait_for_members(MEMBERS_TIMEOUT);
     let routing = store.view.routing().clone();
-    let phase = if is_decision_due(&store.view, &routing) {
+    let phase = if routing.phase() == Phase::Settled && is_decision_due(&store.view, &routing) {
         Phase::Installed
     } else {
         routing.phase()
