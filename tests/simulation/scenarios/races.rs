@@ -158,11 +158,12 @@ fn a_key_is_read_when_a_joiner_dies_while_only_some_members_have_switched() {
         let (mut scene, [joins, early, late]) = Scene::before_join("--data");
         scene.spoil(&[joins], &[early], DelaysCalls("pull_writes", ms(500)));
         scene.start(joins);
-        sleep(ms(300));
+        let reaches =
+            |host, phase| eventually(ms(5_000), || stats(host).unwrap().phase == Some(phase));
+        assert!(reaches(late, Phase::SYNCED));
         // It does not save the new placement.
         let mover = Trap::set(late, "mover", "::Rebalance");
-        assert!(eventually(ms(5_000), || stats(early).unwrap().phase
-            == Some(Phase::SWITCHED)));
+        assert!(reaches(early, Phase::SWITCHED));
         scene.spoil(&[early], &[late], NO_PULLS);
         scene.kill(joins);
         sleep(ms(3_000));

@@ -141,9 +141,15 @@ fn a_node_that_has_missed_writes_serves_them_to_nobody_until_an_operator_decides
         if !keeps_its_keys {
             cluster.kill(OUT);
             cluster.start(OUT);
+            assert_nobody_serves(&cluster);
         }
         cluster.declare_gone(1);
         cluster.declare_gone(2);
+        // If the vote overtakes that declaration, the node only then starts to wait for the member, and says so.
+        let advice = format!("start {} from their data directories", location(2));
+        if eventually(ms(1_000), || has_logged(OUT, &advice)) {
+            cluster.declare_gone(2);
+        }
         cluster.settle();
         let expected = keeps_its_keys.then(|| "old".to_owned());
         assert_eq!(values_at(1), [(); 3].map(|()| expected.clone()));
