@@ -142,6 +142,8 @@ fn a_node_that_has_missed_writes_serves_them_to_nobody_until_an_operator_decides
             cluster.kill(OUT);
             cluster.start(OUT);
             assert_nobody_serves(&cluster);
+            // The others now wait for its former process too.
+            cluster.declare_gone(OUT);
         }
         cluster.declare_gone(1);
         cluster.declare_gone(2);
