@@ -125,7 +125,13 @@ class FailureTest(Case):
             self.assertFalse(store.status().is_safe)
 
     def test_the_status_counts_spare_votes_as_well_as_spare_copies(self) -> None:
-        status = Store(self.three()[0]).status()
+        # Without a data directory, the last node on this host would need no majority.
+        first = self.node("--bootstrap", "--data", str(self.directory / "data"))
+        for _ in range(2):
+            self.node("-h", first)
+        store = Store(first)
+        eventually("the store is safe", lambda: store.status().is_safe)
+        status = store.status()
         self.assertEqual((status.safe_deaths, status.failures_tolerated), (2, 1))
 
     def test_a_silent_peer_is_given_up(self) -> None:
