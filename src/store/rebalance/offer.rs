@@ -51,6 +51,10 @@ impl Facts<'_> {
     /// Returns the gaps for which a directory that gives way may have keys, unless it has offered them all.
     pub(super) fn gaps_to_fill(&self) -> Option<Vec<Gap>> {
         let (disk, replicas) = (self.disk_to_judge()?, self.replicas?);
+        // A reload counts as a restore, after which the retries of earlier writes get no answer.
+        if disk.contents.is_new() {
+            return None;
+        }
         let mut gaps = self.known_gaps();
         gaps.retain(|gap| {
             let may_have_copies =

@@ -95,6 +95,11 @@ impl Contents {
         Standing::Refuse(Doubt::OtherStore)
     }
 
+    /// Returns true if no node has used the directory before.
+    pub fn is_new(&self) -> bool {
+        !self.has_values && self.processes.is_empty() && *self.lineage == Lineage::default()
+    }
+
     /// Returns true if the two lineages show which writes the witness has seen.
     fn is_comparable_with(&self, witness: &Lineage) -> bool {
         match self.lineage.base {

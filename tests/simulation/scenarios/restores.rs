@@ -3,7 +3,7 @@
 use std::fs;
 use std::time::Duration;
 
-use thrifty_p2p::diststore::{TStoreSyncClient, Write};
+use thrifty_p2p::diststore::TStoreSyncClient;
 
 use super::sides::HOUR;
 use super::updates::process;
@@ -284,11 +284,8 @@ fn the_last_of_several_writes_in_one_batch_is_on_the_disk_of_an_owner() {
         let (mut scene, [primary, owner]) = Scene::of("--data");
         // Only the writes of one call are replicated together, and so reach the owner's disk together.
         let (start, values) = (now(), [(); 3].map(|()| scene.judge.new_value()));
-        // A write with an id but no start time counts as a retry, which a young primary may leave pending.
-        let writes = values.map(|value| Write {
-            id: None,
-            ..write(0, &scene.key, Some(&bytes_of(value)), None)
-        });
+        let writes =
+            values.map(|value| write(value as i64, &scene.key, Some(&bytes_of(value)), None));
         let generation = process(primary, primary).generation.unwrap();
         let reply = call(primary, |node| {
             node.write_as_primary(writes.into(), generation)
