@@ -21,7 +21,10 @@ def certificates() -> tempfile.TemporaryDirectory[str]:
     for name in ("ca", "node", "shop"):
         command = f"openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN={name}"
         command += f" -keyout {name}.key -out {name}.pem"
-        if name != "ca":
+        if name == "ca":
+            # Python 3.13 and later insist on this extension.
+            command += " -addext keyUsage=critical,keyCertSign"
+        else:
             command += " -CA ca.pem -CAkey ca.key -addext basicConstraints=CA:FALSE"
             command += " -addext subjectAltName=IP:127.0.0.1"
         subprocess.run(command.split(), cwd=directory.name, check=True, capture_output=True)
