@@ -105,7 +105,8 @@ fn a_joiner_believes_the_peers_that_know_of_a_rollback() {
         );
         scene.resume(hangs);
         sleep(ms(1_000));
-        assert!(scene.put(primary));
+        // The replica looks at its disk twice a second, and the primary asks it as often.
+        assert!(eventually(ms(300), || scene.put(primary)));
         scene.start(joins);
         sleep(ms(1_000));
         assert!(!are_acknowledged(joins, &writes));
