@@ -28,7 +28,7 @@ class Status:
     is_safe: bool  # the store is settled and fully replicated, with no unreachable member and no full node
     is_settled: bool  # all nodes respond and have finished rebalancing
     safe_deaths: int  # how many nodes can fail at the same time without losing a key
-    failures_tolerated: int  # how many of those failures also leave the majority that the store needs to serve
+    failures_tolerated: int  # how many nodes can fail at the same time while the store goes on serving
     copies: int  # how many replicas each key has once the store is settled
     replicas: int  # the configured number of replicas for each key
     keys: int  # the number of keys, which is an estimate in a large store
@@ -49,7 +49,7 @@ class Status:
 
 
 def _spare_votes(stats: NodeStats) -> int | None:
-    """Return how many more voters can fail before this node lacks a majority, or None if it needs no majority."""
+    """Returns how many more voters can fail before the node lacks a majority, or None if it needs none."""
     if not stats.voters or stats.voters == 1 or stats.survives_alone:
         return None
     return max(stats.voters - len(stats.unreached_voters or []) - (stats.voters // 2 + 1), 0)
