@@ -125,6 +125,33 @@ fn after_the_loss_of_a_majority_only_an_operator_can_make_the_cluster_continue()
 }
 
 #[test]
+fn once_all_members_are_declared_gone_the_new_nodes_decide_only_together() {
+    for seed in 0..20 {
+        let mut cluster = Cluster::serving(seed, 3, false);
+        (0..3).for_each(|at| cluster.cut_off(&[at]));
+        cluster.run(RECOVERY);
+        (1..3).for_each(|at| cluster.restart(at));
+        // The new nodes learn the configuration from the last member, but have yet to meet each other.
+        cluster.cuts = [(1, 2), (2, 1)].into();
+        cluster.run(RECOVERY);
+        cluster.restart(0);
+        cluster.run(RECOVERY);
+        for (at, gone) in [1, 2]
+            .into_iter()
+            .flat_map(|at| [0, 1, 2].map(|gone| (at, gone)))
+        {
+            assert!(cluster.declare_gone(at, gone));
+        }
+        cluster.run(RECOVERY);
+        cluster.cuts.clear();
+        assert!(
+            cluster.run_until(RECOVERY, Cluster::all_serve),
+            "seed {seed}"
+        );
+    }
+}
+
+#[test]
 fn consensus_does_not_begin_with_a_placement_that_members_have_left_behind() {
     let mut cluster = Cluster::new(1, 3, false);
     // The first member starts the consensus as soon as it has heard from the others.

@@ -8,7 +8,8 @@
 //! A process therefore distrusts its saved configuration until it has *confirmed* that configuration, by making
 //! contact with a quorum of the voters. Until then:
 //!
-//! 1. The process does not send the configuration to a node that has none, or that is in a competing era.
+//! 1. The process does not send the configuration to a node that has none, or that is in a competing era, unless an
+//!    operator has declared all its members gone.
 //! 2. If the store turns out to run without the configuration, the process drops its promises and takes a new voter id.
 
 use super::Core;
@@ -19,7 +20,8 @@ impl Core {
     /// Returns true if this node must send its configuration to a node whose configuration has the id `theirs`.
     pub(super) fn must_send_configuration(&self, theirs: ConfigurationId) -> bool {
         let may_have_started_over = theirs.era == 0 || self.is_competing_era(theirs);
-        theirs < self.configuration.id && (self.is_confirmed || !may_have_started_over)
+        let is_in_force = self.is_confirmed || self.are_all_members_declared();
+        theirs < self.configuration.id && (is_in_force || !may_have_started_over)
     }
 
     /// Returns true if the cluster seems to have abandoned this node's saved configuration. That is the case if

@@ -2,6 +2,7 @@
 
 use super::Core;
 use super::relay::Rest;
+use crate::base::location::Location;
 use crate::store::consensus::configuration::{Configuration, ExitStatus, Voter, VotingMember};
 use crate::store::consensus::leases::Leases;
 use crate::store::consensus::paxos::PaxosState;
@@ -127,20 +128,8 @@ impl Core {
             return plan.first();
         }
         if current.member(me).is_none() {
-            // Only members propose. But if an operator has declared all of them gone, nobody is left to do so,
-            // and the remaining node with the smallest voter id decides alone.
-            let is_declared = |member: &VotingMember| {
-                self.exit_statuses.get(&member.node) >= Some(&ExitStatus::Declared)
-            };
-            let are_all_gone = current.members.iter().all(is_declared);
-            // A node that lacks this configuration counts too, because it would also decide as soon as it got it.
-            let goes_first = |report: &Report| {
-                let voter = report.sender.voter;
-                voter < me
-                    && report.is_in_service()
-                    && self.peers.has_contact(now, voter, CONTACT_MS)
-            };
-            if are_all_gone && !self.peers.fresh(now).any(goes_first) {
+            // Only members propose. But if an operator has declared all of them gone, nobody is left to do so.
+            if self.are_all_members_declared() && self.goes_first(now, &plan) {
                 return plan.next();
             }
             return None;
@@ -160,6 +149,22 @@ impl Core {
             self.waiting = None;
         }
         self.propose_and_count_votes(now, wanted)
+    }
+
+    /// Returns true if an operator has declared every member gone.
+    pub(super) fn are_all_members_declared(&self) -> bool {
+        let is_declared =
+            |it: &VotingMember| self.exit_statuses.get(&it.node) >= Some(&ExitStatus::Declared);
+        !self.configuration.is_dormant() && self.configuration.members.iter().all(is_declared)
+    }
+
+    /// Returns true if it falls to this node to decide alone, because it has the smallest voter id. It must first be in
+    /// contact with the whole ring, so that every other node knows of it and leaves the decision to it.
+    fn goes_first(&self, now: u64, plan: &Plan<'_>) -> bool {
+        let has_met = |at: &Location| plan.reports.iter().any(|it| it.sender.node.location == *at);
+        // A node that lacks this configuration counts too, because it would also decide as soon as it got it.
+        let is_before = |it: &Report| it.sender.voter < self.me.voter && it.is_in_service();
+        plan.ring.iter().all(has_met) && !self.peers.fresh(now).any(is_before)
     }
 
     /// Collects the information from which the next configuration is planned.
