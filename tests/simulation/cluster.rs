@@ -370,8 +370,8 @@ impl Cluster {
         sleep(ms(5_000));
     }
 
-    /// Kills nodes while there is no consensus. The others then settle with a gap, which awaits these nodes. Under
-    /// consensus they would not settle before the nodes had returned.
+    /// Kills up to half of the nodes while there is no consensus. The others then settle with a gap, which awaits these
+    /// nodes. Under consensus they would not settle before the nodes had returned.
     pub fn leave_gap(&mut self, hosts: &[Host]) {
         self.suspend_consensus();
         self.kill_with_proof(hosts);

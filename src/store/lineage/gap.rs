@@ -42,7 +42,7 @@ impl Gap {
 
     /// Returns true if enough members are lost to make up all replicas of a key.
     pub(crate) fn may_have_keys(&self, replicas: usize) -> bool {
-        // Mutation: `replicas.min(self.placement.members().len())` → `replicas` fails `joins_a_single_one`.
+        // Mutation: `replicas.min(self.placement.members().len())` → `replicas` fails `fewer_members_than`.
         !self.lost.is_empty() && self.lost.len() >= replicas.min(self.placement.members().len())
     }
 

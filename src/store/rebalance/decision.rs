@@ -9,7 +9,7 @@
 //! | has founded a second store | | wait for an operator |
 //! | has stored keys in reserve | the members have described their store | as in [`verdict`](super::verdict) |
 //! | is empty or outdated, like all its peers | one of them knows who has the writes | wait for those members |
-//! | has no majority | | wait for the unreachable members |
+//! | has no majority | | wait for the members that are unreachable or may restart |
 //! | is not voted in yet | | serve, once it is |
 //! | has a placement list | only absent members may hold some keys | wait for them, and serve the other keys |
 //! | | the store has a cluster size, but no voters yet | wait for enough nodes and the first vote |
@@ -19,6 +19,7 @@
 //! | | only absent members may hold some keys | wait for them |
 //! | | all directories are from unfinished joins | wait for a member |
 //! | | the only node with keys is out of service | wait for it |
+//! | | all nodes are empty, and have seen a member go down | wait for it |
 //! | | too few nodes are present for the cluster size | wait for more |
 //! | | | start the store |
 //!
@@ -70,7 +71,7 @@ impl Facts<'_> {
             return verdict;
         }
         let is_member = self.authority.vote.as_ref().is_none_or(|it| it.is_member);
-        let ahead = Vec::from_iter(self.lineages().flat_map(|(_, it)| &it.absentees.ahead));
+        let ahead = Vec::from_iter(self.lineages().flat_map(|(_, it)| self.ahead_of(it)));
         if is_member && !ahead.is_empty() && !self.is_store_held() && self.have_all_answered() {
             let reason = if self.own.synced_as.is_empty() {
                 Reason::Directories
@@ -79,8 +80,10 @@ impl Facts<'_> {
             };
             return wait(reason, ahead.iter().map(|it| &it.location));
         }
-        if !self.authority.awaited.is_empty() {
-            return wait(Reason::Majority, &self.authority.awaited);
+        let lost = self.lost_majority().into_iter().map(|it| &it.location);
+        let unreachable = Vec::from_iter(self.authority.awaited.iter().chain(lost));
+        if !unreachable.is_empty() {
+            return wait(Reason::Majority, unreachable);
         }
         match &self.read_placement {
             _ if !is_member => Standing::Serve,
@@ -143,12 +146,43 @@ impl Facts<'_> {
         if !faulty.is_empty() && !self.is_store_held() {
             return wait(Reason::OutOfService, faulty);
         }
+        let unseen = self.unseen_members();
+        // Mutation: `!unseen.is_empty()` → `false` fails `joins_a_single_one`.
+        if !unseen.is_empty() {
+            return wait(Reason::Directories, unseen.iter().map(|it| &it.location));
+        }
         // A directory may have served alone before the cluster had this size, and may be a backup from that time.
         let (present, size) = (current.members().len(), self.size());
         if present < size && 2 * directories <= size && !self.is_size_overridden() {
             return wait(Reason::Nodes { present, size }, []);
         }
         Standing::Start
+    }
+
+    /// Returns the members that have gone down before the first vote, if they are a majority. They could restore the
+    /// store without this node, so a proof of their exits is not enough.
+    fn lost_majority(&self) -> Vec<&ProcessId> {
+        let Some(read) = self.read_placement.as_ref().filter(|_| !self.is_agreed()) else {
+            return Vec::new();
+        };
+        let lost = Vec::from_iter(read.members().filter(|it| self.is_awaited(it)));
+        // Mutation: `2 * lost.len() > read.members().len()` → `false` fails `sees_a_majority_die`.
+        if 2 * lost.len() > read.members().len() {
+            return lost;
+        }
+        Vec::new()
+    }
+
+    /// Returns the members that the nodes at hand were joining, if those have gone down before they sent any keys.
+    fn unseen_members(&self) -> Vec<&ProcessId> {
+        // The founders of a store with a cluster size may have met for long, and have seen other empty nodes leave.
+        let is_founding =
+            self.required_size() > 0 && self.lineages().all(|(_, it)| it.foundings.is_empty());
+        if self.is_agreed() || self.is_store_held() || is_founding {
+            return Vec::new();
+        }
+        let known = self.placements.iter().flat_map(|it| it.members());
+        known.filter(|it| self.is_awaited(it)).collect()
     }
 
     /// Returns the cluster size or the number of founders, or 0.
@@ -208,7 +242,7 @@ impl Facts<'_> {
                 .flat_map(|(_, it)| it.absentees.silent.keys());
             missing.extend(silent.filter(|member| self.former_processes().all(|it| it != *member)));
         }
-        missing.retain(|member| self.declared_gone().all(|it| it != *member));
+        missing.retain(|member| !self.is_declared_gone(member));
         missing
             .iter()
             .map(|member| member.location.clone())
@@ -230,7 +264,8 @@ impl Facts<'_> {
         let Absentees { silent, ahead, .. } = &lineage.absentees;
         let in_gaps = lineage.gaps.iter().flat_map(|gap| &gap.awaited);
         let missing = self.holders().into_iter().flat_map(|it| it.missing);
-        silent.keys().chain(ahead).chain(in_gaps).chain(missing)
+        let recorded = silent.keys().chain(ahead).chain(in_gaps);
+        recorded.chain(missing).chain(self.unseen_members())
     }
 }
 

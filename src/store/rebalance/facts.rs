@@ -65,6 +65,20 @@ impl Facts<'_> {
         self.lineages().flat_map(|(_, it)| &it.absentees.gone)
     }
 
+    /// Returns true if any node at hand has the declaration. A vote can overtake it on its way to the others.
+    pub(super) fn is_declared_gone(&self, process: &ProcessId) -> bool {
+        self.declared_gone().any(|it| it == process)
+    }
+
+    /// Returns the members that have writes which the node of `lineage` lacks, and that may still bring them.
+    pub(super) fn ahead_of<'a>(
+        &'a self,
+        lineage: &'a Lineage,
+    ) -> impl Iterator<Item = &'a ProcessId> {
+        let ahead = lineage.absentees.ahead.iter();
+        ahead.filter(|it| !self.is_declared_gone(it))
+    }
+
     /// Returns true if a node at hand was started with `--force-bootstrap`.
     pub(super) fn is_any_forced(&self) -> bool {
         self.statuses().any(|node| node.is_forced)
@@ -77,7 +91,7 @@ impl Facts<'_> {
 
     /// Returns true if this node lacks writes that no peer has. It then neither sends keys nor becomes synced.
     pub(super) fn is_outdated(&self) -> bool {
-        !self.record.lineage.absentees.ahead.is_empty() && !self.is_store_held()
+        self.ahead_of(&self.record.lineage).next().is_some() && !self.is_store_held()
     }
 
     /// Returns true if `node` is this process, or has been with it ever since its base.

@@ -7,10 +7,9 @@
 //! adopts, and which include the losses of the read placement. Each switch makes the two equal.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use super::facts::{Described, Facts};
-use crate::protocol::placement::{Placement, ProcessId};
+use crate::protocol::placement::ProcessId;
 use crate::store::lineage::{Gap, Lineage};
 
 impl Facts<'_> {
@@ -48,29 +47,11 @@ impl Facts<'_> {
             .lineages()
             .filter(|(_, lineage)| lineage.processes.iter().any(is_in_newest));
         let mut gaps = self.gaps_with(restoring.chain(self.witnesses()));
-        // Mutation: `gaps.extend(self.unseen_store())` → `()` fails `joins_a_single_one`.
-        gaps.extend(self.unseen_store());
         // A forced restore awaits nobody. The option lasts as long as the process, but is meant only for its start.
         if newest.is_some() && self.is_any_forced() && self.witnesses().next().is_none() {
             gaps.iter_mut().for_each(|gap| gap.awaited.clear());
         }
         gaps
-    }
-
-    /// Returns a gap with all keys if the nodes at hand have never had any, because the members which they were joining
-    /// have gone down.
-    fn unseen_store(&self) -> Option<Gap> {
-        // The founders of a store with a cluster size may have met for long, and have seen other empty nodes leave.
-        let is_founding =
-            self.required_size() > 0 && self.lineages().all(|(_, it)| it.foundings.is_empty());
-        if self.is_store_held() || is_founding {
-            return None;
-        }
-        let known = self.placements.iter().flat_map(|known| known.members());
-        let others = known.filter(|node| self.current().member_at(&node.location).is_none());
-        let placement = Arc::new(Placement::new(others.cloned()));
-        let lost = placement.members().cloned().collect();
-        Some(Gap::new(placement, lost, self.now))
     }
 
     /// Returns the gaps of the placement list and of the `nodes`.
@@ -126,12 +107,17 @@ impl Facts<'_> {
         gaps
     }
 
+    /// Returns true if `node` has gone down, and may come back with its keys.
+    pub(super) fn is_awaited(&self, node: &ProcessId) -> bool {
+        self.is_gone(node) && self.may_return(node) && !self.is_succeeded(node)
+    }
+
     /// Returns true if a lost member may come back with its keys. Once it has exited, that takes a data directory,
     /// which it is assumed to have if this node has one.
     fn may_return(&self, node: &ProcessId) -> bool {
         let is_expected = self.participants.liveness.expected.contains(&node.location);
         // Mutation: `self.disk.is_some()` → `false` fails `last_crashed_replica`.
-        self.declared_gone().all(|gone| gone != node) && (self.disk.is_some() || is_expected)
+        !self.is_declared_gone(node) && (self.disk.is_some() || is_expected)
     }
 
     /// Returns true if the node of a lost process is back, or if a new node has replaced it. A directory that has

@@ -203,11 +203,11 @@ impl Routing {
         self.authority.vote.is_some()
     }
 
-    /// Returns true if this node must stop, because a member is out of reach before the consensus has started. Nobody
+    /// Returns true if this node must stop, because members are missing before the consensus has started. Nobody
     /// can be voted out yet, so no side of a partition may go on without the other.
     pub(crate) fn lacks_founder(&self) -> bool {
         // Mutation: `!self.is_agreed()` → `false` fails `no_side_serves_in_a_partition_before`.
-        !self.is_agreed() && !self.authority.awaited.is_empty()
+        !self.is_agreed() && self.waits_for(Reason::Majority)
     }
 
     /// Returns the phase that this node has reached in its current placement.

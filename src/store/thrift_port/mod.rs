@@ -190,6 +190,7 @@ impl LocatorHandler for StoreHandler {
         // The generation also changes if the node has adopted a different time since the store was created.
         let has_new_generation = self.view.routing().me().generation != self.view.node.generation();
         // A joining node that seemed to be alone could start a store beside the one that it joins.
+        // Mutation: `!bootstrapped` → `false` fails `before_it_has_applied_the_members`.
         if !bootstrapped || has_called || has_new_generation {
             self.view.node.wait_until_published(Duration::from_secs(10));
             self.members.update_rebalance();

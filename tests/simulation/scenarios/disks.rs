@@ -50,7 +50,7 @@ fn a_node_that_missed_a_write_does_not_serve_alone_after_a_power_cut() {
 fn a_key_whose_owners_have_all_died_returns_with_their_disks() {
     simulate_seeds(2, |seed| {
         let replicas = [1, 3][seed as usize % 2];
-        let (mut scene, hosts) = Scene::of::<4>(&format!("--data --replicas {replicas}"));
+        let (mut scene, hosts) = Scene::of::<6>(&format!("--data --replicas {replicas}"));
         sleep(ms(3_000));
         scene.leave_gap(&hosts[..replicas]);
         hosts[..replicas]

@@ -77,7 +77,7 @@ fn a_key_is_not_missing_if_one_replica_restarts_empty_while_the_others_are_cut_o
 #[test]
 fn a_key_is_not_missing_until_its_last_crashed_replica_has_returned_or_is_declared_gone() {
     simulate_seeds(2, |seed| {
-        let (mut scene, [empty, gone, last, stays, _]) = Scene::of("--data");
+        let (mut scene, [empty, gone, last, stays, _, _]) = Scene::of("--data");
         let before = scene.read(stays);
         scene.leave_gap(&[empty, gone, last]);
         scene.declare_gone(gone);
@@ -96,6 +96,26 @@ fn a_key_is_not_missing_until_its_last_crashed_replica_has_returned_or_is_declar
             scene.settle();
             assert_eq!(scene.read(stays), before);
         }
+    });
+}
+
+#[test]
+fn a_store_with_fewer_members_than_replicas_leaves_a_gap_too() {
+    simulate(2, || {
+        let (mut scene, hosts @ [joins, gone, last]) = Scene::before_join("--data");
+        scene.suspend_consensus();
+        scene.spoil(&hosts, &[joins], Link::DelaysCalls("report", HOUR));
+        scene.spoil(&[joins], &[gone, last], NO_PULLS);
+        scene.start(joins);
+        sleep(ms(500));
+        scene.kill_with_proof(&[gone, last]);
+        sleep(ms(3_000));
+        scene.declare_gone(gone);
+        scene.settle();
+        assert_hidden(&scene, joins);
+        scene.heal();
+        scene.start(last);
+        scene.finish();
     });
 }
 

@@ -8,7 +8,7 @@ use thrifty_p2p::rpc::dialer::{Dialer, Timeouts};
 use thrifty_p2p::testing::sys::simulated::net::TcpStream;
 
 use super::outages::verdict;
-use crate::cluster::{Cluster, client, location, stats};
+use crate::cluster::{Cluster, call, client, location, stats};
 use crate::defect::Defect;
 use crate::kernel::{
     Firewall, Host, Link, NetworkFault, Trap, address_of, any, eventually, ms, sleep, up_to,
@@ -120,7 +120,7 @@ fn the_last_member_fails_in_time_if_the_recalled_node_cannot_take_its_keys() {
 #[test]
 fn a_node_that_has_missed_writes_serves_them_to_nobody_until_an_operator_decides() {
     long_test!();
-    simulate_seeds(4, |seed| {
+    simulate_seeds(8, |seed| {
         // Otherwise the empty nodes meet each other while the node is still faulty.
         let is_repaired_first = seed % 2 == 0;
         let began_with = if is_repaired_first { 2 } else { 3 };
@@ -141,16 +141,13 @@ fn a_node_that_has_missed_writes_serves_them_to_nobody_until_an_operator_decides
         if !keeps_its_keys {
             cluster.kill(OUT);
             cluster.start(OUT);
-            assert_nobody_serves(&cluster);
-            // The others now wait for its former process too.
-            cluster.declare_gone(OUT);
         }
         cluster.declare_gone(1);
-        cluster.declare_gone(2);
-        // If the vote overtakes that declaration, the node only then starts to wait for the member, and says so.
-        let advice = format!("start {} from their data directories", location(2));
-        if eventually(ms(1_000), || has_logged(OUT, &advice)) {
+        if seed / 4 % 2 == 0 {
             cluster.declare_gone(2);
+        } else {
+            // The vote can overtake the declaration on its way to the other nodes.
+            assert!(call(1, |node| node.declare_gone((&location(2)).into())).unwrap());
         }
         cluster.settle();
         let expected = keeps_its_keys.then(|| "old".to_owned());
