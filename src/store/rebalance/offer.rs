@@ -52,6 +52,7 @@ impl Facts<'_> {
     pub(super) fn gaps_to_fill(&self) -> Option<Vec<Gap>> {
         let (disk, replicas) = (self.disk_to_judge()?, self.replicas?);
         // A reload counts as a restore, after which the retries of earlier writes get no answer.
+        // Mutation: `disk.contents.is_new()` → `false` fails `with_a_new_directory_runs`.
         if disk.contents.is_new() {
             return None;
         }

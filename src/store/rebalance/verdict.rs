@@ -147,3 +147,44 @@ impl Contents {
         !base.members.contains(&base.holder) || base.gap(|it| !is_heir(it), 0).is_none()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::placement::Placement;
+    use crate::store::lineage::Base;
+
+    #[test]
+    fn an_old_directory_keeps_its_keys_if_their_other_replica_was_declared_gone() {
+        let [old, other] =
+            [1, 2].map(|port| ProcessId::new(format!("127.0.0.1:{port}").parse().unwrap(), 1));
+        let mut lineage = Lineage::default();
+        let both = Placement::new([old.clone(), other.clone()]);
+        lineage.rebase(Base::new(1, &both, &old, 2), |_| false);
+        let mut witness = Lineage {
+            processes: vec![other.clone()],
+            ..lineage.clone()
+        };
+        let alone = Placement::new([other.clone()]);
+        for number in 2..300 {
+            let base = Base::new(number, &alone, &other, 2);
+            witness.rebase(base.clone(), |_| false);
+            witness.fold(base.term);
+        }
+        let contents = Contents {
+            lineage: Arc::new(lineage),
+            processes: vec![old],
+            has_values: true,
+            ..Contents::default()
+        };
+        let verdict = |witness: &Lineage| {
+            contents.verdict(&Evidence {
+                witnesses: vec![witness],
+                ..Evidence::default()
+            })
+        };
+        assert_eq!(verdict(&witness), Standing::GiveWay(Proof::Outlived));
+        witness.absentees.declare_gone(&other);
+        assert_eq!(verdict(&witness), Standing::Refuse(Doubt::Forgotten));
+    }
+}

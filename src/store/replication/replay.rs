@@ -79,7 +79,7 @@ pub(super) fn finish_calls_of_gone_peers(view: &View, storage: &Storage) -> Vec<
     routing.active_members().cloned().collect()
 }
 
-/// Returns true for a replay that must not commit, because the members have changed since it began.
+/// Returns true for a replay that must start again: a peer has gone since it began, or it holds up a rebalance.
 pub(super) fn is_outdated_replay(execution: &Execution, routing: &Routing) -> bool {
     let ticket = execution.writes.ticket();
     execution.replay_of.is_some()
@@ -87,8 +87,8 @@ pub(super) fn is_outdated_replay(execution: &Execution, routing: &Routing) -> bo
         && (routing.is_later_than(ticket) || routing.has_lost_peer_since(ticket))
 }
 
-/// Starts the outdated replays again. The rebalance then need not wait for them either, which matters because a replica
-/// may need seconds to copy a large value.
+/// Starts the outdated replays again. The rebalance then need not wait for them, which matters because a replica may
+/// need seconds to copy a large value.
 pub(super) fn restart_outdated_replays(view: &View, executions: &mut [Execution]) {
     for replay in executions {
         if is_outdated_replay(replay, &view.routing()) {

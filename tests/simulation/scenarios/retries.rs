@@ -133,6 +133,37 @@ fn a_write_is_not_run_again_after_a_power_cut() {
     });
 }
 
+/// Retries a write that began `earlier` than the process of its `primary`. Returns the version in the reply.
+fn retry_from_before_start(
+    primary: Host,
+    number: i64,
+    key: &str,
+    earlier: Duration,
+) -> Option<i64> {
+    let generation = process(primary, primary).generation.unwrap();
+    let write = Write {
+        is_retry: Some(true),
+        started: Some(-(earlier.as_millis() as i64)),
+        ..write(number, key, Some(b"retried"), None)
+    };
+    let reply = call(primary, |node| {
+        node.write_as_primary(vec![write], generation)
+    });
+    reply.unwrap().results.unwrap()[0].version
+}
+
+#[test]
+fn a_joiner_with_a_new_directory_runs_earlier_retries_although_the_store_has_a_gap() {
+    simulate(2, || {
+        let (mut scene, [joins, _, lost]) = Scene::before_join("--data --replicas 1");
+        scene.leave_gap(&[lost]);
+        sleep(ms(2_000));
+        scene.start(joins);
+        scene.settle();
+        assert!(retry_from_before_start(joins, 1, &scene.key, ms(1_000)) > Some(0));
+    });
+}
+
 #[test]
 fn a_node_that_restarts_soon_after_a_power_cut_runs_only_the_retries_that_began_after_it() {
     simulate_seeds(4, |seed| {
@@ -151,27 +182,17 @@ fn a_node_that_restarts_soon_after_a_power_cut_runs_only_the_retries_that_began_
             scene.spoil(&[primary], &hosts, NO_PULLS);
         }
         scene.start(primary);
-        match is_copying {
-            true => sleep(ms(1_000)),
-            false => scene.settle(),
+        if is_copying {
+            sleep(ms(1_000));
+        } else {
+            scene.settle();
         }
 
         let key = (0..)
             .map(|nth| format!("retried{nth}"))
             .find(|key| owners::<3>(key)[0] == primary)
             .unwrap();
-        let generation = process(primary, primary).generation.unwrap();
-        let retry = |number, began: Duration| {
-            let write = Write {
-                is_retry: Some(true),
-                started: Some(-((restart - began).as_millis() as i64)),
-                ..write(number, &key, Some(b"retried"), None)
-            };
-            let reply = call(primary, |node| {
-                node.write_as_primary(vec![write], generation)
-            });
-            reply.unwrap().results.unwrap()[0].version
-        };
+        let retry = |number, began| retry_from_before_start(primary, number, &key, restart - began);
         const PENDING: Option<i64> = Some(-2);
         assert_eq!(retry(1, before_the_cut), PENDING);
         assert!(
