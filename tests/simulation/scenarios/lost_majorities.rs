@@ -29,6 +29,8 @@ fn a_node_that_slept_through_the_last_writes_waits_for_an_operator() {
         count(1, 0);
         cluster.stop(3);
         count(1, 1);
+        // A node that has yet to hear of the vote would send the write to the socket of the sleeping node.
+        cluster.settle_among(&[1, 2]);
         client(1).put(b"missed", b"").unwrap();
         cluster.kill(1);
         cluster.kill(2);
