@@ -152,7 +152,10 @@ impl Restart {
         // A sync makes the storage engine check its free space. On a full disk the engine then releases the
         // space that it holds in reserve, which makes room for the promise file.
         promises.on_full_disk(move || _ = storage.disk().sync());
-        self.consensus.use_file(promises, is_forced);
+        // An empty node has nothing to restore, so it must not give up the members that have the keys.
+        let is_empty = !has_values && saved.is_empty();
+        // Mutation: `!is_empty` → `true` fails `that_is_forced_does_not`.
+        self.consensus.use_file(promises, is_forced && !is_empty);
         if is_forced {
             warn!(
                 "this node will not wait for missing members (see --force-bootstrap). Keys that only \

@@ -94,8 +94,9 @@
 //!
 //! A node is *dormant* if it has no configuration, or a configuration without members. That is so for a moment in a
 //! new cluster, and during a restart from directories without votes. Its store then follows gossip, and serves only
-//! while no member is out of reach, and no majority could restart without it. Consensus starts once the store has
-//! finished rebalancing and all of its nodes send reports. Those nodes form the first configuration of a new era.
+//! while no member is out of reach. With a data directory, it also waits for a majority that has exited. Consensus
+//! starts once the store has finished rebalancing and all of its nodes send reports. Those nodes form the first
+//! configuration of a new era.
 //!
 //! # Why not Raft
 //!

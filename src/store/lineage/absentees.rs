@@ -20,6 +20,12 @@ pub(crate) struct Absentees {
 }
 
 impl Absentees {
+    pub fn add_ahead(&mut self, member: ProcessId) {
+        if self.ahead.len() < MAX_LISTED {
+            self.ahead.insert(member);
+        }
+    }
+
     pub fn declare_gone(&mut self, member: &ProcessId) {
         self.silent.remove(member);
         self.ahead.remove(member);

@@ -19,7 +19,6 @@
 //! | | only absent members may hold some keys | wait for them |
 //! | | all directories are from unfinished joins | wait for a member |
 //! | | the only node with keys is out of service | wait for it |
-//! | | all nodes are empty, and have seen a member go down | wait for it |
 //! | | too few nodes are present for the cluster size | wait for more |
 //! | | | start the store |
 //!
@@ -146,11 +145,6 @@ impl Facts<'_> {
         if !faulty.is_empty() && !self.is_store_held() {
             return wait(Reason::OutOfService, faulty);
         }
-        let unseen = self.unseen_members();
-        // Mutation: `!unseen.is_empty()` → `false` fails `joins_a_single_one`.
-        if !unseen.is_empty() {
-            return wait(Reason::Directories, unseen.iter().map(|it| &it.location));
-        }
         // A directory may have served alone before the cluster had this size, and may be a backup from that time.
         let (present, size) = (current.members().len(), self.size());
         if present < size && 2 * directories <= size && !self.is_size_overridden() {
@@ -159,30 +153,22 @@ impl Facts<'_> {
         Standing::Start
     }
 
-    /// Returns the members that have gone down before the first vote, if they are a majority. They could restore the
-    /// store without this node, so a proof of their exits is not enough.
+    /// Returns the members that are down before the first vote, if they are a majority of a listed placement. They
+    /// could restore the store without this node, so a proof of their exits is not enough.
     fn lost_majority(&self) -> Vec<&ProcessId> {
-        let Some(read) = self.read_placement.as_ref().filter(|_| !self.is_agreed()) else {
-            return Vec::new();
-        };
-        let lost = Vec::from_iter(read.members().filter(|it| self.is_awaited(it)));
-        // Mutation: `2 * lost.len() > read.members().len()` → `false` fails `sees_a_majority_die`.
-        if 2 * lost.len() > read.members().len() {
-            return lost;
-        }
-        Vec::new()
-    }
-
-    /// Returns the members that the nodes at hand were joining, if those have gone down before they sent any keys.
-    fn unseen_members(&self) -> Vec<&ProcessId> {
-        // The founders of a store with a cluster size may have met for long, and have seen other empty nodes leave.
-        let is_founding =
-            self.required_size() > 0 && self.lineages().all(|(_, it)| it.foundings.is_empty());
-        if self.is_agreed() || self.is_store_held() || is_founding {
+        if self.is_agreed() || self.read_placement.is_none() {
             return Vec::new();
         }
-        let known = self.placements.iter().flat_map(|it| it.members());
-        known.filter(|it| self.is_awaited(it)).collect()
+        let mut awaited = Vec::new();
+        for placement in self.placements.iter() {
+            let is_down = |it: &&ProcessId| self.is_gone(it) && !self.is_succeeded(it);
+            let down = Vec::from_iter(placement.members().filter(is_down));
+            // Mutation: `2 * down.len() > placement.members().len()` → `false` fails `sees_a_majority_die`.
+            if 2 * down.len() > placement.members().len() {
+                awaited.extend(down.into_iter().filter(|it| self.may_return(it)));
+            }
+        }
+        awaited
     }
 
     /// Returns the cluster size or the number of founders, or 0.
@@ -265,7 +251,7 @@ impl Facts<'_> {
         let in_gaps = lineage.gaps.iter().flat_map(|gap| &gap.awaited);
         let missing = self.holders().into_iter().flat_map(|it| it.missing);
         let recorded = silent.keys().chain(ahead).chain(in_gaps);
-        recorded.chain(missing).chain(self.unseen_members())
+        recorded.chain(missing).chain(self.lost_majority())
     }
 }
 

@@ -137,6 +137,13 @@ impl Rebalance {
         // Other nodes may have imported keys from a process that has joined and left unseen.
         let has_missed_source = members.leaving.iter().any(|node| known.is_down(node));
         let must_install = placement.id() != self.current().id() || has_missed_source;
+        // The empty nodes must not take themselves for a new store if the members that they were joining go down.
+        let mut unseen = Vec::from_iter(known.live.difference(&members.live).cloned());
+        // Mutation: `self.facts().is_joining(member)` → `false` fails `joins_a_single_one`.
+        unseen.retain(|member| self.facts().is_joining(member));
+        for member in unseen {
+            self.record.update(|it| it.absentees.add_ahead(member));
+        }
         if must_install {
             let recurs = self.knows(placement.id());
             self.recurrences = self.recurrences.saturating_add(recurs.into());

@@ -65,7 +65,7 @@ impl Facts<'_> {
         self.lineages().flat_map(|(_, it)| &it.absentees.gone)
     }
 
-    /// Returns true if any node at hand has the declaration. A vote can overtake it on its way to the others.
+    /// Returns true if `process` is declared gone at any node at hand. A vote can overtake a declaration at the others.
     pub(super) fn is_declared_gone(&self, process: &ProcessId) -> bool {
         self.declared_gone().any(|it| it == process)
     }
@@ -92,6 +92,18 @@ impl Facts<'_> {
     /// Returns true if this node lacks writes that no peer has. It then neither sends keys nor becomes synced.
     pub(super) fn is_outdated(&self) -> bool {
         self.ahead_of(&self.record.lineage).next().is_some() && !self.is_store_held()
+    }
+
+    /// Returns true if this node is empty and has yet to get a vote or a list, while `member` may have a directory
+    /// with keys.
+    pub(super) fn is_joining(&self, member: &ProcessId) -> bool {
+        // The founders of a store with a cluster size may have met for long, and have seen other empty nodes leave.
+        let is_founding =
+            self.required_size() > 0 && self.lineages().all(|(_, it)| it.foundings.is_empty());
+        let has_begun = self.is_agreed() || self.read_placement.is_some() || self.own.holds_store;
+        let status = self.participants.status(member);
+        let may_have_keys = *member != self.me && status.is_none_or(|it| it.holds_store);
+        self.disk.is_some() && may_have_keys && !has_begun && !is_founding
     }
 
     /// Returns true if `node` is this process, or has been with it ever since its base.

@@ -107,14 +107,9 @@ impl Facts<'_> {
         gaps
     }
 
-    /// Returns true if `node` has gone down, and may come back with its keys.
-    pub(super) fn is_awaited(&self, node: &ProcessId) -> bool {
-        self.is_gone(node) && self.may_return(node) && !self.is_succeeded(node)
-    }
-
     /// Returns true if a lost member may come back with its keys. Once it has exited, that takes a data directory,
     /// which it is assumed to have if this node has one.
-    fn may_return(&self, node: &ProcessId) -> bool {
+    pub(super) fn may_return(&self, node: &ProcessId) -> bool {
         let is_expected = self.participants.liveness.expected.contains(&node.location);
         // Mutation: `self.disk.is_some()` → `false` fails `last_crashed_replica`.
         !self.is_declared_gone(node) && (self.disk.is_some() || is_expected)
@@ -122,7 +117,7 @@ impl Facts<'_> {
 
     /// Returns true if the node of a lost process is back, or if a new node has replaced it. A directory that has
     /// moved to its address replaces nobody, unless it held keys there before that process started.
-    fn is_succeeded(&self, node: &ProcessId) -> bool {
+    pub(super) fn is_succeeded(&self, node: &ProcessId) -> bool {
         if self.former_processes().any(|former| former == node) {
             return true;
         }

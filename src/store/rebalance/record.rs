@@ -121,16 +121,18 @@ impl Record {
             status.recovered.is_some() && status.holds_store && self.synced_as.is_empty();
         self.update(|lineage| {
             // If that directory stops again, the empty nodes must not take themselves for a new store.
-            let ahead = &mut lineage.absentees.ahead;
-            if is_ahead && lineage.base.is_none() && ahead.len() < MAX_LISTED {
-                ahead.insert(status.sender.clone());
+            if is_ahead && lineage.base.is_none() {
+                lineage.absentees.add_ahead(status.sender.clone());
+            }
+            // A new node belongs to the store that it joins, even if the members die before it has their keys. Only
+            // other new nodes may then be left to tell it.
+            let is_member = report.role == Role::Witness && status.holds_store;
+            // Mutation: `theirs.base.is_none()` → `false` fails `fewer_members_than`.
+            if lineage.foundings.is_empty() && (is_member || theirs.base.is_none()) {
+                lineage.foundings.clone_from(&theirs.foundings);
             }
             if report.role == Role::Witness {
                 lineage.hear(theirs);
-                // A new node belongs to the store that it joins, even if the members die before it has their keys.
-                if lineage.foundings.is_empty() && status.holds_store {
-                    lineage.foundings.clone_from(&theirs.foundings);
-                }
             } else {
                 lineage.hear(&theirs.without_past());
             }

@@ -23,7 +23,7 @@ pub struct Saved {
 impl Saved {
     /// Returns true if the node has never been synced. One that stopped later in its first join has saved no placement
     /// either, but the other members may already read from it.
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.placement.is_none() && self.processes.is_empty()
     }
 

@@ -102,18 +102,19 @@ fn a_key_is_not_missing_until_its_last_crashed_replica_has_returned_or_is_declar
 #[test]
 fn a_store_with_fewer_members_than_replicas_leaves_a_gap_too() {
     simulate(2, || {
-        let (mut scene, hosts @ [joins, gone, last]) = Scene::before_join("--data");
+        let (mut scene, hosts @ [joins, empty, last]) = Scene::before_join("--data");
         scene.suspend_consensus();
         scene.spoil(&hosts, &[joins], Link::DelaysCalls("report", HOUR));
-        scene.spoil(&[joins], &[gone, last], NO_PULLS);
+        scene.spoil(&[joins], &[empty, last], NO_PULLS);
         scene.start(joins);
         sleep(ms(500));
-        scene.kill_with_proof(&[gone, last]);
+        scene.kill_with_proof(&[empty, last]);
         sleep(ms(3_000));
-        scene.declare_gone(gone);
+        scene.replace_disk(empty);
+        scene.heal();
+        scene.start_with(empty, &format!("-h {}", location(joins)));
         scene.settle();
         assert_hidden(&scene, joins);
-        scene.heal();
         scene.start(last);
         scene.finish();
     });

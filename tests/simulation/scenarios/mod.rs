@@ -17,6 +17,7 @@ mod evictions;
 mod exits;
 mod few_threads;
 mod files;
+mod first_votes;
 mod forwarded_ports;
 mod founders;
 mod founding;

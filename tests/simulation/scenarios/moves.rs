@@ -6,7 +6,7 @@ use thrifty_p2p::diststore::Phase;
 use crate::cluster::{Cluster, client, location, stats};
 use crate::judge::Judge;
 use crate::kernel::Link::{DelaysCalls, Drops, Rejects};
-use crate::kernel::{Host, Link, Trap, any, below, eventually, ms, now, sleep, up_to};
+use crate::kernel::{Link, any, below, eventually, ms, now, sleep, up_to};
 use crate::run::{simulate, simulate_seeds};
 use crate::scene::{NO_PULLS, Scene, next_call, owners};
 use crate::workload::Workload;
@@ -208,59 +208,6 @@ fn a_node_that_joins_while_one_host_is_dead_knows_that_a_key_is_missing() {
         scene.start(4);
         scene.settle();
         (0..8).for_each(|key| assert_eq!(client(4).get(&[key]).unwrap(), None));
-    });
-}
-
-#[test]
-fn a_node_that_joins_a_single_one_and_sees_it_die_before_any_vote_waits_for_it() {
-    simulate_seeds(4, |seed| {
-        let (mut scene, hosts @ [joins, old]) = Scene::before_join("--data");
-        scene.spoil(&hosts, &hosts, DelaysCalls("report", ms(60_000)));
-        scene.start(joins);
-        sleep(ms(500));
-        scene.kill_with_proof(&[old]);
-        sleep(ms(3_000));
-        assert_waits_for(scene, joins, &[old], seed);
-    });
-}
-
-#[test]
-fn a_node_that_sees_a_majority_die_before_any_vote_waits_for_it() {
-    simulate_seeds(4, |seed| {
-        let (mut scene, [stays, one, two]) = Scene::of("--data");
-        scene.suspend_consensus();
-        scene.kill_with_proof(&[one, two]);
-        sleep(ms(9_000));
-        assert_waits_for(scene, stays, &[one, two], seed);
-    });
-}
-
-/// Checks that the `survivor` serves only once the `dead` are back or declared gone. They can restart without it.
-fn assert_waits_for(mut scene: Scene, survivor: Host, dead: &[Host], seed: u64) {
-    scene.heal();
-    assert_eq!(scene.read(survivor), None);
-    assert!(!scene.put(survivor));
-    if seed.is_multiple_of(2) {
-        dead.iter().for_each(|host| scene.start(*host));
-        scene.finish();
-    } else {
-        dead.iter().for_each(|host| scene.declare_gone(*host));
-        scene.settle();
-        assert!(scene.put(survivor));
-    }
-}
-
-#[test]
-fn a_joiner_with_a_cluster_size_of_one_starts_no_store_before_it_has_applied_the_members() {
-    simulate(2, || {
-        let (mut scene, hosts @ [joins, _]) = Scene::before_join("--data --cluster-size 1");
-        scene.spoil(&hosts, &hosts, DelaysCalls("report", ms(2_000)));
-        let late_members = ["events", "status"].map(|thread| Trap::set(joins, thread, ""));
-        scene.start(joins);
-        sleep(ms(1_000));
-        assert_eq!(stats(joins).unwrap().serving, Some(false));
-        drop(late_members);
-        scene.finish();
     });
 }
 

@@ -156,6 +156,23 @@ fn a_node_that_has_missed_writes_serves_them_to_nobody_until_an_operator_decides
 }
 
 #[test]
+fn an_empty_node_that_is_forced_does_not_make_an_outdated_node_serve() {
+    simulate(1, || {
+        let mut cluster = with_outdated_node("--data --cluster-size 1", 3);
+        cluster.kill(1);
+        cluster.kill(2);
+        Defect::repair(&cluster, OUT);
+        cluster.start_with(4, &format!("--force-bootstrap -h {}", location(OUT)));
+        sleep(ms(20_000));
+        assert_nobody_serves(&cluster);
+        cluster.start(1);
+        cluster.start(2);
+        cluster.settle();
+        assert_current(OUT);
+    });
+}
+
+#[test]
 fn no_node_asks_for_requests_while_the_only_keys_are_outdated() {
     simulate(2, || {
         let mut cluster = with_outdated_node("--http 0.0.0.0:8800", 3);
