@@ -65,11 +65,11 @@ fn a_node_that_sees_a_majority_die_waits_for_it() {
 }
 
 #[test]
-fn a_node_that_sees_a_majority_die_one_by_one_waits_unless_the_last_has_saved_the_change() {
+fn a_node_that_sees_a_majority_die_one_by_one_waits_for_it() {
     simulate_seeds(2, |seed| {
         let (mut scene, [stays, first, last]) = Scene::of("--data");
         scene.suspend_consensus();
-        // The last node gets the keys, but does not learn that its peer has them too.
+        // The last node is synced first, and then dies before it has saved the new placement.
         scene.spoil(&[stays], &[last], DelaysCalls("pull", ms(500)));
         scene.kill_with_proof(&[first]);
         let phase = |host| stats(host).unwrap().phase;

@@ -2,7 +2,7 @@
 
 use super::standbys::{assert_stops, count};
 use crate::cluster::{Cluster, client};
-use crate::kernel::{below, sleep, up_to};
+use crate::kernel::{Link, below, sleep, up_to};
 use crate::run::{simulate, simulate_seeds};
 
 #[test]
@@ -30,7 +30,7 @@ fn a_node_that_slept_through_the_last_writes_waits_for_an_operator() {
         cluster.stop(3);
         count(1, 1);
         // A node that has yet to hear of the vote would send the write to the socket of the sleeping node.
-        cluster.settle_among(&[1, 2]);
+        cluster.spoil(&[1, 2], &[3], Link::Drops);
         client(1).put(b"missed", b"").unwrap();
         cluster.kill(1);
         cluster.kill(2);
