@@ -91,7 +91,8 @@ struct Options {
 
     /// Do not wait for missing members after a full restart
     ///
-    /// Use this option if some members have lost their disks. Before you use it, start all remaining members.
+    /// Use this option on a node that still has its keys, if other members have lost their disks. Before you use
+    /// it, start all remaining members.
     /// Keys that were stored only on the missing members will be absent. If a missing member returns later,
     /// values written in the meantime replace the old values on that member.
     #[arg(long, requires = "data", help_heading = "Data directory")]
