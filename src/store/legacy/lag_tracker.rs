@@ -51,8 +51,8 @@ struct Peer {
     is_alive: bool,
     /// Writes since this time may be missing on the node.
     unsure_since: Option<i64>,
-    /// The time of the write that the node was last known to miss, until a resend succeeds.
-    latest_since: Option<i64>,
+    /// The time of the first write that the node is known to have missed, until a resend succeeds.
+    failed_since: Option<i64>,
     /// Counts the events that may have caused missed writes, so that an event during a resend is not lost.
     reasons: u64,
     /// The node is not called until this time.
@@ -153,7 +153,7 @@ impl LagTracker {
     /// Records that a write made at `since` did not reach the legacy node.
     pub fn add(&mut self, peer: &Location, since: i64, now: i64) {
         if let Some(peer) = self.peers.get_mut(peer) {
-            peer.latest_since = Some(since);
+            peer.failed_since = Some(peer.failed_since.map_or(since, |first| first.min(since)));
             peer.doubt(since);
             peer.miss(now);
         }
@@ -229,7 +229,7 @@ impl LagTracker {
             Some(Lag {
                 peer: at.clone(),
                 since,
-                again_since: peer.latest_since.filter(|latest| *latest > since),
+                again_since: peer.failed_since.filter(|failed| *failed > since),
                 is_repeat: peer.is_repeat,
                 reasons: peer.reasons,
             })
@@ -252,7 +252,7 @@ impl LagTracker {
         if peer.reasons != doubt.reasons {
             return;
         }
-        peer.latest_since = None;
+        peer.failed_since = None;
         if now < peer.repeat_until {
             peer.is_repeat = true;
             peer.repeat_at = now + REPEAT_INTERVAL;
@@ -270,7 +270,7 @@ impl LagTracker {
             is_alive,
             // For an unresponsive node, the last known sign of life is the time of its membership record.
             unsure_since: Some(if is_alive { now } else { member.incarnation } - NOTICE),
-            latest_since: None,
+            failed_since: None,
             reasons: 0,
             paused_until: 0,
             is_repeat: false,
@@ -366,6 +366,17 @@ mod tests {
         doubts.add(&location(1), later, later);
         doubts.resolve(&doubt, later + REPEAT);
         assert!(doubts.may_lack(&location(1), &written(NOW + 20_000)));
+    }
+
+    #[test]
+    fn all_writes_that_have_failed_are_resent_before_those_in_doubt() {
+        let mut doubts = LagTracker::default();
+        let members = [legacy(Status::Alive, NOW)];
+        doubts.update(&location(2), &members, &ring(&[1, 2]), NOW);
+        for written_at in [NOW + 5_000, NOW + 5_100] {
+            doubts.add(&location(1), written_at, NOW + 5_200);
+        }
+        assert_eq!(doubts.open(NOW + 5_200)[0].again_since, Some(NOW + 5_000));
     }
 
     #[test]
