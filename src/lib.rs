@@ -108,7 +108,8 @@
 //! A node limits its connections and messages ([`rpc::limits`]), and its keys, values and memory
 //! ([`store::limits`]). It writes nothing to disk unless you give its store a data directory ([`store::Directory`]).
 //!
-//! Without a TLS [identity](rpc::tls::identity), anyone who can connect to a node can call almost every method.
+//! Without a TLS [identity](rpc::tls::identity), a node accepts only its own host, its peers, the members of its
+//! cluster and the networks in [`BindOptions::trust`](endpoint::BindOptions::trust).
 //! With TLS, a caller needs a certificate from the cluster's certificate authority. See [`guide::security`].
 //!
 //! # Layers

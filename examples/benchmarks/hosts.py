@@ -13,9 +13,10 @@ CLONE_NEWNET = 0x40000000
 
 
 def enter_own_network() -> None:
-    """Moves this process into a new namespace, with a switch for hosts. No packet can leave that network."""
+    """Moves this process into a new namespace, with a switch for trusted hosts. No packet can leave it."""
     if ctypes.CDLL(None).unshare(CLONE_NEWNET) != 0:
         raise SystemExit("cannot create a network namespace; run this as root")
+    os.environ["THRIFTY_TRUST"] = "10.99.0.0/24"
     ip([], "link set lo up", "link add switch up type bridge", "address add 10.99.0.254/24 dev switch")
     # A bridge otherwise changes its hardware address when a host is removed.
     ip([], "link set switch address 02:00:00:00:00:fe")

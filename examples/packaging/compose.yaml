@@ -7,8 +7,8 @@
 # Give a Redis client the Sentinels store1:26381, store2:26382 and store3:26383, the master name "store", and the
 # password for the master. If the client runs on the host, export STORE_HOST=127.0.0.1 first, and use that address.
 #
-# The password protects only the Redis ports. Every container on this network, and on Linux every user of the host,
-# can reach all keys through the Thrift ports.
+# The password protects the Redis ports. The Thrift ports serve all keys without it, and so accept only the three nodes.
+# To let in other containers, export THRIFTY_TRUST with their network.
 name: store
 
 # No node may depend on another with `depends_on`, because none is healthy until the others run.
@@ -27,6 +27,7 @@ x-node: &node
     - --redis-sentinel=store
   environment:
     THRIFTY_PEER: store1,store2,store3
+    THRIFTY_TRUST: ${THRIFTY_TRUST:-}
     THRIFTY_REDIS_PASSWORD: ${STORE_PASSWORD:?choose a password for the Redis clients}
   healthcheck:
     # The image has no curl.

@@ -114,6 +114,9 @@ spec:
             # is looked up on the internet.
             - name: THRIFTY_PEER
               value: "store-0.store.$(NAMESPACE).svc.cluster.local,store-1.store.$(NAMESPACE).svc.cluster.local,store-2.store.$(NAMESPACE).svc.cluster.local"
+            # The root file system is read-only, and a large dump for stdout waits in a file.
+            - {name: TMPDIR, value: /data}
+            # With TLS, a caller needs a certificate wherever it runs, so THRIFTY_TRUST is not needed.
             - {name: THRIFTY_TLS_CERT, value: /etc/store/tls.crt}
             - {name: THRIFTY_TLS_KEY, value: /etc/store/tls.key}
             - {name: THRIFTY_TLS_CA, value: /etc/store/ca.crt}

@@ -1,6 +1,7 @@
 //! `Gate`: turns a certificate or a password into a principal. All ports of a node share one gate.
 
 use std::fmt;
+use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 
 use super::account::Login;
@@ -9,6 +10,7 @@ use super::password::{Guess, Verdict};
 use super::policy::{Certificate, Credential, Purpose};
 use super::principal::Principal;
 use super::right::{Right, shown};
+use super::trust::Trust;
 use super::users::Users;
 use crate::base::refusal::StoreError;
 
@@ -16,6 +18,7 @@ use crate::base::refusal::StoreError;
 pub(crate) struct Gate {
     /// Set before any port is served, or never.
     pub users: OnceLock<Arc<Users>>,
+    pub trust: Trust,
     pub audit: Arc<Audit>,
 }
 
@@ -55,6 +58,15 @@ impl Gate {
     pub fn deny_anonymous(&self, operation: &str, login: &Login) -> StoreError {
         let why = format_args!("{operation} needs a client certificate");
         self.audit.deny(why, login)
+    }
+
+    /// Logs and counts that `host` was turned away from this `port`, and returns the refusal.
+    pub fn deny_stranger(&self, host: IpAddr, port: &str) -> StoreError {
+        let host = host.to_canonical();
+        self.audit.turn_away(format!(
+            "the node does not trust {host} at its {port} port; start the node with --trust {host} or with a whole \
+             network (also in THRIFTY_TRUST), or use TLS"
+        ))
     }
 
     /// Logs and counts a failed login.

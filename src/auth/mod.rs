@@ -10,6 +10,7 @@
 //! | file | job |
 //! |---|---|
 //! | `gate` | Turns a certificate or a password into a principal. |
+//! | `trust`, `trust_list` | Decide which hosts may connect without TLS. |
 //! | `principal` | Checks the rights of one connection. |
 //! | `audit` | Logs and counts the denials. |
 //! | `users` | Follows the file, and keeps the accounts up to date. |
@@ -26,6 +27,8 @@ mod password;
 mod policy;
 mod principal;
 mod right;
+mod trust;
+mod trust_list;
 mod users;
 
 pub(crate) use account::Login;
@@ -34,4 +37,7 @@ pub(crate) use password::{Fingerprint, Guess, MAX_PASSWORD, Verdict, hash_passwo
 pub(crate) use policy::{Certificate, Purpose};
 pub(crate) use principal::{Principal, Restricted};
 pub(crate) use right::{Action, DATABASES, Databases, Names, Right};
+pub(crate) use trust::Trust;
+pub use trust_list::Cidr;
+pub(crate) use trust_list::TrustList;
 pub(crate) use users::Users;

@@ -31,8 +31,9 @@ pub enum Error {
     /// was sent. A node that refuses a call is reported as [`Remote`](Error::Remote) instead.
     #[error("nothing listens at {0}: {1}; is a node running there, at that port?{advice}", advice = address_advice(.0))]
     Refused(Location, #[source] io::Error),
-    /// There is no route to the host, or connecting timed out. Nothing was sent.
-    #[error("cannot connect to {0}: {1}; check that the host is up and the address is correct")]
+    /// There is no route to the host, connecting timed out, or the node [does not trust](Error::is_untrusted) this
+    /// host. The node has read nothing.
+    #[error("cannot connect to {0}: {1}{advice}", advice = route_advice(.1))]
     Unreachable(Location, #[source] io::Error),
     /// One side rejected the other's certificate or has no certificate, or only one side uses TLS. The peer
     /// did not execute the call.
@@ -92,6 +93,11 @@ pub enum Error {
     Usage(String),
 }
 
+/// The cause of [`Error::Unreachable`] if the node has turned this host away. It holds the node's reason.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct Untrusted(String);
+
 impl Error {
     /// Classifies a failure to connect to `location`.
     pub(crate) fn of_connect(location: &Location, failure: io::Error) -> Error {
@@ -126,6 +132,10 @@ impl Error {
         match &error {
             thrift::Error::Transport(e) if e.kind == TransportErrorKind::TimedOut => {
                 Error::Timeout(location, error)
+            }
+            // Such a node is as useless as one behind a firewall, and the same detours may help.
+            thrift::Error::Transport(e) if e.message.starts_with(ACCESS_DENIED) => {
+                Error::Unreachable(location, io::Error::other(Untrusted(e.message.clone())))
             }
             thrift::Error::Transport(_) | thrift::Error::Protocol(_) => {
                 Error::ConnectionLost(location, error)
@@ -213,6 +223,11 @@ impl Error {
         self.refusal_kind() == Some(RefusalKind::Denied)
     }
 
+    /// Returns true if the node has refused the connection because it does not trust this host.
+    pub fn is_untrusted(&self) -> bool {
+        matches!(self, Error::Unreachable(_, cause) if is_untrusted(cause))
+    }
+
     /// Returns true if the peer does not take this node's certificate for a node's.
     pub(crate) fn is_denied_as_node(&self) -> bool {
         matches!(self, Error::Tls(_, thrift::Error::Application(_)))
@@ -277,6 +292,18 @@ fn is_local(failure: &io::Error) -> bool {
     use Errno::{EADDRNOTAVAIL, EMFILE, ENFILE, ENOBUFS, ENOMEM};
     let errno = failure.raw_os_error().map(Errno::from_raw);
     errno.is_none_or(|errno| [EADDRNOTAVAIL, EMFILE, ENFILE, ENOBUFS, ENOMEM].contains(&errno))
+}
+
+fn is_untrusted(cause: &io::Error) -> bool {
+    cause.get_ref().is_some_and(|it| it.is::<Untrusted>())
+}
+
+fn route_advice(cause: &io::Error) -> &'static str {
+    if is_untrusted(cause) {
+        ""
+    } else {
+        "; check that the host is up and the address is correct"
+    }
 }
 
 /// Says how to get a node that has this service type.

@@ -71,6 +71,12 @@ impl Location {
         address
     }
 
+    /// Returns the address, unless it is a host name.
+    pub(crate) fn ip(&self) -> Option<IpAddr> {
+        let ip = self.address().parse::<IpAddr>();
+        ip.ok().map(|ip| ip.to_canonical())
+    }
+
     /// Returns the port.
     pub fn port(&self) -> u16 {
         self.port

@@ -471,6 +471,89 @@ impl TSerializable for Member {
 }
 
 //
+// TrustList
+//
+
+/// The networks whose hosts a node accepts without TLS. A node without a list of its own adopts a member's.
+#[derive(Clone, Debug, Default, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct TrustList {
+  /// At most 256 networks, such as "192.0.2.0/24".
+  pub networks: Option<Vec<String>>,
+  /// The node that was started with the list. Only that node can change an adopted list.
+  pub origin: Option<Location>,
+}
+
+impl TrustList {
+  pub fn new<F1, F2>(networks: F1, origin: F2) -> TrustList where F1: Into<Option<Vec<String>>>, F2: Into<Option<Location>> {
+    TrustList {
+      networks: networks.into(),
+      origin: origin.into(),
+    }
+  }
+}
+
+impl TSerializable for TrustList {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<TrustList> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<Vec<String>> = Some(Vec::new());
+    let mut f_2: Option<Location> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let list_ident = i_prot.read_list_begin()?;
+          let mut val: Vec<String> = Vec::with_capacity(list_ident.size as usize);
+          for _ in 0..list_ident.size {
+            let list_elem_2 = i_prot.read_string()?;
+            val.push(list_elem_2);
+          }
+          i_prot.read_list_end()?;
+          f_1 = Some(val);
+        },
+        2 => {
+          let val = Location::read_from_in_protocol(i_prot)?;
+          f_2 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = TrustList {
+      networks: f_1,
+      origin: f_2,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    if let Some(ref fld_var) = self.networks {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 1))?;
+      o_prot.write_list_begin(&TListIdentifier::new(TType::String, fld_var.len() as i32))?;
+      for e in fld_var {
+        o_prot.write_string(e)?;
+      }
+      o_prot.write_list_end()?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.origin {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 2))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
 // Gossip
 //
 
@@ -502,10 +585,12 @@ pub struct Gossip {
   /// The number of the protocol between the nodes of the sender's service, if it has one. Nodes with different
   /// numbers refuse each other.
   pub protocol: Option<i32>,
+  /// The sender's list, if it has one.
+  pub trust: Option<TrustList>,
 }
 
 impl Gossip {
-  pub fn new<F1, F2, F3, F4, F5, F6, F7, F8, F9, F10>(sender: F1, network: F2, membership_digest: F3, members: F4, full: F5, learned: F6, joins: F7, review: F8, verdict: F9, protocol: F10) -> Gossip where F1: Into<Option<Location>>, F2: Into<Option<String>>, F3: Into<Option<i64>>, F4: Into<Option<Vec<Member>>>, F5: Into<Option<bool>>, F6: Into<Option<bool>>, F7: Into<Option<Location>>, F8: Into<Option<Location>>, F9: Into<Option<String>>, F10: Into<Option<i32>> {
+  pub fn new<F1, F2, F3, F4, F5, F6, F7, F8, F9, F10, F11>(sender: F1, network: F2, membership_digest: F3, members: F4, full: F5, learned: F6, joins: F7, review: F8, verdict: F9, protocol: F10, trust: F11) -> Gossip where F1: Into<Option<Location>>, F2: Into<Option<String>>, F3: Into<Option<i64>>, F4: Into<Option<Vec<Member>>>, F5: Into<Option<bool>>, F6: Into<Option<bool>>, F7: Into<Option<Location>>, F8: Into<Option<Location>>, F9: Into<Option<String>>, F10: Into<Option<i32>>, F11: Into<Option<TrustList>> {
     Gossip {
       sender: sender.into(),
       network: network.into(),
@@ -517,6 +602,7 @@ impl Gossip {
       review: review.into(),
       verdict: verdict.into(),
       protocol: protocol.into(),
+      trust: trust.into(),
     }
   }
 }
@@ -534,6 +620,7 @@ impl TSerializable for Gossip {
     let mut f_8: Option<Location> = None;
     let mut f_9: Option<String> = None;
     let mut f_10: Option<i32> = None;
+    let mut f_11: Option<TrustList> = None;
     loop {
       let field_ident = i_prot.read_field_begin()?;
       if field_ident.field_type == TType::Stop {
@@ -557,8 +644,8 @@ impl TSerializable for Gossip {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Member> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_2 = Member::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_2);
+            let list_elem_3 = Member::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_3);
           }
           i_prot.read_list_end()?;
           f_4 = Some(val);
@@ -587,6 +674,10 @@ impl TSerializable for Gossip {
           let val = i_prot.read_i32()?;
           f_10 = Some(val);
         },
+        11 => {
+          let val = TrustList::read_from_in_protocol(i_prot)?;
+          f_11 = Some(val);
+        },
         _ => {
           i_prot.skip(field_ident.field_type)?;
         },
@@ -605,6 +696,7 @@ impl TSerializable for Gossip {
       review: f_8,
       verdict: f_9,
       protocol: f_10,
+      trust: f_11,
     };
     Ok(ret)
   }
@@ -663,6 +755,11 @@ impl TSerializable for Gossip {
     if let Some(fld_var) = self.protocol {
       o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I32, 10))?;
       o_prot.write_i32(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.trust {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 11))?;
+      fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
     o_prot.write_field_stop()?;
@@ -743,9 +840,9 @@ impl TSerializable for Event {
           let map_ident = i_prot.read_map_begin()?;
           let mut val: BTreeMap<String, String> = BTreeMap::new();
           for _ in 0..map_ident.size {
-            let map_key_3 = i_prot.read_string()?;
-            let map_val_4 = i_prot.read_string()?;
-            val.insert(map_key_3, map_val_4);
+            let map_key_4 = i_prot.read_string()?;
+            let map_val_5 = i_prot.read_string()?;
+            val.insert(map_key_4, map_val_5);
           }
           i_prot.read_map_end()?;
           f_5 = Some(val);
@@ -865,8 +962,8 @@ impl TSerializable for Events {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Event> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_5 = Event::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_5);
+            let list_elem_6 = Event::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_6);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -1865,8 +1962,8 @@ impl BaseServiceTypesResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<String> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_6 = i_prot.read_string()?;
-            val.push(list_elem_6);
+            let list_elem_7 = i_prot.read_string()?;
+            val.push(list_elem_7);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -1987,7 +2084,8 @@ pub trait TLocatorSyncClient : TBaseSyncClient {
   /// Turns this connection into a tunnel to the member at `location`, for a caller that cannot reach
   /// that member directly. After returning true, the node relays all bytes in both directions.
   /// Returns false, and leaves the connection as it was, if the node does not know the member, cannot
-  /// reach it, or (without TLS) runs on the same host as the member.
+  /// reach it, or (without TLS) runs on the same host as the member. Without TLS, it also returns false
+  /// unless the caller is on the host of a member.
   fn tunnel(&mut self, location: Location) -> thrift::Result<bool>;
   /// Lets an operator declare that a down member is gone for good, when there is no proof that its
   /// process has exited. The operator promises that the member will never return with its data.
@@ -2002,6 +2100,8 @@ pub trait TLocatorSyncClient : TBaseSyncClient {
   fn network_time(&mut self) -> thrift::Result<NetworkTime>;
   /// Does nothing, but needs the same right as `die`, which has no reply that could report a denial.
   fn check_admin(&mut self) -> thrift::Result<()>;
+  /// Returns the node's list, which has no networks if it has neither been given nor adopted any.
+  fn trust_list(&mut self) -> thrift::Result<TrustList>;
   /// Measures the node. The padding shows whether large messages get through in both directions.
   fn health_probe(&mut self, padding: Vec<u8>) -> thrift::Result<HealthProbeReply>;
   /// Probes the member at `location` and some of its peers for about two seconds, and compares
@@ -2351,6 +2451,33 @@ impl <C: TThriftClient + TLocatorSyncClientMarker + TBaseSyncClientMarker> TLoca
       result.ok_or()
     }
   }
+  fn trust_list(&mut self) -> thrift::Result<TrustList> {
+    (
+      {
+        self.increment_sequence_number();
+        let message_ident = TMessageIdentifier::new("trust_list", TMessageType::Call, self.sequence_number());
+        let call_args = LocatorTrustListArgs {  };
+        self.o_prot_mut().write_message_begin(&message_ident)?;
+        call_args.write_to_out_protocol(self.o_prot_mut())?;
+        self.o_prot_mut().write_message_end()?;
+        self.o_prot_mut().flush()
+      }
+    )?;
+    {
+      let message_ident = self.i_prot_mut().read_message_begin()?;
+      verify_expected_sequence_number(self.sequence_number(), message_ident.sequence_number)?;
+      verify_expected_service_call("trust_list", &message_ident.name)?;
+      if message_ident.message_type == TMessageType::Exception {
+        let remote_error = thrift::Error::read_application_error_from_in_protocol(self.i_prot_mut())?;
+        self.i_prot_mut().read_message_end()?;
+        return Err(thrift::Error::Application(remote_error))
+      }
+      verify_expected_message_type(TMessageType::Reply, message_ident.message_type)?;
+      let result = LocatorTrustListResult::read_from_in_protocol(self.i_prot_mut())?;
+      self.i_prot_mut().read_message_end()?;
+      result.ok_or()
+    }
+  }
   fn health_probe(&mut self, padding: Vec<u8>) -> thrift::Result<HealthProbeReply> {
     (
       {
@@ -2459,7 +2586,8 @@ pub trait LocatorSyncHandler : BaseSyncHandler {
   /// Turns this connection into a tunnel to the member at `location`, for a caller that cannot reach
   /// that member directly. After returning true, the node relays all bytes in both directions.
   /// Returns false, and leaves the connection as it was, if the node does not know the member, cannot
-  /// reach it, or (without TLS) runs on the same host as the member.
+  /// reach it, or (without TLS) runs on the same host as the member. Without TLS, it also returns false
+  /// unless the caller is on the host of a member.
   fn handle_tunnel(&self, location: Location) -> thrift::Result<bool>;
   /// Lets an operator declare that a down member is gone for good, when there is no proof that its
   /// process has exited. The operator promises that the member will never return with its data.
@@ -2474,6 +2602,8 @@ pub trait LocatorSyncHandler : BaseSyncHandler {
   fn handle_network_time(&self) -> thrift::Result<NetworkTime>;
   /// Does nothing, but needs the same right as `die`, which has no reply that could report a denial.
   fn handle_check_admin(&self) -> thrift::Result<()>;
+  /// Returns the node's list, which has no networks if it has neither been given nor adopted any.
+  fn handle_trust_list(&self) -> thrift::Result<TrustList>;
   /// Measures the node. The padding shows whether large messages get through in both directions.
   fn handle_health_probe(&self, padding: Vec<u8>) -> thrift::Result<HealthProbeReply>;
   /// Probes the member at `location` and some of its peers for about two seconds, and compares
@@ -2534,6 +2664,9 @@ impl <H: LocatorSyncHandler> LocatorSyncProcessor<H> {
   }
   fn process_check_admin(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     TLocatorProcessFunctions::process_check_admin(&self.handler, incoming_sequence_number, i_prot, o_prot)
+  }
+  fn process_trust_list(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    TLocatorProcessFunctions::process_trust_list(&self.handler, incoming_sequence_number, i_prot, o_prot)
   }
   fn process_health_probe(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     TLocatorProcessFunctions::process_health_probe(&self.handler, incoming_sequence_number, i_prot, o_prot)
@@ -3006,6 +3139,43 @@ impl TLocatorProcessFunctions {
       },
     }
   }
+  pub fn process_trust_list<H: LocatorSyncHandler>(handler: &H, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let _ = LocatorTrustListArgs::read_from_in_protocol(i_prot)?;
+    match handler.handle_trust_list() {
+      Ok(handler_return) => {
+        let message_ident = TMessageIdentifier::new("trust_list", TMessageType::Reply, incoming_sequence_number);
+        o_prot.write_message_begin(&message_ident)?;
+        let ret = LocatorTrustListResult { result_value: Some(handler_return) };
+        ret.write_to_out_protocol(o_prot)?;
+        o_prot.write_message_end()?;
+        o_prot.flush()
+      },
+      Err(e) => {
+        match e {
+          thrift::Error::Application(app_err) => {
+            let message_ident = TMessageIdentifier::new("trust_list", TMessageType::Exception, incoming_sequence_number);
+            o_prot.write_message_begin(&message_ident)?;
+            thrift::Error::write_application_error_to_out_protocol(&app_err, o_prot)?;
+            o_prot.write_message_end()?;
+            o_prot.flush()
+          },
+          _ => {
+            let ret_err = {
+              ApplicationError::new(
+                ApplicationErrorKind::Unknown,
+                e.to_string()
+              )
+            };
+            let message_ident = TMessageIdentifier::new("trust_list", TMessageType::Exception, incoming_sequence_number);
+            o_prot.write_message_begin(&message_ident)?;
+            thrift::Error::write_application_error_to_out_protocol(&ret_err, o_prot)?;
+            o_prot.write_message_end()?;
+            o_prot.flush()
+          },
+        }
+      },
+    }
+  }
   pub fn process_health_probe<H: LocatorSyncHandler>(handler: &H, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     let args = LocatorHealthProbeArgs::read_from_in_protocol(i_prot)?;
     match handler.handle_health_probe(args.padding) {
@@ -3162,6 +3332,9 @@ impl <H: LocatorSyncHandler> TProcessor for LocatorSyncProcessor<H> {
       "check_admin" => {
         self.process_check_admin(message_ident.sequence_number, i_prot, o_prot)
       },
+      "trust_list" => {
+        self.process_trust_list(message_ident.sequence_number, i_prot, o_prot)
+      },
       "health_probe" => {
         self.process_health_probe(message_ident.sequence_number, i_prot, o_prot)
       },
@@ -3279,8 +3452,8 @@ impl LocatorRemoveArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Location> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_7 = Location::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_7);
+            let list_elem_8 = Location::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_8);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -3348,8 +3521,8 @@ impl LocatorAddArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Location> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_8 = Location::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_8);
+            let list_elem_9 = Location::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_9);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -3456,8 +3629,8 @@ impl LocatorGetAllResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Location> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_9 = Location::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_9);
+            let list_elem_10 = Location::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_10);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -4416,6 +4589,100 @@ impl LocatorCheckAdminResult {
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
+// LocatorTrustListArgs
+//
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+struct LocatorTrustListArgs {
+}
+
+impl LocatorTrustListArgs {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<LocatorTrustListArgs> {
+    i_prot.read_struct_begin()?;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      i_prot.skip(field_ident.field_type)?;
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = LocatorTrustListArgs {};
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
+// LocatorTrustListResult
+//
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+struct LocatorTrustListResult {
+  result_value: Option<TrustList>,
+}
+
+impl LocatorTrustListResult {
+  fn ok_or(self) -> thrift::Result<TrustList> {
+    if self.result_value.is_some() {
+      Ok(self.result_value.unwrap())
+    } else {
+      Err(
+        thrift::Error::Application(
+          ApplicationError::new(
+            ApplicationErrorKind::MissingResult,
+            "no result received for LocatorTrustList"
+          )
+        )
+      )
+    }
+  }
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<LocatorTrustListResult> {
+    i_prot.read_struct_begin()?;
+    let mut f_0: Option<TrustList> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        0 => {
+          let val = TrustList::read_from_in_protocol(i_prot)?;
+          f_0 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = LocatorTrustListResult {
+      result_value: f_0,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    if let Some(ref fld_var) = self.result_value {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 0))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
   }

@@ -147,7 +147,10 @@ impl Node {
             ..Timeouts::default()
         };
         let is_member = self.read(|membership| membership.may_be_called(location));
-        if !is_member || location == self.location() {
+        // The target takes the calls for this node's own, so they must not come from a client that it may not trust.
+        let is_for_member = self.dialer().has_identity()
+            || caller::address().is_some_and(|host| self.trust().runs_member(host));
+        if !is_member || !is_for_member || location == self.location() {
             return false;
         }
         match self.member_dialer().open(timeouts, location) {

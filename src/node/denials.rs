@@ -30,7 +30,9 @@ pub(super) struct Denials(Mutex<BTreeMap<Location, (String, Instant)>>);
 impl Denials {
     /// Records how an exchange with `peer` has ended, and logs a denial that is new.
     pub fn record(&self, peer: &Location, failure: Option<&Error>) {
-        let Some(denial) = failure.filter(|e| e.is_denied_as_node() || e.denies_peer()) else {
+        let Some(denial) =
+            failure.filter(|e| e.is_denied_as_node() || e.denies_peer() || e.is_untrusted())
+        else {
             self.0.lock().remove(peer);
             return;
         };

@@ -21,7 +21,9 @@ use std::sync::{Arc, OnceLock};
 use log::{info, warn};
 
 use super::redis_errors::RedisErrors;
-use crate::auth::{Certificate, Gate, Users};
+#[doc(inline)]
+pub use crate::auth::Cidr;
+use crate::auth::{Certificate, Gate, Trust, TrustList, Users};
 use crate::base::error::Error;
 use crate::base::location::Location;
 use crate::base::shutdown::Shutdown;
@@ -32,8 +34,7 @@ pub use crate::rpc::discover::FIRST_PORT;
 use crate::rpc::limits::{ServerLimits, http_limits};
 use crate::rpc::server::{Server, ServerHandle};
 use crate::rpc::tls::identity::Identity;
-use crate::sys::Mutex;
-use crate::sys::host_name;
+use crate::sys::{Mutex, host_name, is_own_address, own_addresses};
 
 const USERS_WITHOUT_TLS: &str = "without TLS, --users restricts only Redis clients, whose passwords travel in clear \
     text; every process on the host has all rights at the Thrift port";
@@ -60,10 +61,16 @@ pub struct BindOptions {
     /// The TLS identity of the service. If it is set, peers must present a certificate from the same
     /// CA. With `None`, TLS is disabled.
     pub identity: Option<Identity>,
+    /// The networks whose hosts may connect without TLS, besides this host, the peers and the members. If there are
+    /// none, the node uses those in the environment variable `THRIFTY_TRUST`, or else adopts those of its cluster.
+    pub trust: Vec<Cidr>,
     /// The server's limits on connections, message sizes and waiting times.
     pub limits: ServerLimits,
     /// The address of the node's HTTP server. With `None`, HTTP is disabled.
     pub http: Option<SocketAddr>,
+    /// The names under which the HTTP port may be asked without TLS, besides IP addresses, `localhost`, and the names
+    /// of this host and of the peers.
+    pub http_hosts: Vec<String>,
     /// The labels that the operator gives the node. All members learn them, and they do not change
     /// while the node runs.
     pub tags: Tags,
@@ -84,8 +91,10 @@ impl BindOptions {
             peer: None,
             network: None,
             identity: None,
+            trust: Vec::new(),
             limits: ServerLimits::default(),
             http: None,
+            http_hosts: Vec::new(),
             tags: Tags::default(),
         }
     }
@@ -115,6 +124,7 @@ pub struct Endpoint {
     /// The HTTP server. `None` if HTTP is disabled or the server has been started.
     http_server: Mutex<Option<Server>>,
     pub(crate) has_http: bool,
+    pub(crate) http_hosts: Vec<String>,
     /// The server of the Redis port, if the node has one. It is here so that its counters reach the metrics.
     pub(crate) redis_server: OnceLock<ServerHandle>,
     pub(crate) redis_errors: RedisErrors,
@@ -128,7 +138,8 @@ impl Endpoint {
     /// # Errors
     /// - [`Error::Bind`] if the only port is in use, or the address does not belong to this host.
     /// - [`Error::Usage`] if all ports of a range are in use, the identity has a client-only
-    ///   certificate, or the address to advertise is not the address of a single host.
+    ///   certificate, the address to advertise is not the address of a single host, or
+    ///   `THRIFTY_TRUST` is invalid.
     pub fn bind(options: &BindOptions) -> Result<Endpoint, Error> {
         let identity = &options.identity;
         if let Some(identity) = identity {
@@ -142,21 +153,14 @@ impl Endpoint {
         let listen = listen_addresses(options, address);
         let server = bind_first_free(options, address, &listen)?;
         let location = Location::from(SocketAddr::new(address, server.port()));
-        if identity.is_none()
-            && let Some(open) = listen.iter().find(|ip| !ip.is_loopback())
-        {
-            let socket = SocketAddr::new(*open, server.port());
-            let option = if options.bind.is_some() {
-                "--bind"
-            } else {
-                "--advertise"
-            };
-            warn!(
-                "TLS is not enabled: anyone who can connect to {socket} can read, write \
-                 and delete everything; use --tls-cert, --tls-key and --tls-ca to enable \
-                 TLS, or {option} 127.0.0.1 to accept local connections only"
-            );
+        let trusted = TrustList::configured(&options.trust, &location)?;
+        if identity.is_none() && !listen.iter().all(IpAddr::is_loopback) {
+            log_who_is_trusted(trusted.as_ref());
         }
+        let gate = Gate {
+            trust: Trust::new(trusted),
+            ..Gate::default()
+        };
         Ok(Endpoint {
             location,
             advertised: address,
@@ -164,16 +168,17 @@ impl Endpoint {
             is_local_by_default: address.is_loopback()
                 && options.advertise.is_none()
                 && options.bind != Some(address),
-            dialer: Dialer::new(identity.clone()),
+            dialer: Dialer::of_node(identity.clone(), address),
             shutdown: Shutdown::new(),
             server_handle: server.handle(),
             server: Mutex::new(Some(server)),
             http_server: Mutex::new(bind_http(options)?),
             has_http: options.http.is_some(),
+            http_hosts: options.http_hosts.clone(),
             redis_server: OnceLock::new(),
             redis_errors: RedisErrors::default(),
             redis_lookups: Arc::default(),
-            gate: Arc::default(),
+            gate: Arc::new(gate),
         })
     }
 
@@ -232,7 +237,7 @@ impl Endpoint {
         {
             info!(
                 "only this host can join this node; for other hosts, restart it with an address, as in \
-                 --advertise {address}"
+                 --advertise {address}, and name them with --trust"
             );
         }
     }
@@ -306,6 +311,20 @@ impl Endpoint {
     pub(crate) fn take_server(&self) -> Result<Server, Error> {
         let server = self.server.lock().take();
         server.ok_or_else(|| Error::Bind(self.location.clone(), io::ErrorKind::AddrInUse.into()))
+    }
+}
+
+/// Tells the operator of a node that other hosts can reach, and that has no TLS, who may use it.
+fn log_who_is_trusted(list: Option<&TrustList>) {
+    match list {
+        Some(list) => warn!(
+            "TLS is not enabled: every host in {} can read, write and delete everything; use --tls-cert, --tls-key \
+             and --tls-ca to enable TLS",
+            list.names().join(", ")
+        ),
+        None => info!(
+            "other hosts are refused unless they are peers or members; let them in with --trust"
+        ),
     }
 }
 
@@ -397,11 +416,6 @@ fn is_ipv4_loopback(address: IpAddr) -> bool {
     address.is_ipv4() && address.is_loopback()
 }
 
-/// Returns true if the address belongs to this host.
-pub(crate) fn is_own_address(address: IpAddr) -> bool {
-    UdpSocket::bind((address, 0)).is_ok()
-}
-
 /// Returns a local IPv4 address that the host name resolves to. Loopback addresses are skipped, because
 /// many systems resolve their own name to 127.0.1.1.
 fn host_name_address() -> Option<IpAddr> {
@@ -412,11 +426,9 @@ fn host_name_address() -> Option<IpAddr> {
 }
 
 /// Returns the first IPv4 address of this host's interfaces that is not a loopback address.
-fn interface_address() -> Option<Ipv4Addr> {
-    let interfaces = nix::ifaddrs::getifaddrs().ok()?;
-    let mut addresses =
-        interfaces.filter_map(|interface| Some(interface.address?.as_sockaddr_in()?.ip()));
-    addresses.find(|address| !address.is_loopback())
+fn interface_address() -> Option<IpAddr> {
+    let mut addresses = own_addresses().into_iter();
+    addresses.find(|address| address.is_ipv4() && !address.is_loopback())
 }
 
 #[cfg(test)]

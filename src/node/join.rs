@@ -9,7 +9,6 @@
 //! The log lines `Initiating the network...` and `Joining the network...` come from the original program, and must
 //! keep their wording.
 
-use std::net::IpAddr;
 use std::time::Duration;
 use std::{io, iter, slice};
 
@@ -26,9 +25,8 @@ use crate::base::retry::Reminder;
 use crate::locator::{TBaseSyncClient, TLocatorSyncClient, TimeSource};
 use crate::membership::config::PING_REQ_FANOUT;
 use crate::membership::{Event, Gossip, Status};
-use crate::node::endpoint::is_own_address;
 use crate::rpc::discover::find_peer;
-use crate::sys::{Instant, random_bits};
+use crate::sys::{Instant, is_own_address, random_bits};
 
 /// How long to retry a peer that refuses connections, since it may still be starting.
 const START_TIMEOUT: Duration = Duration::from_secs(3);
@@ -84,6 +82,7 @@ impl Node {
             self.check_certificates(slice::from_ref(peer))?;
             // If this fails, the first exchange asks again.
             let _ = self.take_time(peer);
+            self.ask_for_trust_list(peer);
             self.check_callback(peer)?;
         }
         let state = self.shared.state.lock();
@@ -119,7 +118,9 @@ impl Node {
 
     /// Chooses the cluster id now if the node is certain to start a new cluster. Call this before the server starts.
     /// A node without an id adopts the id of its first caller, which may belong to its former cluster.
+    /// The node also trusts the `peers` from now on.
     pub(crate) fn prepare_to_join(&self, peers: &[Location]) {
+        self.trust().add_peers(peers);
         let state = self.shared.state.lock();
         let may_be_member = state.expects_callers || state.is_returning || state.defers_founding;
         drop(state);
@@ -202,6 +203,7 @@ impl Node {
             self.establish_time();
         }
         self.enter_service();
+        self.trust().introduce(&[]);
         let mut state = self.shared.state.lock();
         state.doubts_time = true;
         (state.joins, state.has_joined) = (None, true);
@@ -288,13 +290,21 @@ impl Node {
                         unsuitable.iter().for_each(|e| warn!("skipped a peer: {e}"));
                         return Ok(Some(peer.clone()));
                     }
-                    Err(e) if !e.is_unreachable() || matches!(e, Error::Tls(..)) => {
+                    Err(e)
+                        if !e.is_unreachable()
+                            || e.is_untrusted()
+                            || matches!(e, Error::Tls(..)) =>
+                    {
                         unsuitable.push(e);
                     }
                     Err(e) => failure = failure.or(Some(e)),
                 }
             }
-            if unresolved.is_none() && unsuitable.len() == others.len() {
+            // A peer that knows this host by its name may trust it after the next lookup.
+            let is_final = |e: &Error| !e.is_untrusted();
+            if unresolved.is_none()
+                && unsuitable.iter().filter(|e| is_final(e)).count() == others.len()
+            {
                 return Err(unsuitable.remove(0));
             }
             // Waiting does not make a peer suitable, so the operator must learn of it from a failure.
@@ -316,7 +326,7 @@ impl Node {
             let may_resolve = unresolved.is_some();
             let failure = failure.or(unresolved).unwrap_or_else(interrupted);
             let is_down = matches!(failure, Error::Refused(..) | Error::ConnectionLost(..));
-            let is_slow = may_resolve || !is_down;
+            let is_slow = may_resolve || !is_down && !failure.is_untrusted();
             let limit = if is_slow { JOIN_TIMEOUT } else { START_TIMEOUT };
             if !has_limit {
                 limited_since = Instant::now();
@@ -328,7 +338,7 @@ impl Node {
                     info!("waiting for a peer: {failure} (this node waits until a peer is up)");
                 } else if !has_limit {
                     Node::log_unlimited_wait(&failure);
-                } else if is_patient {
+                } else if is_patient || failure.is_untrusted() {
                     info!("waiting for a peer: {failure}");
                 } else {
                     info!(
@@ -430,7 +440,8 @@ impl Node {
         self.check_addresses(peer, name.unwrap_or(peer), &members)
     }
 
-    /// Checks that this node and the `members` can call each other. The node at `peer` advertises `name`.
+    /// Checks that this node and the `members` can call each other, and lets them in. The node at `peer` advertises
+    /// `name`.
     fn check_addresses(
         &self,
         peer: &Location,
@@ -441,6 +452,7 @@ impl Node {
         if name != peer {
             self.check_route_to_members(peer, name, members)?;
         }
+        self.trust().introduce(members);
         Ok(())
     }
 
@@ -544,17 +556,12 @@ impl Node {
     }
 }
 
-/// The IP address of a location.
-fn ip(location: &Location) -> Option<IpAddr> {
-    location.address().parse().ok()
-}
-
 fn is_loopback(location: &Location) -> bool {
-    ip(location).is_some_and(|ip| ip.is_loopback())
+    location.ip().is_some_and(|ip| ip.is_loopback())
 }
 
 fn is_remote(location: &Location) -> bool {
-    !is_loopback(location) && !ip(location).is_some_and(is_own_address)
+    !location.ip().is_some_and(is_own_address)
 }
 
 fn not_joined(peer: &Location, state: &State) -> Error {

@@ -42,6 +42,7 @@ mod seeds;
 mod shared;
 mod time;
 mod timekeeper;
+mod trust;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -49,6 +50,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use self::shared::{Shared, State};
+use crate::auth::Trust;
 use crate::base::error::Error;
 use crate::base::location::Location;
 use crate::hashing::rendezvous::Rendezvous;
@@ -89,6 +91,7 @@ impl Node {
         let node = Node {
             shared: Arc::new(Shared::new(endpoint, network, options.tags.clone())),
         };
+        node.trust_members();
         if let Some(id) = &options.network {
             node.decide(|membership, _| membership.found(id));
         }
@@ -98,6 +101,10 @@ impl Node {
     /// Returns the node's endpoint, which holds its port and its shutdown flag.
     pub fn endpoint(&self) -> &Endpoint {
         &self.shared.endpoint
+    }
+
+    pub(crate) fn trust(&self) -> &Trust {
+        &self.endpoint().gate.trust
     }
 
     /// Returns a dialer that connects to other nodes with this node's TLS identity.

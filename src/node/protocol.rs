@@ -32,21 +32,23 @@ impl Node {
         }
     }
 
-    /// Decodes a peer's gossip. Also returns the cluster name for the reply, if the peer is refused.
+    /// Decodes a peer's gossip, and considers its trusted networks. Also returns the cluster name for the reply, if the
+    /// peer is refused.
     ///
     /// Every version ignores the gossip of another cluster, and logs that cluster's name once. So a peer with another
     /// protocol is treated as a member of another cluster, and the reason for the refusal serves as the name.
     pub(super) fn decode_gossip(
         &self,
-        encoded: locator::Gossip,
+        mut encoded: locator::Gossip,
     ) -> Result<(Gossip, Option<String>), String> {
-        let (own, stated) = (self.protocol(), encoded.protocol);
+        let (own, stated, trusted) = (self.protocol(), encoded.protocol, encoded.trust.take());
         let mut gossip = Gossip::try_from(encoded)?;
-        if let Some(why) = mismatch(own, stated)
-            && self.read(|membership| membership.fits_network(&gossip.network))
-        {
-            gossip.network = why.into();
-            return Ok((gossip, mismatch(stated, own)));
+        if self.read(|membership| membership.fits_network(&gossip.network)) {
+            if let Some(why) = mismatch(own, stated) {
+                gossip.network = why.into();
+                return Ok((gossip, mismatch(stated, own)));
+            }
+            self.adopt_trust_list(trusted.as_ref(), &gossip.sender);
         }
         Ok((gossip, None))
     }

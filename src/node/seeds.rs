@@ -21,14 +21,16 @@ const LOOKUP_PAUSE: Duration = Duration::from_secs(1);
 const MAX_SEEDS: usize = 4096;
 
 impl Node {
-    /// Adds seeds, which the node keeps calling until they are members. Call this before the node joins. May block
-    /// while host names are resolved. A background thread repeats the lookups until all names lead to members.
+    /// Adds seeds, which the node trusts, and keeps calling until they are members. Call this before the node joins.
+    /// May block while host names are resolved. A background thread repeats the lookups until all names lead to
+    /// members.
     ///
     /// # Errors
     /// Fails if the background thread cannot be started.
     pub(crate) fn add_seeds(&self, mut peers: Vec<Location>) -> io::Result<()> {
         // The time since the node was created went into loading and checking its data. It was no pause.
         self.decide(|membership, now| membership.begin(now));
+        self.trust().add_peers(&peers);
         let mut seeds = BTreeSet::new();
         let (addresses, failure) = self.resolve_peers(&peers);
         self.add_new_seeds(&addresses, &mut seeds);

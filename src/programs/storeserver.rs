@@ -24,6 +24,7 @@ use crate::sys::{memory_limit, processors};
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use clap::{ArgGroup, Parser};
 use log::{info, warn};
+use nix::sys::stat::{Mode, umask};
 
 /// The number of ports that the node tries, from 9900 upward. The legacy `storeserver` tries as many.
 const PORTS: u16 = 25;
@@ -237,6 +238,8 @@ fn cache_prefix(text: &str) -> Result<String, &'static str> {
 pub fn main() -> ExitCode {
     let affordable = memory_limit().map_or(usize::MAX, |bytes| (bytes / MEMORY_PER_ARENA) as usize);
     cli::allocator::tune(affordable.clamp(2, 2 * processors()));
+    // The storage engine creates most files of a data directory, and has no setting for their modes.
+    umask(Mode::S_IRWXG | Mode::S_IRWXO);
     cli::run(false, |options: Options| {
         if options.hash_password {
             return cli::print_password_hash();

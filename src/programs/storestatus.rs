@@ -164,7 +164,7 @@ pub fn main() -> ExitCode {
 fn retire(dialer: &Dialer, node: &Location) -> Result<StoreStatus, Error> {
     // The node itself needs a few seconds to notice that a member has crashed.
     let before = StoreStatus::ask(dialer, node).inspect_err(|e| {
-        if matches!(e, Error::Refused(..) | Error::Unreachable(..)) {
+        if matches!(e, Error::Refused(..) | Error::Unreachable(..)) && !e.is_untrusted() {
             warn!(
                 "only a running node can retire; for one that will never return, use --declare-gone"
             );

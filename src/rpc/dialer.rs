@@ -7,6 +7,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,7 +22,7 @@ use crate::rpc::stream::Stream;
 use crate::rpc::timed::TimeLimit;
 use crate::rpc::tls::identity::Identity;
 use crate::rpc::watch::Watcher;
-use crate::sys::{Instant, Mutex, MutexGuard, TcpStream};
+use crate::sys::{self, Instant, Mutex, MutexGuard, TcpStream};
 
 pub use crate::rpc::message::{Input, Output, limits};
 
@@ -86,6 +87,8 @@ pub fn call<C, T>(
 #[derive(Debug, Clone, Default)]
 pub struct Dialer {
     identity: Option<Identity>,
+    /// The address from which connections to other hosts start. With `None`, the kernel chooses one.
+    source: Option<IpAddr>,
     /// Set if every peer must be a node at this gate.
     gate: Option<Arc<Gate>>,
     /// Shared between the node, which adds and removes detours, and the pools, which use them.
@@ -105,6 +108,16 @@ impl Dialer {
             identity,
             ..Dialer::default()
         }
+    }
+
+    /// Creates the dialer of a node. Without TLS, members recognize each other by their addresses, so a node on a host
+    /// with several addresses calls from the one that it has `advertised`.
+    pub(crate) fn of_node(identity: Option<Identity>, advertised: IpAddr) -> Dialer {
+        let mut dialer = Dialer::new(identity);
+        if !dialer.has_identity() && !advertised.is_loopback() && sys::is_own_address(advertised) {
+            dialer.source = Some(advertised);
+        }
+        dialer
     }
 
     /// Returns a dialer that calls only peers whose own calls would pass `gate` as a node's.
@@ -244,7 +257,8 @@ impl Dialer {
 
     fn open_plain(&self, timeouts: Timeouts, location: &Location) -> Result<Stream, Error> {
         let started = Instant::now();
-        let mut stream = Stream::new(Arc::new(connect(timeouts, location)?), None);
+        let tcp = connect(self.source, timeouts, location)?;
+        let mut stream = Stream::new(Arc::new(tcp), None);
         stream.limit = self.limit;
         if let Some(watcher) = &self.watcher {
             let watch = watcher.watch(&stream.tcp, location, started.elapsed(), timeouts.reply);
@@ -291,7 +305,11 @@ pub(crate) fn call_over<C, T>(
 }
 
 /// Tries the location's addresses in turn, all within the connect timeout.
-fn connect(timeouts: Timeouts, location: &Location) -> Result<TcpStream, Error> {
+fn connect(
+    source: Option<IpAddr>,
+    timeouts: Timeouts,
+    location: &Location,
+) -> Result<TcpStream, Error> {
     let deadline = Instant::now() + timeouts.connect;
     let mut failure = None;
     let unresolved = |e| Error::Unresolved(location.clone(), e);
@@ -301,7 +319,9 @@ fn connect(timeouts: Timeouts, location: &Location) -> Result<TcpStream, Error> 
         if left.is_zero() {
             break;
         }
-        let stream = TcpStream::connect_timeout(&address, left);
+        let fits =
+            |source: &IpAddr| source.is_ipv4() == address.is_ipv4() && !address.ip().is_loopback();
+        let stream = sys::connect(source.filter(fits), address, left);
         match stream.and_then(|stream| configure(stream, timeouts)) {
             Ok(stream) => return Ok(stream),
             Err(e) => failure = Some(e),

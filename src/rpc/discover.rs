@@ -2,21 +2,26 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use log::debug;
+use nix::unistd::geteuid;
 
 use crate::base::error::{Error, how_to_start};
 use crate::base::location::Location;
 use crate::locator::{LocatorSyncClient, TBaseSyncClient, TLocatorSyncClient};
 use crate::rpc::dialer::{Dialer, Input, Output, Timeouts};
-use crate::sys::{mpsc, thread};
+use crate::sys::{mpsc, thread, user_of_port};
 
 /// The first port that nodes use by default, as in the original Python program.
 pub const FIRST_PORT: u16 = 9900;
 
 /// The number of ports that are probed, starting at [`FIRST_PORT`].
 pub const PORTS: u16 = 10;
+
+/// The user ids of the system's services: root and the system accounts, and those of systemd's `DynamicUser=`.
+const SERVICE_USERS: [RangeInclusive<u32>; 2] = [0..=999, 61_184..=65_519];
 
 /// The timeouts of one probe.
 const PROBE_TIMEOUTS: Timeouts = Timeouts::of_millis(500, 500);
@@ -27,7 +32,7 @@ const REACH_TIMEOUTS: Timeouts = Timeouts::of_millis(1_000, 2_000);
 /// How long a peer may be silent before the next peer is asked too.
 const HEAD_START: Duration = Duration::from_millis(200);
 
-/// Finds the first peer on this host that has exactly this service type.
+/// Finds the first peer on this host that has exactly this service type, and belongs to this user or to the system.
 ///
 /// `own` is the caller's own location, which is not probed. Blocks for half a second on each port that
 /// accepts the connection but does not reply.
@@ -45,9 +50,7 @@ pub fn find_peer(
     })
 }
 
-/// Finds the first peer on this host whose service has this type or extends it.
-///
-/// Blocks in the same way as [`find_peer`].
+/// Works like [`find_peer`], but also finds a peer whose service extends this type.
 ///
 /// # Errors
 /// [`Error::NoPeer`] if no peer is found, or [`Error::Tls`] if no peer is found and a probe failed
@@ -74,13 +77,27 @@ fn find(
         let location = Location::new("127.0.0.1", port)?;
         let (timeouts, new) = (PROBE_TIMEOUTS, LocatorSyncClient::new);
         match dialer.call_with_timeouts(timeouts, new, &location, &is_wanted) {
-            Ok(true) => return Ok(location),
+            Ok(true) => match user_of_port(port) {
+                Some(user) if is_other_person(user) => {
+                    failure = Error::NoPeer(format!(
+                        "the {service_type} at {location} belongs to another user (id {user}): start your own, or \
+                         name that one with -h {location}"
+                    ));
+                }
+                _ => return Ok(location),
+            },
             Ok(false) => (),
             Err(e @ Error::Tls(..)) if !matches!(failure, Error::Tls(..)) => failure = e,
             Err(e) => debug!("no peer at {location}: {e}"),
         }
     }
     Err(failure)
+}
+
+/// Returns true if a node of this user must not be found by chance. Anybody can take a free port, and would then get
+/// the keys of the other users.
+fn is_other_person(user: u32) -> bool {
+    user != geteuid().as_raw() && !SERVICE_USERS.iter().any(|ids| ids.contains(&user))
 }
 
 /// Checks that the service of `peer` has this type or extends it, and returns the nodes on the peer's

@@ -136,7 +136,6 @@ impl Protocol for Thrift {
         caller::set_connection(&stream.tcp, principal);
         let (mut fast_path, mut kept_memory) = (None, None);
         let state = &connection.server;
-        let is_trusted = state.identity.is_some() || stream.is_local();
         let limits = &state.limits;
         let (timeout, size) = (limits.message_timeout, limits.max_message);
         let (mut input, mut output) = protocols(stream.clone(), timeout, size, None);
@@ -174,7 +173,7 @@ impl Protocol for Thrift {
             let handled =
                 match Thrift::try_fast_path(fast_path, &mut input, &mut output, &mut defer) {
                     Some(handled) => handled,
-                    None => self.dispatch(&mut input, &mut output, is_trusted),
+                    None => self.dispatch(&mut input, &mut output, &stream),
                 };
             if let Some(memory) = call_memory::take().or(kept_memory.take()) {
                 kept_memory = shrink_buffers(&mut input, &mut output, memory);
@@ -251,7 +250,7 @@ impl Thrift {
         &self,
         input: &mut Input,
         output: &mut Output,
-        is_trusted: bool,
+        stream: &Stream,
     ) -> thrift::Result<()> {
         let header = input.read_message_begin()?;
         if header.name.len() > MAX_METHOD_NAME {
@@ -267,7 +266,7 @@ impl Thrift {
         let fast_path = self.methods.fast_path.as_ref();
         let tariff = fast_path.and_then(|fast_path| fast_path.tariff(&header.name));
         let mut arguments = Arguments::new(input, header.clone(), tariff);
-        if !is_trusted && local.contains(&header.name) {
+        if local.contains(&header.name) && stream.tls.is_none() && !stream.is_local() {
             let allowed = "is only accepted from the node's own machine or over TLS";
             let why = format!("refused {}(): this method {allowed}", header.name);
             handle_process_result(&header, Err(why.into()), output)?;

@@ -15,6 +15,7 @@ use self::read_buffer::ReadBuffer;
 pub(super) use self::read_buffer::USUAL_SIZE;
 pub(crate) use self::read_buffer::grown_size;
 use crate::base::refusal::ACCESS_DENIED;
+use crate::rpc::strangers;
 use crate::rpc::stream::Stream;
 use crate::sys::Instant;
 
@@ -203,7 +204,9 @@ impl MessageReader {
                 self.check_deadline()?;
                 // Clients do not use `next_message`, so check the first bytes of a reply here.
                 if self.bytes_read == 0 {
-                    other_protocol::check(self.reader.fill()?)?;
+                    let first = self.reader.fill()?;
+                    other_protocol::check(first)?;
+                    strangers::check(first)?;
                 }
             }
             match self.reader.read(buffer) {

@@ -11,8 +11,8 @@
 //! * `fanout` calls several peers at the same time.
 //! * `batcher` combines the calls of many threads to one peer.
 //!
-//! An incoming call goes from `server` to `dispatch`, and then to a `FastPath`
-//! or to the generated processor. `dispatch` closes idle connections, and `server_state/eviction`
+//! `strangers` turns away the hosts that a node does not trust. Any other call goes from `server` to `dispatch`, and
+//! then to a `FastPath` or to the generated processor. `dispatch` closes idle connections, and `server_state/eviction`
 //! chooses which connections to close when there are too many. At the lower levels, `message` limits
 //! the size and duration of messages, `stream` hides the difference between TCP and TLS, and `timed`
 //! adds deadlines to TCP. While the direct link to a peer is cut, pools reach the peer through another
@@ -42,6 +42,7 @@ pub(crate) mod responder;
 pub(crate) mod server;
 pub(crate) mod server_state;
 pub(crate) mod stats;
+mod strangers;
 pub(crate) mod stream;
 mod timed;
 pub mod tls;

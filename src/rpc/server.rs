@@ -10,7 +10,7 @@
 //! lists have fixed limits. The server closes a connection that sends malformed input, and logs at most
 //! 20 such lines per second. [`ServerStats`] counts all of these events.
 //!
-//! The server never rejects a new connection, because that would also reject gossip. At the connection
+//! The server never rejects a trusted connection, because that would also reject gossip. At the connection
 //! limit it evicts the connections that have been idle longest. If it cannot accept a connection
 //! because it has run out of file descriptors, it also evicts idle connections and tries again. If it
 //! cannot start a thread, it closes the new connection and waits a moment.
@@ -21,8 +21,8 @@
 //! members still get through.
 //!
 //! With an [`Identity`], only peers with a certificate from the same CA can make calls. The TLS
-//! handshake runs on the connection's own thread. Without an identity, any peer can call every method
-//! except the local methods (see `dispatch`).
+//! handshake runs on the connection's own thread. Without an identity, the server turns `strangers`
+//! away, and any other peer can call every method except the local methods (see `dispatch`).
 
 use std::collections::BTreeMap;
 use std::io;
@@ -41,6 +41,7 @@ use crate::rpc::lobby::Lobby;
 use crate::rpc::method_times::Times;
 use crate::rpc::server_state::{Closing, Connection, ServerState};
 use crate::rpc::stats::CloseReason;
+use crate::rpc::strangers::Doorkeeper;
 use crate::rpc::timed::linger;
 use crate::rpc::tls::identity::Identity;
 use crate::sys::{self, Share, TcpListener, TcpStream, shares, thread};
@@ -126,7 +127,7 @@ impl Server {
         methods: Methods,
         rules: Rules,
     ) {
-        let processor = Box::new(processor);
+        let (processor, gate) = (Box::new(processor), rules.gate.clone());
         let protocol = Arc::new(Thrift {
             processor,
             methods,
@@ -135,14 +136,22 @@ impl Server {
         let start =
             move |connection| start_connection(connection, protocol.clone(), &shares().thrift);
         let state = self.handle.state.clone();
-        let Some(lobby) = Lobby::open(&state, start.clone()) else {
-            return self.accept_all(start);
-        };
-        self.accept_sockets(move |tcp, peer| {
-            if let Some(tcp) = lobby.receive(tcp, peer) {
+        let lobby = Lobby::open(&state, start.clone());
+        let start = move |tcp, peer| {
+            let passed = match &lobby {
+                Some(lobby) => lobby.receive(tcp, peer),
+                None => Some(tcp),
+            };
+            if let Some(tcp) = passed {
                 start(state.insert(tcp, peer));
             }
-        });
+        };
+        // With TLS, the handshake decides who gets in.
+        if self.handle.state.identity.is_some() {
+            return self.accept_sockets(start);
+        }
+        let doorkeeper = Arc::new(Doorkeeper { gate, start });
+        self.accept_sockets(move |tcp, peer| doorkeeper.receive(tcp, peer));
     }
 
     /// Works like [`run`](Server::run), but for any protocol, and with threads from `share`.

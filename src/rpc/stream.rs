@@ -1,7 +1,6 @@
 //! `Stream` carries the bytes of one connection over plain TCP or TLS.
 
 use std::io::{self, Read, Write};
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
@@ -13,7 +12,7 @@ use crate::rpc::timed::{TimeLimit, Timed, name_timeout};
 use crate::rpc::tls::errors::TlsFailure;
 use crate::rpc::tls::stream::TlsStream;
 use crate::rpc::watch::Watch;
-use crate::sys::{TcpStream, send_now};
+use crate::sys::{TcpStream, is_own_address, send_now};
 
 /// Both directions of a connection. Clones are the same connection.
 #[derive(Clone)]
@@ -79,13 +78,12 @@ impl Stream {
             .map_or(Duration::ZERO, Watch::allowance)
     }
 
-    /// Returns true if the peer is on this host, which means that it connected over loopback or from
-    /// the same address that it connected to.
+    /// Returns true if the peer is on this host.
     pub(crate) fn is_local(&self) -> bool {
-        let ip = |address: SocketAddr| address.ip().to_canonical();
-        let called = self.tcp.local_addr().map(ip).ok();
-        let peer = self.tcp.peer_addr().map(ip).ok();
-        peer.is_some_and(|peer| peer.is_loopback() || called == Some(peer))
+        let (Ok(own), Ok(peer)) = (self.tcp.local_addr(), self.tcp.peer_addr()) else {
+            return false;
+        };
+        own.ip() == peer.ip() || is_own_address(peer.ip())
     }
 
     /// Writes all of `bytes` within `timeout` in total.

@@ -4,8 +4,8 @@
 //! hands the new connection to the server's connection thread. That thread sends the reply, and then
 //! copies bytes in both directions until one side closes.
 //!
-//! A tunnel can only lead to a member. Without TLS it never leads to a member on the helper's own host,
-//! because that member would trust the tunneled calls as local calls.
+//! A tunnel can only lead to a member. Without TLS, it must also start at the host of a member, and it never leads
+//! to the helper's own host, where the tunneled calls would count as local calls.
 
 use std::cell::Cell;
 use std::io::{self, Read};

@@ -97,9 +97,9 @@ pub trait BaseHandler: Send + Sync {
         Vec::new()
     }
 
-    /// Returns the names of the methods of your own interface that are restricted to trusted callers. A
-    /// caller is trusted if it runs on this machine or, with TLS, has a valid certificate. With `--users`, it also
-    /// needs the right `admin`. `die` and `debug` are always restricted. Called once, before the server starts.
+    /// Returns the names of the methods of your own interface that are restricted to callers on this machine
+    /// or, with TLS, to those with a valid certificate. With `--users`, a caller also needs the right `admin`. `die`
+    /// and `debug` are always restricted. Called once, before the server starts.
     fn local_methods(&self) -> Vec<String> {
         Vec::new()
     }

@@ -127,6 +127,9 @@ impl Restart {
             info!("loaded {keys} of the cluster {network} from {path} in {took:.2} s");
             saved = state.saved.clone();
             self.view.rebalance().agree_on(state.replicas);
+            if let Some(list) = state.trust.as_deref() {
+                self.view.node.trust().adopt(list.clone(), &list.origin);
+            }
         }
         let (mut promises, storage) = (PromiseFile::open(directory.path())?, self.storage.clone());
         // With `--on-split continue`, the members may have changed without a vote since the promises were made.
@@ -421,6 +424,7 @@ impl Restart {
             replicas: routing.replicas().unwrap_or(DEFAULT_REPLICAS),
             saved: saved.clone(),
             sync: directory.sync(),
+            trust: self.view.node.trust().adopted(),
         };
         // The saved state claims that this disk holds the keys of a placement, so those keys are flushed
         // first. Otherwise a restart after a power failure would trust a directory that lacks some of them.

@@ -30,7 +30,7 @@ pub(crate) use buffer::Buffer;
 pub(crate) use clock::processor_time;
 pub use clock::{Instant, unix_time};
 pub(crate) use files::{free_bytes, is_out_of_space, sync_all, sync_data, sync_directory};
-pub(crate) use host::{host_name, processors};
+pub(crate) use host::{host_name, is_own_address, own_addresses, processors, user_of_port};
 pub(crate) use limits::{ThreadLimit, memory_limit, raise_thread_limit};
 pub(crate) use parking_lot::{ArcMutexGuard, MutexGuard, RawMutex};
 pub(crate) use poll::Event;
@@ -47,8 +47,8 @@ pub(crate) use simulated::{
     locks::{ArcSwap, Condvar, Mutex},
     mpsc,
     net::{
-        TcpListener, TcpStream, has_bytes_in_flight, has_hung_up, keep_alive, listen, receive_now,
-        reset_on_close, resolve, send_now, wait_readable,
+        TcpListener, TcpStream, connect, has_bytes_in_flight, has_hung_up, keep_alive, listen,
+        receive_now, reset_on_close, resolve, send_now, wait_readable,
     },
     poll::Poller,
     process, thread,
@@ -57,8 +57,8 @@ pub(crate) use simulated::{
 pub(crate) use {
     arc_swap::ArcSwap,
     net::{
-        has_bytes_in_flight, has_hung_up, keep_alive, listen, receive_now, reset_on_close, resolve,
-        send_now, wait_readable,
+        connect, has_bytes_in_flight, has_hung_up, keep_alive, listen, receive_now, reset_on_close,
+        resolve, send_now, wait_readable,
     },
     parking_lot::{Condvar, Mutex},
     poll::Poller,

@@ -1,7 +1,7 @@
 //! Socket operations that the standard library does not provide.
 
 use std::io;
-use std::net::{SocketAddr, TcpListener, TcpStream, ToSocketAddrs};
+use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream, ToSocketAddrs};
 use std::os::fd::{AsFd, AsRawFd};
 use std::time::Duration;
 
@@ -9,10 +9,30 @@ use nix::errno::Errno;
 use nix::libc::linger;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::socket::{self, Backlog, MsgFlags, sockopt};
+use socket2::{Domain, Socket, Type};
 
 /// Returns the addresses of a host. Blocks during the name lookup.
 pub fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     Ok((host, port).to_socket_addrs()?.collect())
+}
+
+/// Connects to `address`, from the address `source` if one is given.
+pub fn connect(
+    source: Option<IpAddr>,
+    address: SocketAddr,
+    timeout: Duration,
+) -> io::Result<TcpStream> {
+    let Some(source) = source else {
+        return TcpStream::connect_timeout(&address, timeout);
+    };
+    let stream = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
+    // Otherwise each connection would need a port that no other has, whatever its destination.
+    #[cfg(target_os = "linux")]
+    socket::setsockopt(&stream, sockopt::IpBindAddressNoPort, &true)?;
+    // If the host has lost the address, the kernel chooses another.
+    let _ = stream.bind(&SocketAddr::new(source, 0).into());
+    stream.connect_timeout(&address.into(), timeout)?;
+    Ok(stream.into())
 }
 
 /// Listens on `address`.

@@ -207,6 +207,7 @@ impl Hosts {
     pub fn spawn(&self, host: usize, name: &str, arguments: &[&str]) -> NodeProcess {
         let mut command = self.namespaces[host].command(name);
         command.args(["--port", PORT, "--advertise", &address(host)]);
+        command.env("THRIFTY_TRUST", "10.99.0.0/24");
         command.args(arguments);
         NodeProcess::spawn_command(command, format!("{name} on host {host}"))
     }

@@ -19,6 +19,7 @@ macro_rules! later_locator_methods {
             handle_events(i64, i32) -> locator::Events;
             handle_network_time() -> locator::NetworkTime;
             handle_check_admin() -> ();
+            handle_trust_list() -> locator::TrustList;
             handle_health_probe(Vec<u8>) -> locator::HealthProbeReply;
             handle_health_examine(String, locator::Location, String) -> locator::HealthFinding;
             handle_health_verdict(i64, String, bool) -> ();

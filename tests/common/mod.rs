@@ -23,7 +23,7 @@ pub mod certificates;
 pub mod checker;
 pub mod console;
 #[cfg(target_os = "linux")]
-mod entered;
+pub mod entered;
 #[cfg(target_os = "linux")]
 pub mod firewall;
 #[cfg(target_os = "linux")]

@@ -408,7 +408,8 @@ fn the_systemd_unit_uses_options_that_exist() {
     let mut here = unit.replace(words[0], command_path("storeserver"));
     // The settings that the comments recommend are checked too.
     let recommended = unit.lines().filter_map(|line| line.strip_prefix("#   "));
-    for line in recommended.filter(|line| !line.starts_with("OPTIONS=")) {
+    let is_variable = |line: &str| line.starts_with("OPTIONS=") || line.starts_with("THRIFTY_");
+    for line in recommended.filter(|line| !is_variable(line)) {
         assert!(!line.contains("%d"), "systemd before 251 ignores {line}");
         here += &format!("{line}\n");
     }

@@ -444,7 +444,7 @@ fn clients_that_open_fill_stall_and_corrupt_connections_do_not_stop_the_node() {
         .collect();
     assert_eq!(get(&at, "/livez").status, 200);
     let mut random = Random(7);
-    let request = b"GET /key.json?a HTTP/1.1\r\nHost: here\r\nAccept: */*\r\n\r\n";
+    let request = b"GET /key.json?a HTTP/1.1\r\nHost: localhost\r\nAccept: */*\r\n\r\n";
     for _ in 0..300 {
         let mut bytes = request.to_vec();
         for _ in 0..=random.below(8) {

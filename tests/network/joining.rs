@@ -193,6 +193,7 @@ fn a_peer_that_advertises_loopback_to_other_hosts_is_not_joined_and_told_so() {
         "--advertise",
         "127.0.0.1",
     ]);
+    command.args(["--trust", &address(1)]);
     let mut first = NodeProcess::spawn_command(command, "a node at all addresses".to_owned());
     first.wait_until_it_serves();
     let peer = format!("{}:{port}", address(0));

@@ -67,14 +67,22 @@ fn another_machine_can_stop_a_node_only_under_tls() {
     };
     let start = |options: &[String]| {
         let mut command = near.command("location");
-        command.args(["--bootstrap", "--port", "0", "--advertise", NEAR]);
+        command.args([
+            "--bootstrap",
+            "--port",
+            "0",
+            "--advertise",
+            NEAR,
+            "--trust",
+            FAR,
+        ]);
         command.args(options);
         let mut node = NodeProcess::spawn_command(command, format!("location at {NEAR}"));
         node.wait_until_it_serves();
         node
     };
     let mut plain = start(&[]);
-    plain.wait_for("TLS is not enabled: anyone who can connect");
+    plain.wait_for("TLS is not enabled: every host in");
     plain.wait_for("use --tls-cert");
     let is_serving_far = |node: &NodeProcess| {
         let status = far

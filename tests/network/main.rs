@@ -16,4 +16,5 @@ mod locationstatus;
 mod renewal;
 mod ten_nodes;
 mod tls;
+mod trust;
 mod zones;

@@ -69,6 +69,8 @@ pub fn stats(host: Host) -> Option<NodeStats> {
 /// Nodes are on the hosts from 1 on, one on each.
 pub struct Cluster {
     options: String,
+    /// Whether the nodes are told to trust all simulated hosts.
+    pub trusts_all: bool,
     /// The last process of each host.
     nodes: BTreeMap<Host, ProcessId>,
     /// The rows of each host, on its disk.
@@ -81,6 +83,7 @@ impl Cluster {
     pub fn new(options: &str) -> Cluster {
         Cluster {
             options: options.into(),
+            trusts_all: true,
             nodes: BTreeMap::new(),
             rows: BTreeMap::new(),
         }
@@ -136,7 +139,12 @@ impl Cluster {
         let options = self.options.replace(DATABASE, "--data");
         let options = options.replace("--data", &format!("--data {host}"));
         let address = address_of(host);
-        let line = format!("storeserver --bind {address} -p 9900 {options} {more}");
+        let trust = if self.trusts_all {
+            "--trust 203.0.113.0/24"
+        } else {
+            ""
+        };
+        let line = format!("storeserver --bind {address} -p 9900 {trust} {options} {more}");
         info!("starts .{host}: {line}");
         let rows = self.rows.entry(host).or_default().clone();
         rows.disk.reopen(&directory(host));

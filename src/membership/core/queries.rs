@@ -33,6 +33,13 @@ impl Membership {
         self.table.iter()
     }
 
+    /// Returns the locations of all records, and of the candidates. A legacy node may hand keys over while it is still
+    /// a candidate here.
+    pub(crate) fn known_locations(&self) -> impl Iterator<Item = &Location> {
+        let recorded = self.members().map(|member| &member.location);
+        recorded.chain(self.candidates.keys())
+    }
+
     /// Returns the members on the ring with their generations, sorted by location. These are the ALIVE
     /// and SUSPECT members, and DOWN members in their grace period.
     pub fn live(&self) -> impl Iterator<Item = (&Location, i64)> {

@@ -75,6 +75,7 @@ impl Node {
     pub(in crate::node) fn encode_gossip(&self, gossip: &Gossip) -> locator::Gossip {
         let mut encoded = locator::Gossip::from(gossip);
         encoded.protocol = self.protocol();
+        encoded.trust = self.trust_list();
         self.read(|membership| {
             for (record, member) in encoded.members.iter_mut().flatten().zip(&gossip.members) {
                 record.fault = membership

@@ -20,7 +20,7 @@ use crate::client::StoreClient;
 use crate::client::ring::RingClient;
 use crate::membership::Tags;
 use crate::node::Node;
-use crate::node::endpoint::{BindOptions, FIRST_PORT};
+use crate::node::endpoint::{BindOptions, Cidr, FIRST_PORT};
 use crate::protocol::SERVICE;
 use crate::rpc::dialer::{Dialer, Timeouts};
 use crate::rpc::discover::{all_peers, check_peer, find_peer_of_kind, first_answer};
@@ -52,7 +52,7 @@ pub struct TlsOptions {
     /// Enable TLS with this certificate (PEM)
     ///
     /// Requires --tls-key and --tls-ca. Every peer must present a certificate signed by the same CA.
-    /// Without TLS, traffic is not encrypted and anyone who can connect to a node can call it.
+    /// Without TLS, traffic is not encrypted, and a node accepts callers by their addresses.
     ///
     /// To renew a certificate, replace the files. They are read again without a restart or a signal.
     #[arg(long, value_name = "FILE", env = "THRIFTY_TLS_CERT")]
@@ -123,14 +123,29 @@ pub struct NodeOptions {
     #[arg(long, value_name = "ADDRESS")]
     bind: Option<IpAddr>,
 
+    /// Accept this network too (can be repeated)
+    ///
+    /// Without TLS, a node accepts its own host, its peers, the members of its cluster and these networks, such as
+    /// 192.0.2.0/24, fd00::/64 or a single address. All of them have full access. Without this option, the node uses
+    /// the list in THRIFTY_TRUST, or else adopts that of its cluster. With TLS, only the certificates count.
+    #[arg(long, value_name = "CIDR", value_delimiter = ',')]
+    trust: Vec<Cidr>,
+
     /// Serve a status page, metrics and health checks
     ///
     /// If you give only a port, the address is 127.0.0.1. The paths are / (a page for browsers), /metrics
     /// (for Prometheus), /servingz (for load balancers), /livez, /readyz and /status.json. All paths are
-    /// read-only. Without TLS, anyone who can connect can read these pages. With TLS, only the three
-    /// health checks work without a client certificate.
+    /// read-only. Anyone may call the three health checks. The other paths are for the hosts that the
+    /// node trusts or, with TLS, for callers with a certificate.
     #[arg(long, value_name = "ADDRESS:PORT", value_parser = listen_address)]
     http: Option<SocketAddr>,
+
+    /// Answer to this HTTP name too (can be repeated)
+    ///
+    /// Without TLS, the HTTP port answers only requests for an IP address, for localhost, or for the name of this host
+    /// or of a peer. Otherwise a web page could read the port through a name that it resolves to this host.
+    #[arg(long = "http-host", value_name = "NAME", value_delimiter = ',', requires = "http", value_parser = host_name)]
+    http_hosts: Vec<String>,
 
     /// Add a tag that all members see (can be repeated)
     ///
@@ -201,7 +216,7 @@ impl TlsOptions {
 
     /// Like [`identity`](TlsOptions::identity), but also fails if systemd has passed TLS files to the node and
     /// no option names them. Before version 251, systemd ignores a setting that names them with `%d`, and the
-    /// node would be open to everybody although its unit asks for TLS.
+    /// node would serve in plain text although its unit asks for TLS.
     fn node_identity(&self) -> Result<Option<Identity>, Error> {
         let identity = self.identity()?;
         if identity.is_none()
@@ -255,7 +270,9 @@ impl NodeOptions {
             bind: self.bind,
             peer: self.peers.first().filter(|_| !self.bootstrap).cloned(),
             network: self.network.clone(),
+            trust: self.trust.clone(),
             http: self.http,
+            http_hosts: self.http_hosts.clone(),
             tags: Tags::parse(&self.tags).map_err(|e| Error::Usage(e.to_string()))?,
             limits: self.limits.server_limits(),
             identity: self.tls.node_identity()?,
@@ -410,6 +427,14 @@ pub(super) fn listen_address(text: &str) -> Result<SocketAddr, String> {
     let at = text.replace("localhost:", "127.0.0.1:");
     let parsed = alone.or_else(|_| at.parse());
     parsed.map_err(|_| "expected a port, or ADDRESS:PORT with an IP address".into())
+}
+
+/// Validates the value of `--http-host`.
+fn host_name(text: &str) -> Result<String, &'static str> {
+    if text.is_empty() || text.contains([':', '/', '*', ' ']) {
+        return Err("expected a host name such as store.example.com, without a scheme or a port");
+    }
+    Ok(text.to_owned())
 }
 
 /// Validates a cluster name.

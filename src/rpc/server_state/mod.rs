@@ -33,6 +33,7 @@ const GREETINGS: &[&str] = &[
     "members",
     "get_all",
     "network_time",
+    "trust_list",
     "stats",
 ];
 

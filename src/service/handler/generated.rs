@@ -114,6 +114,10 @@ impl<H: LocatorHandler> LocatorSyncHandler for H {
         Ok(())
     }
 
+    fn handle_trust_list(&self) -> thrift::Result<locator::TrustList> {
+        Ok(self.node().trust_list().unwrap_or_default())
+    }
+
     fn handle_health_probe(&self, padding: Vec<u8>) -> thrift::Result<locator::HealthProbeReply> {
         Ok(self.node().answer_probe(padding, self.vitals()))
     }

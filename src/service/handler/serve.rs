@@ -39,7 +39,7 @@ const LOCATOR_RIGHTS: &[(Right<'static>, &str)] = &[
     (Right::Anyone, "ping service_type service_types"),
     (
         Right::User,
-        "get_all get_node members ping_req events network_time",
+        "get_all get_node members ping_req events network_time trust_list",
     ),
     (Right::Admin, "declare_gone check_admin"),
     // The calls in a tunnel arrive with the certificate of the node that relays them.

@@ -97,7 +97,7 @@ refutations counter Number of times that this node has refuted a suspicion that 
 tls_certificate_expiry_timestamp_seconds gauge When the TLS certificate that this node uses expires, in Unix time
 tls_ca_expiry_timestamp_seconds gauge When the certificate of the CA that issued this node's certificate expires, in Unix time
 tls_reload_failing gauge 1 if the TLS files on disk cannot be used, so that this node keeps their previous contents
-access_denials counter Number of requests that this node has denied because the client lacked a right
+access_denials counter Number of requests that this node has denied because the client lacked a right or was not trusted
 failed_logins counter Number of logins with a wrong password or an unknown user
 users_info gauge Always 1. The label identifies the file of users that is in force, and is none without users
 users_reload_failing gauge 1 if the file of users on disk is not fully in force, because it is broken or denies a member

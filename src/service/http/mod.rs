@@ -14,8 +14,8 @@
 //! uses the same server code and TLS settings as the Thrift port, but has tighter limits
 //! ([`http_limits`](crate::rpc::limits::http_limits)).
 //!
-//! With TLS, the three health checks also answer a caller without a certificate, such as a kubelet. Such a caller
-//! does not learn why a check fails, gets one response for each connection, and is evicted first if the port is full.
+//! The three health checks also answer a caller without access, such as a kubelet. Such a caller does not learn why
+//! a check fails, gets one response for each connection, and is evicted first if the port is full.
 //!
 //! The web page polls `/status.json`. The status is computed on demand and cached for at least a second, so the
 //! load on the cluster does not depend on the number of open pages.

@@ -21,6 +21,8 @@ pub(super) struct Request {
     pub path: String,
     /// The query string (the part of the URL after the question mark), with percent escapes decoded.
     pub query: Vec<u8>,
+    /// The value of the `Host` header without its port, in lower case. A browser always sends one.
+    pub host: Option<String>,
     /// The values of all `Accept` headers, joined by commas and converted to lower case.
     pub accept: String,
     /// True if the client may send another request on the same connection.
@@ -130,19 +132,31 @@ fn parse(bytes: &[u8]) -> Option<(Next, usize)> {
     }
     let target = parsed.path.unwrap_or_default();
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
-    let accept = parsed
-        .headers
-        .iter()
-        .filter(|header| header.name.eq_ignore_ascii_case("accept"));
-    let accept = Vec::from_iter(accept.map(|header| String::from_utf8_lossy(header.value)));
+    let values = |name: &str| {
+        let named = parsed.headers.iter();
+        let named = named.filter(|header| header.name.eq_ignore_ascii_case(name));
+        Vec::from_iter(
+            named.map(|header| String::from_utf8_lossy(header.value).to_ascii_lowercase()),
+        )
+    };
     let request = Request {
         is_head,
         path: without_origin(path).to_owned(),
-        accept: accept.join(",").to_ascii_lowercase(),
+        host: values("host").first().map(|host| without_port(host).into()),
+        accept: values("accept").join(","),
         query: percent_decode_str(query).collect(),
         keeps_alive: parsed.version == Some(1) && !has("connection", "close"),
     };
     Some((Next::Request(request), length))
+}
+
+/// Returns the name or the address in the value of a `Host` header.
+fn without_port(host: &str) -> &str {
+    let name = match host.strip_prefix('[') {
+        Some(ipv6) => ipv6.split(']').next(),
+        None => host.split(':').next(),
+    };
+    name.unwrap_or_default().trim_suffix('.')
 }
 
 /// Returns the path of a request target. If the target is an absolute URL such as `http://host/path`, the

@@ -1,5 +1,6 @@
 //! Routes the HTTP requests of a connection and sends the responses.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use serde_json::{Value, json};
@@ -7,8 +8,9 @@ use serde_json::{Value, json};
 use super::cache::Cache;
 use super::request::{Next, Request, Requests};
 use super::{Source, metrics};
-use crate::auth::{Action, Login, Principal, Right};
+use crate::auth::{Action, Principal, Right};
 use crate::base::error::Error;
+use crate::protocol::placement::Key;
 use crate::protocol::rights::to_key;
 use crate::rpc::dispatch::Protocol;
 use crate::rpc::server_state::{Closing, Connection};
@@ -16,11 +18,13 @@ use crate::rpc::stats::CloseReason;
 use crate::rpc::stream::Stream;
 use crate::rpc::tls::identity::ClientCertificates;
 use crate::status::network::member_json;
-use crate::sys::random_bits;
+use crate::sys::{host_name, random_bits};
 
 const OK: &str = "200 OK";
 const FORBIDDEN: &str = "403 Forbidden";
 const UNAVAILABLE: &str = "503 Service Unavailable";
+
+const HEALTH_CHECKS: [&str; 3] = ["/livez", "/servingz", "/readyz"];
 
 /// The maximum length in bytes of a key that `/key.json` looks up.
 const MAX_KEY: usize = 1024;
@@ -31,9 +35,6 @@ const JSON: &str = "application/json";
 
 /// The headers of every response. They disable caching, and stop other origins from embedding or reading the
 /// response.
-///
-/// They do not protect against DNS rebinding, because a site whose name resolves to this node counts as the
-/// same origin. Checking the `Host` header would prevent that, but proxies may forward any host name.
 const HEADERS: &str = "Allow: GET, HEAD\r\nCache-Control: no-store\r\nX-Content-Type-Options: nosniff\r\n\
     Referrer-Policy: no-referrer\r\nCross-Origin-Resource-Policy: same-origin\r\n";
 
@@ -41,6 +42,17 @@ const HEADERS: &str = "Allow: GET, HEAD\r\nCache-Control: no-store\r\nX-Content-
 pub(crate) struct HttpService {
     source: Arc<dyn Source>,
     cache: Cache,
+}
+
+/// Why a caller gets nothing but the health checks.
+enum Outsider<'a> {
+    /// The node uses TLS, and the caller has presented no certificate.
+    NoCertificate,
+    /// The node does not trust the caller's host.
+    Stranger,
+    /// The request is for this name, which is not the node's. A web site can resolve its name to any address, and a
+    /// browser on a trusted host then lets the site's pages read the responses (DNS rebinding).
+    OtherName(&'a str),
 }
 
 /// An HTTP response. Its `Content-Length` header is added when it is encoded.
@@ -90,8 +102,10 @@ impl Protocol for HttpService {
             idle_timeout: limits.first_call_timeout,
             buffer: Vec::new(),
         };
-        let principal = connection.principal(&stream, &self.source.node().endpoint().gate);
-        if principal.is_some() && stream.tls.is_some() {
+        let gate = &self.source.node().endpoint().gate;
+        let principal = connection.principal(&stream, gate);
+        let has_tls = stream.tls.is_some();
+        if principal.is_some() && (has_tls || gate.trust.knows(connection.peer.ip())) {
             connection.prefer();
         }
         let send = |bytes: Vec<u8>| stream.write_all(&bytes, limits.message_timeout);
@@ -106,10 +120,19 @@ impl Protocol for HttpService {
                     return Err(Closing::new(CloseReason::Malformed, reason));
                 }
             };
-            let Some(principal) = &principal else {
-                let answer = self.answer_anonymous(&request, &connection.login());
-                send(answer.encode(request.is_head, false))?;
-                break;
+            let admitted = match &principal {
+                None => Err(Outsider::NoCertificate),
+                Some(principal) if has_tls => Ok(principal),
+                Some(principal) => self
+                    .admit(&request, connection.peer.ip())
+                    .map(|()| principal),
+            };
+            let principal = match admitted {
+                Ok(principal) => principal,
+                Err(outsider) => {
+                    let answer = self.answer_outsider(&request, &outsider, connection);
+                    return Ok(send(answer.encode(request.is_head, false))?);
+                }
             };
             let answer = self.answer(&request, principal);
             send(answer.encode(request.is_head, request.keeps_alive))?;
@@ -131,7 +154,32 @@ impl HttpService {
         }
     }
 
-    /// Returns the result of a health check, or None if `path` is not a health check.
+    /// Checks a request that has arrived without TLS.
+    fn admit<'a>(&self, request: &'a Request, caller: IpAddr) -> Result<(), Outsider<'a>> {
+        let endpoint = self.source.node().endpoint();
+        let trust = &endpoint.gate.trust;
+        // A health check must not wait for a name server.
+        let is_trusted = if HEALTH_CHECKS.contains(&request.path.as_str()) {
+            trust.knows(caller)
+        } else {
+            trust.accepts(caller)
+        };
+        let is_own = |name: &str| {
+            let is_it = |known: &str| known.trim_suffix('.').eq_ignore_ascii_case(name);
+            name.parse::<IpAddr>().is_ok()
+                || is_it("localhost")
+                || is_it(&host_name())
+                || trust.has_peer(name)
+                || endpoint.http_hosts.iter().any(|known| is_it(known))
+        };
+        match &request.host {
+            _ if !is_trusted => Err(Outsider::Stranger),
+            Some(name) if !is_own(name) => Err(Outsider::OtherName(name)),
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns the result of a health check, or None if `path` is not one of the [`HEALTH_CHECKS`].
     fn check_health(&self, path: &str) -> Option<Answer> {
         match path {
             "/livez" => Some(Answer::new(OK, TEXT, "ok\n")),
@@ -141,24 +189,43 @@ impl HttpService {
         }
     }
 
-    /// Answers a caller that has presented no certificate, although the node uses TLS.
-    fn answer_anonymous(&self, request: &Request, login: &Login) -> Answer {
+    fn answer_outsider(
+        &self,
+        request: &Request,
+        outsider: &Outsider<'_>,
+        connection: &Connection,
+    ) -> Answer {
         match self.check_health(&request.path) {
-            Some(answer) if answer.status == OK => answer,
+            Some(answer) if answer.status == OK => return answer,
             // The reason can reveal addresses and sizes.
-            Some(_) => Answer::new(
-                UNAVAILABLE,
-                TEXT,
-                "unavailable; use a client certificate to see why\n",
-            ),
-            None => {
-                let gate = &self.source.node().endpoint().gate;
-                let denial = gate.deny_anonymous("this HTTP request", login);
+            Some(_) => {
+                return Answer::new(
+                    UNAVAILABLE,
+                    TEXT,
+                    "unavailable; a caller with access can see why\n",
+                );
+            }
+            None => (),
+        }
+        let gate = &self.source.node().endpoint().gate;
+        let text = match outsider {
+            Outsider::NoCertificate => {
+                let denial = gate.deny_anonymous("this HTTP request", &connection.login());
                 let advice = "To open this page in a browser, pack a client certificate with `openssl pkcs12 -export \
                     -in CERT -inkey KEY -out me.p12`, import that file, and restart the browser.";
-                Answer::new(FORBIDDEN, TEXT, format!("{advice}\n\n{denial}\n"))
+                format!("{advice}\n\n{denial}")
             }
-        }
+            Outsider::Stranger => gate.deny_stranger(connection.peer.ip(), "HTTP").into(),
+            Outsider::OtherName(name) => {
+                let name = Key::new(name.as_bytes());
+                let why = format!(
+                    "the node does not know the name \"{name}\"; ask for its IP address, or if the name is yours, \
+                     start the node with --http-host NAME"
+                );
+                gate.audit.turn_away(why).into()
+            }
+        };
+        Answer::new(FORBIDDEN, TEXT, text + "\n")
     }
 
     fn answer(&self, request: &Request, principal: &Principal) -> Answer {

@@ -11,9 +11,9 @@
 //! | `rows` | The database that holds the entries. |
 //! | `rows.synced` | With `--sync interval`, how much of the database's journal has been synced. |
 
-use std::fs::{self, File, TryLockError};
+use std::fs::{DirBuilder, File, TryLockError};
 use std::io;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{DirBuilderExt, FileExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -42,8 +42,8 @@ pub struct Directory {
 }
 
 impl Directory {
-    /// Opens and locks the data directory at `path`, creating it if necessary. If `network` is given, an
-    /// existing directory must belong to the cluster with that id.
+    /// Opens and locks the data directory at `path`, creating it for its owner alone if necessary. If `network` is
+    /// given, an existing directory must belong to the cluster with that id.
     ///
     /// # Errors
     /// Returns [`Error::Data`] if the directory is in use, belongs to another cluster, has a newer format, or
@@ -72,7 +72,9 @@ impl Directory {
         let failed =
             |e: io::Error| Error::Data(format!("cannot use the data directory {shown}: {e}"));
         if !path.exists() {
-            fs::create_dir_all(path).map_err(failed)?;
+            let mut builder = DirBuilder::new();
+            builder.recursive(true).mode(0o700);
+            builder.create(path).map_err(failed)?;
             let parent = path
                 .parent()
                 .filter(|parent| !parent.as_os_str().is_empty());
@@ -200,7 +202,7 @@ impl Directory {
                 self.path.display()
             )));
         }
-        state.network = network.to_owned();
+        (state.network, state.trust) = (network.to_owned(), None);
         (self.provenance, self.origin) = (None, Origin::OtherCluster);
         Ok(true)
     }
@@ -269,6 +271,8 @@ fn find_origin(path: &Path, provenance: Option<&Provenance>) -> Origin {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
     use crate::store::rebalance::Saved;
 
@@ -283,6 +287,7 @@ mod tests {
                 replicas: 1,
                 saved: Saved::default(),
                 sync: SyncMode::Always,
+                trust: None,
             };
             directory.save(&state).unwrap();
             drop(directory);

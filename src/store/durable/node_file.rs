@@ -27,6 +27,7 @@ use serde_json::{Value, json};
 
 use super::engine::SyncMode;
 use super::provenance::Provenance;
+use crate::auth::TrustList;
 use crate::base::location::Location;
 use crate::protocol::placement::{Placement, ProcessId};
 use crate::store::rebalance::Saved;
@@ -60,6 +61,8 @@ pub struct State {
     pub saved: Saved,
     /// The sync mode in which the entries are written.
     pub sync: SyncMode,
+    /// The trusted networks that the node has adopted. Their origin may not return after a power cut.
+    pub(crate) trust: Option<Arc<TrustList>>,
 }
 
 #[derive(Default, Clone)]
@@ -164,6 +167,9 @@ fn write_state(state: &State, provenance: Option<&Provenance>, rows: Rows) -> Ve
     if let Some(provenance) = provenance {
         text["identity"] = provenance.to_json();
     }
+    if let Some(list) = &state.trust {
+        text["trust"] = json!({ "networks": list.names(), "origin": list.origin.name() });
+    }
     // Sort explicitly, because the order of a map depends on a serde_json feature that any crate can enable.
     text.sort_all_objects();
     text["checksum"] = checksum(&text.to_string()).into();
@@ -250,7 +256,16 @@ fn parse_state(state: &Value) -> Option<State> {
             true => SyncMode::Always,
             false => SyncMode::Interval,
         },
+        trust: trust_list(&state["trust"]).map(Arc::new),
     })
+}
+
+fn trust_list(list: &Value) -> Option<TrustList> {
+    let networks = list["networks"]
+        .as_array()?
+        .iter()
+        .filter_map(Value::as_str);
+    TrustList::parse(networks, list["origin"].as_str()?.parse().ok()?)
 }
 
 #[cfg(test)]

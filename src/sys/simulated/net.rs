@@ -3,7 +3,7 @@
 #![allow(missing_docs)] // As in `std::net` and `sys::net`.
 
 use std::io::{self, IoSlice, Read, Write};
-use std::net::{self, Shutdown, SocketAddr};
+use std::net::{self, IpAddr, Shutdown, SocketAddr};
 use std::os::fd::{AsRawFd, RawFd};
 use std::time::Duration;
 
@@ -57,10 +57,7 @@ impl TcpListener {
 
 impl TcpStream {
     pub fn connect_timeout(address: &SocketAddr, timeout: Duration) -> io::Result<TcpStream> {
-        match KERNEL.get() {
-            None => net::TcpStream::connect_timeout(address, timeout).map(Real),
-            Some(kernel) => Ok(Simulated(*kernel, kernel.connect(*address, timeout)?)),
-        }
+        connect(None, *address, timeout)
     }
 
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
@@ -159,6 +156,17 @@ pub fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
             let addresses = kernel.resolve(host)?.into_iter();
             Ok(addresses.map(|ip| SocketAddr::new(ip, port)).collect())
         }
+    }
+}
+
+pub fn connect(
+    source: Option<IpAddr>,
+    address: SocketAddr,
+    timeout: Duration,
+) -> io::Result<TcpStream> {
+    match KERNEL.get() {
+        None => system::connect(source, address, timeout).map(Real),
+        Some(kernel) => Ok(Simulated(*kernel, kernel.connect(address, timeout)?)),
     }
 }
 

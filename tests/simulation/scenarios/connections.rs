@@ -42,15 +42,18 @@ fn a_tunnel_waits_for_a_target_that_stalls() {
     simulate(1, || {
         let (scene, [target, via]) = Scene::of("");
         scene.stop(target);
-        scene.begin(&[via], move |_, _, _| {
-            let written = call(via, |node| {
+        // Only the host of a member gets a tunnel.
+        let (sender, written) = std::sync::mpsc::channel();
+        kernel::start(via, move || {
+            let result = call(via, |node| {
                 assert!(node.tunnel((&location(target)).into())?);
                 node.write(b"large".into(), LARGE.into())
             });
-            written.unwrap();
+            sender.send(result.is_ok()).unwrap();
         });
         sleep(ms(1_500));
         scene.resume(target);
+        assert!(eventually(ms(60_000), || written.try_recv() == Ok(true)));
         scene.finish();
     });
 }

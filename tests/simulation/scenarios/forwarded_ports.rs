@@ -1,6 +1,6 @@
 //! Tests clients and nodes behind a gateway, whose addresses differ from those that the members advertise.
 
-use std::io::{self, Write};
+use std::io;
 use std::net::Shutdown;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,10 +11,12 @@ use thrifty_p2p::testing::bulk;
 use thrifty_p2p::testing::sys::simulated::net::{TcpStream, listen};
 use thrifty_p2p::testing::sys::simulated::thread;
 
+use super::redis_crowds::together;
 use crate::cluster::{Cluster, call, location};
-use crate::kernel::Link::{Drops, Rejects};
+use crate::kernel::Link::{DelaysCalls, Drops, Rejects};
 use crate::kernel::{self, Host, address_of, ms, now, sleep};
 use crate::run::{simulate, simulate_seeds};
+use crate::scene::next_call;
 
 /// The host whose port is forwarded.
 const GATEWAY: Host = 9;
@@ -69,9 +71,7 @@ fn every_operation_works_through_the_only_address_that_the_client_reaches() {
         let ring = RingClient::connect(&location(peer)).unwrap();
         let pairs = lines("a") + "@db-k7q2x9vw4m/1/key\tin another database\n";
         bulk::load(&ring, pairs.as_bytes()).unwrap();
-        let mut dumped = Vec::new();
-        bulk::dump(&ring, &mut dumped).unwrap();
-        assert_eq!(sorted(&dumped), pairs);
+        assert_eq!(sorted(&bulk::dump(&ring, b"").unwrap()), pairs);
         assert_eq!(ring.count(b"1").unwrap(), 10);
         let page = ring.list(b"2", b"", 3).unwrap();
         assert_eq!((page.keys.len(), page.cursor), (3, Some(b"23".to_vec())));
@@ -103,28 +103,20 @@ fn a_client_that_relays_rarely_tries_the_members_and_returns_to_them_when_it_can
 
 #[test]
 fn a_dump_that_loses_its_direct_links_halfway_has_every_key_once() {
-    /// Cuts two links when it gets the first pairs.
-    struct Output<'a>(&'a Cluster, Vec<u8>);
-
-    impl Write for Output<'_> {
-        fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-            self.0.spoil(&[kernel::host()], &[2, 3], Rejects);
-            self.1.write(bytes)
-        }
-
-        fn flush(&mut self) -> io::Result<()> {
-            Ok(())
-        }
-    }
-
     simulate(1, || {
         let (cluster, lines) = (Cluster::of(3, "--replicas 1"), lines(&"v".repeat(60_000)));
         let ring = RingClient::connect(&location(1)).unwrap();
         bulk::load(&ring, lines.as_bytes()).unwrap();
-        let mut output = Output(&cluster, Vec::new());
-        bulk::dump(&ring, &mut output).unwrap();
+        cluster.spoil(&[kernel::host()], &[1], DelaysCalls("scan", ms(200)));
+        together(2, |number| {
+            if number == 0 {
+                return assert!(sorted(&bulk::dump(&ring, b"").unwrap()) == lines);
+            }
+            next_call("scan");
+            sleep(ms(100));
+            cluster.spoil(&[kernel::host()], &[2, 3], Rejects);
+        });
         assert!(ring.primary(b"10").is_none(), "the dump had only one chunk");
-        assert!(sorted(&output.1) == lines);
     });
 }
 

@@ -75,6 +75,7 @@ mod standbys;
 mod survivors;
 mod tombstones;
 mod transactions;
+mod trust;
 mod updates;
 mod verdicts;
 mod waits;

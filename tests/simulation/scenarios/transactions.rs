@@ -67,7 +67,7 @@ pub(super) fn both(host: Host, one: &str, other: &str) -> String {
 pub(super) fn metric(host: Host, name: &str) -> String {
     let address = (kernel::address_of(host), 8800).into();
     let mut http = &TcpStream::connect_timeout(&address, ms(1_000)).unwrap();
-    http.write_all(b"GET /metrics HTTP/1.1\r\nHost: node\r\nConnection: close\r\n\r\n")
+    http.write_all(b"GET /metrics HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
         .unwrap();
     let (metrics, start) = (
         io::read_to_string(http).unwrap(),

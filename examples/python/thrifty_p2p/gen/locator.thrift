@@ -10,6 +10,10 @@
  * A caller that lacks a right gets an application exception whose message starts with "access denied: ". These words
  * never change. The call has then done nothing. A oneway call is dropped.
  *
+ * Without TLS, a node reads nothing from a host that it does not trust. It sends such an exception at once, as the
+ * reply to `service_types` with the sequence number 1, and closes the connection. The message then goes on with "the
+ * node does not trust ".
+ *
  * In the names of fields and methods, "network" means the cluster.
  */
 
@@ -55,6 +59,14 @@ struct Member {
     8: optional string fault,
 }
 
+/** The networks whose hosts a node accepts without TLS. A node without a list of its own adopts a member's. */
+struct TrustList {
+    /** At most 256 networks, such as "192.0.2.0/24". */
+    1: list<string> networks,
+    /** The node that was started with the list. Only that node can change an adopted list. */
+    2: optional Location origin,
+}
+
 /** The membership information that one node sends to another. */
 struct Gossip {
     1: Location sender,
@@ -82,6 +94,8 @@ struct Gossip {
     /** The number of the protocol between the nodes of the sender's service, if it has one. Nodes with different
      * numbers refuse each other. */
     10: optional i32 protocol,
+    /** The sender's list, if it has one. */
+    11: optional TrustList trust,
 }
 
 /** The kinds of membership events that `events` returns, as seen by the node that was called. */
@@ -220,7 +234,8 @@ service Locator extends Base {
      * Turns this connection into a tunnel to the member at `location`, for a caller that cannot reach
      * that member directly. After returning true, the node relays all bytes in both directions.
      * Returns false, and leaves the connection as it was, if the node does not know the member, cannot
-     * reach it, or (without TLS) runs on the same host as the member.
+     * reach it, or (without TLS) runs on the same host as the member. Without TLS, it also returns false
+     * unless the caller is on the host of a member.
      */
     bool tunnel(1: Location location),
     /**
@@ -240,6 +255,8 @@ service Locator extends Base {
     NetworkTime network_time(),
     /** Does nothing, but needs the same right as `die`, which has no reply that could report a denial. */
     void check_admin(),
+    /** Returns the node's list, which has no networks if it has neither been given nor adopted any. */
+    TrustList trust_list(),
 
     /*
      * The health checks, with which nodes take a member out of service when they cannot use it.

@@ -187,6 +187,9 @@ impl <H: VisitsSyncHandler> VisitsSyncProcessor<H> {
   fn process_check_admin(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     locator::TLocatorProcessFunctions::process_check_admin(&self.handler, incoming_sequence_number, i_prot, o_prot)
   }
+  fn process_trust_list(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    locator::TLocatorProcessFunctions::process_trust_list(&self.handler, incoming_sequence_number, i_prot, o_prot)
+  }
   fn process_health_probe(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     locator::TLocatorProcessFunctions::process_health_probe(&self.handler, incoming_sequence_number, i_prot, o_prot)
   }
@@ -340,6 +343,9 @@ impl <H: VisitsSyncHandler> TProcessor for VisitsSyncProcessor<H> {
       },
       "check_admin" => {
         self.process_check_admin(message_ident.sequence_number, i_prot, o_prot)
+      },
+      "trust_list" => {
+        self.process_trust_list(message_ident.sequence_number, i_prot, o_prot)
       },
       "health_probe" => {
         self.process_health_probe(message_ident.sequence_number, i_prot, o_prot)

@@ -98,7 +98,8 @@ class Iface(thrifty_p2p.gen.locator.Base.Iface):
         Turns this connection into a tunnel to the member at `location`, for a caller that cannot reach
         that member directly. After returning true, the node relays all bytes in both directions.
         Returns false, and leaves the connection as it was, if the node does not know the member, cannot
-        reach it, or (without TLS) runs on the same host as the member.
+        reach it, or (without TLS) runs on the same host as the member. Without TLS, it also returns false
+        unless the caller is on the host of a member.
 
         Parameters:
          - location
@@ -142,6 +143,13 @@ class Iface(thrifty_p2p.gen.locator.Base.Iface):
     def check_admin(self):
         """
         Does nothing, but needs the same right as `die`, which has no reply that could report a denial.
+
+        """
+        pass
+
+    def trust_list(self):
+        """
+        Returns the node's list, which has no networks if it has neither been given nor adopted any.
 
         """
         pass
@@ -409,7 +417,8 @@ class Client(thrifty_p2p.gen.locator.Base.Client, Iface):
         Turns this connection into a tunnel to the member at `location`, for a caller that cannot reach
         that member directly. After returning true, the node relays all bytes in both directions.
         Returns false, and leaves the connection as it was, if the node does not know the member, cannot
-        reach it, or (without TLS) runs on the same host as the member.
+        reach it, or (without TLS) runs on the same host as the member. Without TLS, it also returns false
+        unless the caller is on the host of a member.
 
         Parameters:
          - location
@@ -574,6 +583,36 @@ class Client(thrifty_p2p.gen.locator.Base.Client, Iface):
         iprot.readMessageEnd()
         return
 
+    def trust_list(self):
+        """
+        Returns the node's list, which has no networks if it has neither been given nor adopted any.
+
+        """
+        self.send_trust_list()
+        return self.recv_trust_list()
+
+    def send_trust_list(self):
+        self._oprot.writeMessageBegin('trust_list', TMessageType.CALL, self._seqid)
+        args = trust_list_args()
+        args.write(self._oprot)
+        self._oprot.writeMessageEnd()
+        self._oprot.trans.flush()
+
+    def recv_trust_list(self):
+        iprot = self._iprot
+        (fname, mtype, rseqid) = iprot.readMessageBegin()
+        if mtype == TMessageType.EXCEPTION:
+            x = TApplicationException()
+            x.read(iprot)
+            iprot.readMessageEnd()
+            raise x
+        result = trust_list_result()
+        result.read(iprot)
+        iprot.readMessageEnd()
+        if result.success is not None:
+            return result.success
+        raise TApplicationException(TApplicationException.MISSING_RESULT, "trust_list failed: unknown result")
+
     def health_probe(self, padding):
         """
         Measures the node. The padding shows whether large messages get through in both directions.
@@ -703,6 +742,7 @@ class Processor(thrifty_p2p.gen.locator.Base.Processor, Iface, TProcessor):
         self._processMap["events"] = Processor.process_events
         self._processMap["network_time"] = Processor.process_network_time
         self._processMap["check_admin"] = Processor.process_check_admin
+        self._processMap["trust_list"] = Processor.process_trust_list
         self._processMap["health_probe"] = Processor.process_health_probe
         self._processMap["health_examine"] = Processor.process_health_examine
         self._processMap["health_verdict"] = Processor.process_health_verdict
@@ -987,6 +1027,29 @@ class Processor(thrifty_p2p.gen.locator.Base.Processor, Iface, TProcessor):
             msg_type = TMessageType.EXCEPTION
             result = TApplicationException(TApplicationException.INTERNAL_ERROR, 'Internal error')
         oprot.writeMessageBegin("check_admin", msg_type, seqid)
+        result.write(oprot)
+        oprot.writeMessageEnd()
+        oprot.trans.flush()
+
+    def process_trust_list(self, seqid, iprot, oprot):
+        args = trust_list_args()
+        args.read(iprot)
+        iprot.readMessageEnd()
+        result = trust_list_result()
+        try:
+            result.success = self._handler.trust_list()
+            msg_type = TMessageType.REPLY
+        except TTransport.TTransportException:
+            raise
+        except TApplicationException as ex:
+            logging.exception('TApplication exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = ex
+        except Exception:
+            logging.exception('Unexpected exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = TApplicationException(TApplicationException.INTERNAL_ERROR, 'Internal error')
+        oprot.writeMessageBegin("trust_list", msg_type, seqid)
         result.write(oprot)
         oprot.writeMessageEnd()
         oprot.trans.flush()
@@ -1514,6 +1577,38 @@ class check_admin_result(TBase):
 
 all_structs.append(check_admin_result)
 check_admin_result.thrift_spec = (
+)
+
+
+class trust_list_args(TBase):
+    thrift_spec = None
+
+    __slots__ = (
+    )
+
+all_structs.append(trust_list_args)
+trust_list_args.thrift_spec = (
+)
+
+
+class trust_list_result(TBase):
+    """
+    Attributes:
+     - success
+
+    """
+    thrift_spec = None
+
+    __slots__ = (
+        'success',
+    )
+
+
+    def __init__(self, success = None,):
+        self.success = success
+all_structs.append(trust_list_result)
+trust_list_result.thrift_spec = (
+    (0, TType.STRUCT, 'success', [TrustList, None], None, ),  # 0
 )
 
 

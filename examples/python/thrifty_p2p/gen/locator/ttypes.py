@@ -175,6 +175,28 @@ class Member(TBase):
         self.fault = fault
 
 
+class TrustList(TBase):
+    """
+    The networks whose hosts a node accepts without TLS. A node without a list of its own adopts a member's.
+
+    Attributes:
+     - networks: At most 256 networks, such as "192.0.2.0/24".
+     - origin: The node that was started with the list. Only that node can change an adopted list.
+
+    """
+    thrift_spec = None
+
+    __slots__ = (
+        'networks',
+        'origin',
+    )
+
+
+    def __init__(self, networks = None, origin = None,):
+        self.networks = networks
+        self.origin = origin
+
+
 class Gossip(TBase):
     """
     The membership information that one node sends to another.
@@ -196,6 +218,7 @@ class Gossip(TBase):
      - verdict: In a reply, the fault for which the examiners want the caller to go out of service (see `health_verdict`).
      - protocol: The number of the protocol between the nodes of the sender's service, if it has one. Nodes with different
     numbers refuse each other.
+     - trust: The sender's list, if it has one.
 
     """
     thrift_spec = None
@@ -211,10 +234,11 @@ class Gossip(TBase):
         'review',
         'verdict',
         'protocol',
+        'trust',
     )
 
 
-    def __init__(self, sender = None, network = None, membership_digest = None, members = None, full = None, learned = None, joins = None, review = None, verdict = None, protocol = None,):
+    def __init__(self, sender = None, network = None, membership_digest = None, members = None, full = None, learned = None, joins = None, review = None, verdict = None, protocol = None, trust = None,):
         self.sender = sender
         self.network = network
         self.membership_digest = membership_digest
@@ -225,6 +249,7 @@ class Gossip(TBase):
         self.review = review
         self.verdict = verdict
         self.protocol = protocol
+        self.trust = trust
 
 
 class Event(TBase):
@@ -398,6 +423,12 @@ Member.thrift_spec = (
     (7, TType.BOOL, 'has_ended', None, None, ),  # 7
     (8, TType.STRING, 'fault', 'UTF8', None, ),  # 8
 )
+all_structs.append(TrustList)
+TrustList.thrift_spec = (
+    None,  # 0
+    (1, TType.LIST, 'networks', (TType.STRING, 'UTF8', False), None, ),  # 1
+    (2, TType.STRUCT, 'origin', [Location, None], None, ),  # 2
+)
 all_structs.append(Gossip)
 Gossip.thrift_spec = (
     None,  # 0
@@ -411,6 +442,7 @@ Gossip.thrift_spec = (
     (8, TType.STRUCT, 'review', [Location, None], None, ),  # 8
     (9, TType.STRING, 'verdict', 'UTF8', None, ),  # 9
     (10, TType.I32, 'protocol', None, None, ),  # 10
+    (11, TType.STRUCT, 'trust', [TrustList, None], None, ),  # 11
 )
 all_structs.append(Event)
 Event.thrift_spec = (

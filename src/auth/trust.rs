@@ -1,0 +1,192 @@
+//! `Trust`: decides by its address whether a host may use the Thrift and HTTP ports of a node without TLS.
+//!
+//! A node trusts its own host, the networks of its [`TrustList`], the peers that it was told to join, and the members
+//! of its cluster. Any other host is a *stranger*.
+//!
+//! A node without a list of its own adopts the first that a member shows it. After that, it takes a change only from
+//! the origin of that list. An operator thus changes the list at the node that has the option, and a node that joins
+//! with another list does not change what the other members accept.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use log::warn;
+
+use super::trust_list::TrustList;
+use crate::base::location::Location;
+use crate::sys::{Instant, Mutex, is_own_address};
+
+/// The shortest time between two lookups of the peers' names, which any stranger can cause.
+const LOOKUP_PAUSE: Duration = Duration::from_secs(1);
+
+/// Says whether a member of the cluster has this address.
+pub(crate) type HasMember = Box<dyn Fn(IpAddr) -> bool + Send + Sync>;
+
+/// Shared between threads.
+#[derive(Default)]
+pub(crate) struct Trust {
+    /// The lock is held only briefly.
+    hosts: Mutex<Hosts>,
+    /// When the names of the peers were last looked up. The lock is held during a lookup.
+    looked_up_at: Mutex<Option<Instant>>,
+    /// Set before any port is served. A service without a node has no members.
+    pub has_member: OnceLock<HasMember>,
+}
+
+#[derive(Default)]
+struct Hosts {
+    own: Option<Arc<TrustList>>,
+    adopted: Option<Arc<TrustList>>,
+    /// The latest addresses of each peer, by the name or the address under which it was given.
+    peers: BTreeMap<String, Vec<IpAddr>>,
+    /// The members of the cluster that the node is joining, which call it before it has their records.
+    introduced: BTreeSet<IpAddr>,
+}
+
+impl Hosts {
+    fn list(&self) -> Option<&Arc<TrustList>> {
+        self.own.as_ref().or(self.adopted.as_ref())
+    }
+
+    fn contains(&self, host: IpAddr) -> bool {
+        self.list().is_some_and(|list| list.contains(host))
+            || self.introduced.contains(&host)
+            || self.peers.values().flatten().any(|peer| *peer == host)
+    }
+}
+
+impl Trust {
+    pub fn new(own: Option<TrustList>) -> Trust {
+        let trust = Trust::default();
+        trust.hosts.lock().own = own.map(Arc::new);
+        trust
+    }
+
+    /// Returns true if `host` is known to be trusted. Does not wait for the network.
+    pub fn knows(&self, host: IpAddr) -> bool {
+        let is_named = self.hosts.lock().contains(host.to_canonical());
+        is_named || self.runs_member(host)
+    }
+
+    /// Returns true if `host` is this host, or that of another member.
+    pub fn runs_member(&self, host: IpAddr) -> bool {
+        let host = host.to_canonical();
+        host.is_loopback()
+            || self.has_member.get().is_some_and(|has| has(host))
+            || is_own_address(host)
+    }
+
+    /// Returns true if `host` is trusted. Before it says no, it looks up the names of the peers, because a peer may
+    /// have started or moved since the last lookup.
+    pub fn accepts(&self, host: IpAddr) -> bool {
+        if self.knows(host) {
+            return true;
+        }
+        let mut looked_up_at = self.looked_up_at.lock();
+        if looked_up_at.is_none_or(|at| at.elapsed() >= LOOKUP_PAUSE) {
+            let names = Vec::from_iter(self.hosts.lock().peers.keys().cloned());
+            for name in names {
+                // A failure of the name server must not lock a peer out.
+                if let Ok(found) = crate::sys::resolve(&name, 0) {
+                    let found = found.iter().map(|socket| socket.ip().to_canonical());
+                    self.hosts.lock().peers.insert(name, found.collect());
+                }
+            }
+            *looked_up_at = Some(Instant::now());
+        }
+        drop(looked_up_at);
+        self.knows(host)
+    }
+
+    /// Trusts the hosts of these peers from now on.
+    pub fn add_peers(&self, peers: &[Location]) {
+        let mut hosts = self.hosts.lock();
+        for peer in peers {
+            let known = hosts.peers.entry(peer.address().to_lowercase());
+            known.or_insert_with(|| Vec::from_iter(peer.ip()));
+        }
+        drop(hosts);
+        *self.looked_up_at.lock() = None;
+    }
+
+    /// Returns true if a peer was given under this name.
+    pub fn has_peer(&self, name: &str) -> bool {
+        self.hosts.lock().peers.contains_key(name)
+    }
+
+    /// Trusts these members of the cluster that the node is joining, instead of the previous ones.
+    pub fn introduce(&self, members: &[Location]) {
+        self.hosts.lock().introduced = members.iter().filter_map(Location::ip).collect();
+    }
+
+    /// Returns the list that is in force.
+    pub fn list(&self) -> Option<Arc<TrustList>> {
+        self.hosts.lock().list().cloned()
+    }
+
+    /// Returns the list that is in force, unless it is the node's own.
+    pub fn adopted(&self) -> Option<Arc<TrustList>> {
+        self.hosts.lock().adopted.clone()
+    }
+
+    /// Considers the list that the member `sender` has.
+    pub fn adopt(&self, list: TrustList, sender: &Location) {
+        let mut hosts = self.hosts.lock();
+        let stays = |known: &TrustList| *known == list || known.origin != *sender;
+        if hosts.own.is_some() || hosts.adopted.as_deref().is_some_and(stays) {
+            return;
+        }
+        let (networks, origin) = (list.names().join(", "), list.origin.clone());
+        hosts.adopted = Some(list.into());
+        drop(hosts);
+        warn!("trusting {networks}, which is the --trust of {origin}");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(host: u8) -> Location {
+        format!("203.0.113.{host}:9900").parse().unwrap()
+    }
+
+    fn list(network: &str, origin: u8) -> TrustList {
+        TrustList::parse([network].into_iter(), at(origin)).unwrap()
+    }
+
+    #[test]
+    fn an_ipv4_host_is_recognized_at_a_port_for_ipv6() {
+        let trust = Trust::new(Some(list("192.0.2.0/24", 1)));
+        trust.add_peers(&[at(2)]);
+        let knows = |host: &str| trust.knows(format!("::ffff:{host}").parse().unwrap());
+        assert!(
+            ["192.0.2.9", "203.0.113.2", "127.0.0.5"]
+                .into_iter()
+                .all(knows)
+        );
+        assert!(!knows("203.0.113.3"));
+    }
+
+    #[test]
+    fn only_its_origin_changes_an_adopted_list() {
+        let (wide, narrow) = (list("192.0.2.0/24", 1), list("192.0.2.0/28", 1));
+        let trust = Trust::default();
+        trust.adopt(wide.clone(), &at(2));
+        trust.adopt(list("0.0.0.0/0", 3), &at(3));
+        assert_eq!(trust.list().as_deref(), Some(&wide));
+        trust.adopt(narrow.clone(), &at(1));
+        trust.adopt(wide, &at(2));
+        assert_eq!(trust.list().as_deref(), Some(&narrow));
+    }
+
+    #[test]
+    fn a_node_with_a_list_of_its_own_adopts_none() {
+        let trust = Trust::new(Some(list("192.0.2.0/28", 1)));
+        trust.adopt(list("0.0.0.0/0", 1), &at(1));
+        assert!(!trust.knows("192.0.2.99".parse().unwrap()));
+        assert_eq!(trust.adopted(), None);
+    }
+}
