@@ -14,7 +14,6 @@ use crate::base::error::Error;
 use crate::programs::cli::{self, ClientOptions};
 use crate::protocol::limits::MAX_VALUE;
 use clap::Parser;
-use log::warn;
 
 /// The `--help` paragraph about the exit statuses.
 const STATUSES: &str = cli::client_statuses!(
@@ -74,9 +73,9 @@ struct Options {
 
     /// Value to store, which may contain any bytes
     ///
-    /// Use @FILE to store the contents of a file. If the value itself starts with `@`, write `@@` instead.
-    /// If the value looks like one of the options, put `--` before it.
-    #[arg(required_unless_present_any = ["stdin", "touch", "increment"], allow_hyphen_values = true)]
+    /// Use @FILE to store the contents of a file, and `@@` for a value that starts with `@`. After `--`, the value is
+    /// stored as it is, even if it starts with `@` or `-`. Scripts should always write `--`.
+    #[arg(required_unless_present_any = ["stdin", "touch", "increment"], allow_negative_numbers = true)]
     value: Option<OsString>,
 
     #[command(flatten)]
@@ -94,11 +93,9 @@ pub fn main() -> ExitCode {
         }
         // Connect first. This starts the `--timeout` timer, which must also cover reading the value.
         let store = options.client.store()?;
-        if let Some(value) = &options.value {
-            warn_if_option(value);
-        }
         let value = match options.value.map(OsString::into_vec) {
             None => cli::read_value(cli::open(None)?.0, MAX_VALUE)?,
+            Some(value) if is_value_literal() => value,
             Some(value) => match value.strip_prefix(b"@") {
                 None => value,
                 Some([b'@', ..]) => value[1..].to_vec(),
@@ -124,24 +121,10 @@ pub fn main() -> ExitCode {
     })
 }
 
-/// Warns if the value looks like a misspelled option. It is stored anyway, because scripts pass any text as the value.
-fn warn_if_option(value: &OsStr) {
-    let text = value.to_string_lossy();
-    let option = text.split('=').next().unwrap_or_default();
-    let name = option
-        .strip_prefix("--")
-        .or(option.strip_prefix('-'))
-        .unwrap_or_default();
-    // A random token may start with a hyphen too, and must not end up in a log.
-    let is_option = name.starts_with(|letter: char| letter.is_ascii_lowercase())
-        && name
-            .bytes()
-            .all(|byte| matches!(byte, b'a'..=b'z' | b'-' | b'_'));
-    if is_option && !std::env::args_os().any(|argument| argument == "--") {
-        warn!(
-            "{option:?} is not an option, so it is taken as the value; if that is what you want, put -- before it"
-        );
-    }
+/// Returns true if the value follows `--`. It is the last positional argument, so it does if anything does.
+fn is_value_literal() -> bool {
+    let mut rest = std::env::args_os().skip_while(|argument| argument != "--");
+    rest.nth(1).is_some()
 }
 
 fn increment(options: &Options) -> Result<ExitCode, Error> {
@@ -173,7 +156,7 @@ fn touch(options: &Options) -> Result<ExitCode, Error> {
 fn read_file(file: &Path) -> Result<Vec<u8>, Error> {
     let name = file.display();
     let hint = format!(
-        "a value that starts with @ names a file, so write @@{name} to store the text @{name}"
+        "a value that starts with @ names a file, so put -- before it to store the text @{name}"
     );
     let (input, _) = cli::open(Some(file)).map_err(|e| match e {
         Error::Usage(why) => Error::Usage(format!("{why}; {hint}")),

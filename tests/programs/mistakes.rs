@@ -62,24 +62,6 @@ fn a_misplaced_word_gets_a_tip() {
 }
 
 #[test]
-fn a_value_that_looks_like_an_option_is_stored_with_a_warning() {
-    let shell = Shell::new();
-    shell.says(0, "storeput a --tll", "\"--tll\" is not an option");
-    assert_eq!(shell.run(0, "storeget a").0, "--tll\n");
-    shell.says(
-        0,
-        "storeput a --token=secret",
-        "\"--token\" is not an option",
-    );
-    assert_eq!(
-        shell
-            .run(0, "storeput a -- --tll; storeput a -5; storeput a -x7Qf")
-            .1,
-        ""
-    );
-}
-
-#[test]
 fn a_command_that_calls_another_port_of_a_node_is_told_so() {
     let [redis, http] = [(); 2].map(|()| format!("127.0.0.1:{}", free_high_port()));
     let _node = NodeProcess::start(
@@ -118,9 +100,12 @@ fn a_node_on_loopback_and_a_node_on_another_host_do_not_join_one_cluster() {
         command.args(arguments.split_whitespace());
         NodeProcess::spawn_command(command, arguments.into())
     };
-    let mut first = start(&near, "--bind 0.0.0.0 --advertise 192.0.2.10");
+    let mut first = start(
+        &near,
+        "--bind 0.0.0.0 --advertise 192.0.2.10 --trust 192.0.2.11",
+    );
     first.wait_until_it_serves();
-    assert!(first.says("connect to 0.0.0.0:9900") && first.says("--bind 127.0.0.1"));
+    assert!(first.says("TLS is not enabled: every host in 192.0.2.11/32 can"));
 
     let mut local = start(&near, "");
     local.wait_until_it_serves();
